@@ -19,6 +19,7 @@ from django.conf import settings
 from django.db import transaction
 
 import backwave_django as backwave
+from backwave_django.core.durations import MAX_DURATION
 from backwave_django.core.retries import MOST_ATTEMPTS
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload import encode
@@ -26,8 +27,7 @@ from backwave_django.jobs.payload import encode
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-#: Raised in a task whose time limit has passed. Unlike Celery's, it is not an ``Exception``.
-SoftTimeLimitExceeded = backwave.JobTimedOut
+SoftTimeLimitExceeded = backwave.JobTimedOut  #: Unlike Celery's, it is not an ``Exception``.
 #: What a task may declare. The last four change what Celery reports, not what the task does.
 TASK_OPTIONS: Final = (
     *("name", "bind", "queue", "priority", "expires", "soft_time_limit", "time_limit", "acks_late"),
@@ -120,7 +120,7 @@ class AsyncResult(_Stand):
     def get(self, timeout: float | None = None) -> Any:
         """Wait for the end, at most ``timeout`` seconds, and return or raise the result."""
         if not self.ready():
-            self.handle.wait(float("inf") if timeout is None else timeout)
+            self.handle.wait(MAX_DURATION if timeout is None else timeout)
         if isinstance(result := self.result, Exception):
             raise result
         return result

@@ -6,11 +6,12 @@ OpenTelemetry's conventions for messaging. Payloads and the messages of exceptio
 
 from __future__ import annotations
 
-import logging
 import sys
 from dataclasses import replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
+
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
     from backwave_django.core.jobs import Enqueued, LeasedJob, NewJob
 
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 _SCHEMA: Final = "https://opentelemetry.io/schemas/1.45.0"
 _HEADER: Final = "traceparent"

@@ -19,6 +19,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.contract import Actor
 from backwave_django.jobs.decorators import checked_declaration
 from backwave_django.jobs.job_type import JobType
+from backwave_django.jobs.observers import TRIAL_TYPE
 from backwave_django.monitor.records import read_record
 
 if TYPE_CHECKING:
@@ -37,9 +38,7 @@ def _requeue_rest(
     return {result.value: number for result, number in operations.tally(answers).items()}
 
 
-REQUEUE_REST: Final[JobType[..., Any]] = JobType(
-    _requeue_rest, checked_declaration(monitor.TRIAL_TYPE)
-)
+REQUEUE_REST: Final[JobType[..., Any]] = JobType(_requeue_rest, checked_declaration(TRIAL_TYPE))
 
 
 def begin(

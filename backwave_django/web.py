@@ -6,7 +6,6 @@ To use them, wrap the application in ``wsgi.py`` or ``asgi.py`` in ``with_pumps`
 from __future__ import annotations
 
 import atexit
-import logging
 import os
 import threading
 from inspect import iscoroutinefunction
@@ -16,6 +15,7 @@ from asgiref.sync import sync_to_async
 from django.db import connections
 
 from backwave_django.conf import get_config
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, MutableMapping
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     Message = MutableMapping[str, Any]
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 A = TypeVar("A", bound="Callable[..., Any]")
 
 _JOIN_SECONDS: Final = 5.0

@@ -102,8 +102,15 @@ def _content(value: Any) -> Any:
     return value // timedelta.resolution if isinstance(value, timedelta) else str(value)
 
 
+def without_rows(problem: str) -> str:
+    """Cut off the part of a database's error that quotes values."""
+    return problem.partition("DETAIL:")[0].partition("CONTEXT:")[0].rstrip()
+
+
 def _public(name: str, part: object) -> object:
     """Replace a private text by one that passes for JSON, because a schedule's tags must."""
+    if name.lstrip("_") in {"problem", "reason"} and type(part) is str:
+        return without_rows(part)
     return "{}" if name.lstrip("_") in _PRIVATE and part else part
 
 

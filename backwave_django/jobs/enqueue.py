@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Unpack
@@ -24,6 +23,7 @@ from backwave_django.jobs.options import NO_OPTIONS, Options, OptionValues
 from backwave_django.jobs.shares import share_of
 from backwave_django.jobs.signatures import Signature
 from backwave_django.jobs.tags import encode_tags
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 
 class Target(Protocol):

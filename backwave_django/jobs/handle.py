@@ -203,7 +203,7 @@ class JobHandle(Generic[R_co]):
         advance = ports.wired().advance
         if advance is None:
             self._refuse_inside_transaction()
-        else:
+        elif not self._has_ended():
             advance(patience, self._has_ended)
             left = 0
         while not self._has_ended():

@@ -43,6 +43,8 @@ R = TypeVar("R")
 #: The tag that a job of an observer has: the id of the job that it is about. Also where another
 #: process does not know the observer, it tells that this job's own end is nobody's business.
 MARK: Final = "backwave.observes"
+#: Backwave's own job type, which requeues the rest of a trial. No observer hears of it.
+TRIAL_TYPE: Final = "backwave.requeue_rest"
 _MESSAGE_CHARS: Final = 1_000
 
 
@@ -105,7 +107,7 @@ class Observers:
         known = registry.find(wire_name)
         names = {wire_name} if known is None else {wire_name, known.wire_name}
         declared = self._declared
-        if any(each.job_type is known for each in declared):
+        if wire_name == TRIAL_TYPE or any(each.job_type is known for each in declared):
             return ()
         wanting = (
             each.job_type

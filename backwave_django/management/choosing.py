@@ -39,7 +39,7 @@ _HELP: Final = {
     "limit_key": "The limit key of the jobs.",
     "since": "When the jobs ended, or were enqueued if they have not: 30m, 2h, 1d ago, or a "
     "date and time, 2027-03-01T14:30.",
-    "until": "The end of the time that --since begins, in the same format.",
+    "until": "The latest time at which the jobs ended or were enqueued. Same format as --since.",
 }
 
 

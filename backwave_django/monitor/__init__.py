@@ -24,7 +24,6 @@ from backwave_django.monitor.details import Attempt, JobDetail, Relative, read_j
 from backwave_django.monitor.doctor import examine
 from backwave_django.monitor.failures import (
     TRIAL,
-    TRIAL_TYPE,
     FailureRow,
     Sample,
     Trial,
@@ -84,7 +83,6 @@ __all__ = [
     "CAP",
     "CONDITIONS",
     "TRIAL",
-    "TRIAL_TYPE",
     "Activity",
     "Alert",
     "Attempt",

@@ -13,6 +13,7 @@ from uuid import UUID
 from backwave_django.conf import get_config
 from backwave_django.core.outcomes import OutcomeKind
 from backwave_django.core.states import JobState
+from backwave_django.jobs.observers import TRIAL_TYPE
 from backwave_django.models import Dependency, FailureGroup, Job, OperatorAction
 from backwave_django.models.choices import FAILING_STATES
 from backwave_django.monitor.causes import KIND_LABELS
@@ -31,8 +32,6 @@ MOST_GROUPS: Final = 200
 HOURS: Final = 24
 #: Jobs that people requeue first, to see whether the rest would succeed.
 TRIAL: Final = 10
-#: The type of the job that requeues the rest.
-TRIAL_TYPE: Final = "backwave.requeue_rest"
 #: Actions on many jobs in which a trial is looked for, the newest first.
 _MOST_ACTIONS: Final = 50
 #: What is read of a traceback, from its end.
@@ -200,7 +199,7 @@ def failure_trials(rows: Sequence[FailureRow]) -> dict[str, Trial]:
     log = OperatorAction.objects.using(alias)
     last: dict[tuple[str, str], OperatorAction] = {}
     for action in log.filter(target_kind="jobs", target="").order_by("-pk")[:_MOST_ACTIONS]:
-        if action.action == "requeue":
+        if action.action == "requeue" and action.source != "trial":
             chosen = action.before.get("type", ""), action.before.get("fingerprint", "")
             last.setdefault(chosen, action)
     keys = {(row.wire_name, row.fingerprint): row.key for row in rows}

@@ -117,10 +117,13 @@ def search_page(
 ) -> Page:
     """``read_page`` for rows that no index finds: stop after ``reach`` rows of ``among``."""
     if before is not None:
-        parts, _end = _within(among, segments, before, backwards=True, reach=reach)
+        parts, end = _within(among, segments, before, backwards=True, reach=reach)
         found = _walk(rows, parts, None, backwards=True, most=size + 1)
         if len(found) > size:
             return _page(found[size - 1 :: -1], parts, newer=True, older=True)
+        if end is not None:  # the search stopped before it reached the first page
+            page = _page(found[::-1], parts, newer=True, older=True)
+            return page._replace(newer=end.encode(), older=page.older or end.encode())
     parts, end = _within(among, segments, after, backwards=False, reach=reach)
     found = _walk(rows, parts, None, backwards=False, most=size + 1)
     page = _page(found[:size], parts, newer=after is not None, older=len(found) > size)

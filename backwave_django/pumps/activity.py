@@ -9,9 +9,8 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from contextlib import suppress
 from traceback import clear_frames
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from backwave_django.core import events as e
 from backwave_django.core.commands import CancelReason
@@ -19,6 +18,7 @@ from backwave_django.core.durations import in_words
 from backwave_django.core.outcomes import OutcomeKind
 from backwave_django.core.retries import Retry
 from backwave_django.core.verdicts import judge
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.failures import is_printable
 from backwave_django.telemetry import trace_id
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from backwave_django.jobs.signals import Signals
     from backwave_django.pumps.retrying import Decision
 
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 #: Nobody reads more lines than this in a second.
 MOST_LINES: Final = 25
@@ -116,7 +116,7 @@ class Activity:
         if logger.isEnabledFor(logging.DEBUG):
             text = "job %s (%s) began: attempt %d, queue %s"
             values = (job.job_id, job.wire_name, job.attempt, job.queue)
-            _log(logging.DEBUG, text, *values, extra=self.fields(job))
+            logger.log(logging.DEBUG, text, *values, extra=self.fields(job))
 
     def ended(self, end: AttemptEnd) -> None:
         """Log an attempt that ended, unless it failed: that is logged with its exception."""
@@ -136,7 +136,7 @@ class Activity:
             why = f": {event.failure.message}"
         # Error trackers group lines by this text, so the words are not an argument.
         text = f"job %s (%s) {words}: attempt %d, queue %s, waited %.2f s, ran %.2f s%s"
-        _log(
+        logger.log(
             level,
             text,
             job.job_id,
@@ -168,7 +168,7 @@ class Activity:
             return
         job, printable = end.job, is_printable(error)
         follows = _follows(job, decision)
-        _log(
+        logger.log(
             logging.WARNING if follows else logging.ERROR,
             "job %s (%s) failed on attempt %d, %s: %s, queue %s, waited %.2f s, ran %.2f s",
             job.job_id,
@@ -235,7 +235,7 @@ class _Lines:
             left_out, self._left_out = self._left_out, 0
             self._second, self._lines = second, 0
         if left_out:
-            _log(self._level, self._summary, left_out)
+            logger.log(self._level, self._summary, left_out)
 
 
 def kind_of(event: e.AttemptEnded, *, job: LeasedJob, signals: Signals) -> OutcomeKind:
@@ -251,12 +251,6 @@ def fields_of(job: LeasedJob, *, pump: PumpInfo | None) -> dict[str, object]:
     place = (None, None) if pump is None else (pump.group, str(pump.id))
     values = (str(job.job_id), job.wire_name, job.queue, job.attempt, *place, trace_id(job))
     return dict(zip(FIELDS, values, strict=True))
-
-
-def _log(level: int, text: str, *values: object, **more: Any) -> None:
-    """Log a line. A filter or handler of the project that raises must not end a worker."""
-    with suppress(Exception):
-        logger.log(level, text, *values, stacklevel=2, **more)
 
 
 def _follows(job: LeasedJob, decision: Decision | None) -> str:

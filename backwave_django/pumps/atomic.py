@@ -9,7 +9,6 @@ the pump reports it as of any other body. What follows from each answer is decid
 
 from __future__ import annotations
 
-import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -20,6 +19,7 @@ from backwave_django.core import events as e
 from backwave_django.core.errors import StoreError
 from backwave_django.core.outcomes import Outcome
 from backwave_django.core.signals import Cancelled
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.failures import describe
 from backwave_django.store.database.faults import is_refused_data, is_transient, sqlstate
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.clock import Clock
     from backwave_django.store.store import DatabaseStore
 
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 #: The same body would meet it again: it failed, and its retry policy says what comes.
 _SERIALIZATION_FAILURE: Final = "40001"

@@ -6,7 +6,6 @@ exception.
 
 from __future__ import annotations
 
-import logging
 from contextvars import Context
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -23,6 +22,7 @@ from backwave_django.jobs.context import JobContext
 from backwave_django.jobs.registry import registry
 from backwave_django.jobs.routing import Refused, route
 from backwave_django.jobs.signals import Signals
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.activity import Activity, AttemptEnd, kind_of
 from backwave_django.pumps.checkpoints import LeasedShelf
 from backwave_django.pumps.execution import Execution, failed, wrapped
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.progress import ProgressBoard
     from backwave_django.pumps.scope import Scopes, Services
 
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 
 def _nobody(_event: e.ProgressSaved) -> None:

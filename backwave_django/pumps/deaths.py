@@ -6,13 +6,13 @@ harm: the lease is the fence, and the outcome of a body that runs on after all i
 
 from __future__ import annotations
 
-import logging
 from typing import TYPE_CHECKING, Final
 
 from django.db import connections
 from django.db.utils import Error as DatabaseError
 
 from backwave_django.core.errors import StoreError
+from backwave_django.logs import SafeLogger
 from backwave_django.monitor.clock import database_clock
 from backwave_django.pumps.identity import is_gone, this_process
 from backwave_django.store.hosts import pumps_of_host
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from uuid import UUID
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
 #: What the registry says of a pump that could not say good-bye.
 GONE: Final = "its process has died"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
@@ -12,6 +11,7 @@ from backwave_django.core.contract import Store
 from backwave_django.core.errors import StoreBroken, StoreUnavailable, TurnFailed
 from backwave_django.core.leases import Beat, LeaseHealth
 from backwave_django.core.outcomes import Verdict
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.deaths import GONE
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.progress import ProgressBoard
     from backwave_django.pumps.tally import Tally
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
 _MEASUREMENTS: Final = 3
 _QUICK_SECONDS: Final = 1.0

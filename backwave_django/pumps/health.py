@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final
 
@@ -10,6 +9,7 @@ from backwave_django.core import commands as c
 from backwave_django.core import events as e
 from backwave_django.core.durations import in_words
 from backwave_django.core.leases import PumpHealth, PumpStatus
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.identity import memory_bytes
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from backwave_django.pumps.clock import Clock
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
 #: How often a pump repeats that it has no database.
 _REMINDER_SECONDS: Final = 30.0

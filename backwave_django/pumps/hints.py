@@ -7,13 +7,13 @@ that is nobody else's; on SQLite, by watching the file's version.
 
 from __future__ import annotations
 
-import logging
 import threading
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from django.db import connections
 
 from backwave_django.core.events import CancelHinted, DueHinted
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.listeners import FileWatch, PostgresListener
 from backwave_django.store.databases import database_of
 from backwave_django.store.hints import Hint, hub
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from backwave_django.conf import Config
     from backwave_django.pumps.pump import Pump
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
 ANY: Final = Hint(None)
 _JOIN_SECONDS: Final = 2.0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import logging
 import os
 import selectors
 import socket
@@ -18,6 +17,7 @@ from django.db import connections
 from django.db.utils import load_backend
 
 from backwave_django.jobs.ids import new_id
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.timeouts import TIMEOUTS
 from backwave_django.store.hints import CHANNEL, Hint, decode, is_probe, probe
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     import psycopg
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
 FIRST_BACKOFF_SECONDS: Final = 0.5
 MOST_BACKOFF_SECONDS: Final = 10.0

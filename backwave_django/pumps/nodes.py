@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from contextlib import ExitStack
 from dataclasses import replace
@@ -21,6 +20,7 @@ from backwave_django.core.leases import PumpInfo
 from backwave_django.jobs import services
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.registry import registry
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.activity import Activity
 from backwave_django.pumps.atomic import Transactions
 from backwave_django.pumps.attempts import Attempts
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.own_process import OwnProcesses
     from backwave_django.pumps.plans import NodePlan
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
 #: How often pumps may halt within a time before their process ends.
 MOST_HALTS: Final = 5

@@ -8,7 +8,6 @@ has threads. See ``template`` for the other side.
 
 from __future__ import annotations
 
-import logging
 import platform
 import selectors
 import signal
@@ -26,6 +25,7 @@ from backwave_django.core import events as e
 from backwave_django.core.checkpoints import Setbacks
 from backwave_django.core.commands import CancelReason
 from backwave_django.jobs.registry import registry
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.activity import fields_of
 from backwave_django.pumps.failures import crash, cut
 from backwave_django.pumps.messages import Line, job_fields, read_event
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.clock import Clock
     from backwave_django.pumps.progress import ProgressBoard
 
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 #: Forking is done by the rules of this system alone.
 IS_POSSIBLE: Final = platform.system() == "Linux"

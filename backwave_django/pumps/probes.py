@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from contextlib import contextmanager
 from http import HTTPStatus
@@ -14,6 +13,7 @@ from django.db import connections
 from django.db.utils import Error as DatabaseError
 
 from backwave_django.core.errors import ConfigurationError, StoreError
+from backwave_django.logs import SafeLogger
 from backwave_django.monitor.clock import database_clock
 from backwave_django.monitor.metrics import metrics_text
 from backwave_django.monitor.openmetrics import CONTENT_TYPE
@@ -24,7 +24,7 @@ from backwave_django.pumps.identity import this_process
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
 _PLAIN: Final = "text/plain; charset=utf-8"
 _WELL: Final = frozenset({Pulse.LIVE, Pulse.LATE})

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 import signal
 from dataclasses import dataclass, field
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.children import Child, end_all
 from backwave_django.pumps.restarts import Restarts
 from backwave_django.pumps.shutdown import (
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from backwave_django.pumps.clock import Clock
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
 MOST_DEATHS: Final = 5
 WINDOW_SECONDS: Final = 60.0

@@ -6,7 +6,6 @@ put events into the inbox.
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections import deque
 from dataclasses import dataclass, replace
@@ -21,6 +20,7 @@ from backwave_django.core.errors import StoreError, StoreUnavailable
 from backwave_django.core.leases import LeaseHealth
 from backwave_django.core.outcomes import Verdict
 from backwave_django.core.recorder import Recorder
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.activity import fields_of
 from backwave_django.pumps.exchange import Exchange, Turn, lost_leases, merged
 from backwave_django.pumps.health import Vitals
@@ -43,9 +43,9 @@ if TYPE_CHECKING:
     from backwave_django.pumps.progress import ProgressBoard
     from backwave_django.pumps.tally import Tally
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
-job_logger = logging.getLogger("backwave.job")
+job_logger = SafeLogger("backwave.job")
 
 #: How many jobs a log line names.
 _MOST_NAMED: Final = 10

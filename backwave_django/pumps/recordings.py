@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import gzip
 import json
-import logging
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 from zlib import crc32
 
+from backwave_django.core.recorder import without_rows
+from backwave_django.logs import SafeLogger
+
 if TYPE_CHECKING:
     from backwave_django.core.recorder import Recorder
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
 
 def save_recording(recorder: Recorder, *, pump: str, problem: str, version: str) -> None:
     """Write a file that only this user can read, and log where it is. Raises nothing."""
+    problem = without_rows(problem)
     # The same problem replaces its file, so that a pump that halts for days fills no disk.
     name = f"backwave-halt-{crc32(ascii((pump, problem)).encode()):08x}.json.gz"
     try:

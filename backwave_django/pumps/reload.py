@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import logging
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
 from django.utils.autoreload import iter_all_python_module_files
 
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.children import Child, end_all
 from backwave_django.pumps.shutdown import ABANDONED, DRAINED, StopSignals, code_of
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
 LOOK_SECONDS: Final = 1.0
 

@@ -5,7 +5,6 @@ Where nobody names a wait, the driver takes that of the retry policy.
 
 from __future__ import annotations
 
-import logging
 from typing import TYPE_CHECKING, NamedTuple
 
 from backwave_django.core.durations import as_duration
@@ -13,6 +12,7 @@ from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.retries import Retry
 from backwave_django.core.signals import GiveUp, RetryAfter
 from backwave_django.jobs.registry import registry
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs import LeasedJob
     from backwave_django.jobs.registry import AnyJobType
 
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 
 class Decision(NamedTuple):

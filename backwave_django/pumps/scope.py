@@ -8,7 +8,6 @@ process (``threading.local``, the environment, the working directory) is shared 
 
 from __future__ import annotations
 
-import logging
 import os
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Protocol, TypeVar
@@ -18,6 +17,7 @@ from django.conf import settings
 from django.core.cache import caches, close_caches
 from django.core.cache.backends.base import BaseCache
 
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps import error_reports
 from backwave_django.pumps.event_loop.families import end_strays
 from backwave_django.pumps.forks import end_if_forked
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.event_loop.errands import Errands
 
 T = TypeVar("T")
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 
 class Services:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import signal
 import threading
@@ -10,6 +9,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Final, Self
 
 from backwave_django.core.bounds import EXIT_GRACE
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.clock import Clock
     from backwave_django.pumps.pump import Pump
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 

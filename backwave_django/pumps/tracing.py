@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 from functools import wraps
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from backwave_django.core import events as e
 from backwave_django.core.outcomes import OutcomeKind
+from backwave_django.logs import SafeLogger
 from backwave_django.telemetry import attributes, context_of, get_tracer, mark_failed
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 _GOOD: Final = {
     OutcomeKind.SUCCEEDED,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections import deque
@@ -14,6 +13,7 @@ from django.db import connections
 
 from backwave_django.core.commands import CancelReason
 from backwave_django.core.events import AttemptBegan
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts import Assignment
 from backwave_django.pumps.event_loop.families import Family
 from backwave_django.pumps.handout import Handout
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.event_loop.loops import EventLoops
     from backwave_django.pumps.inbox import Inbox
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 
 #: Threads without a body end at once; this only bounds a wait that should not be one.
 _JOIN_SECONDS: Final = 2.0

@@ -6,10 +6,10 @@ and with them the whole batch. Nobody looks for these jobs before that happens.
 
 from __future__ import annotations
 
-import logging
 from functools import wraps
 from typing import TYPE_CHECKING, Concatenate, Final, ParamSpec, TypeVar
 
+from backwave_django.logs import SafeLogger
 from backwave_django.store.database.faults import database_errors, is_duplicate
 from backwave_django.store.database.statements import Id, Statement
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from backwave_django.store.database.session import Session
 
-logger = logging.getLogger("backwave.store")
+logger = SafeLogger("backwave.store")
 
 P = ParamSpec("P")
 R = TypeVar("R")

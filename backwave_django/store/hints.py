@@ -9,13 +9,13 @@ swallowed ones.
 from __future__ import annotations
 
 import json
-import logging
 import threading
 import time
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.core.bounds import HINT_WINDOW, MAX_PRIORITY, MIN_PRIORITY
+from backwave_django.logs import SafeLogger
 from backwave_django.store.database.faults import database_errors
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from backwave_django.store.database.session import Session
     from backwave_django.store.database.statements import Statement
 
-logger = logging.getLogger("backwave.store")
+logger = SafeLogger("backwave.store")
 
 #: The channel of NOTIFY. A channel belongs to one database, so its name need not.
 CHANNEL: Final = "backwave"

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from typing import TYPE_CHECKING
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import UsageError
 from backwave_django.core.schedule_answers import DeclareResult
 from backwave_django.jobs.schedules import schedules
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from backwave_django.core.contract import Store
     from backwave_django.core.schedule_answers import DeclareRow
 
-logger = logging.getLogger("backwave.store")
+logger = SafeLogger("backwave.store")
 
 
 def sync_schedules(

@@ -62,6 +62,7 @@ class Harness:
         )
         self._attempts = InlineAttempts(clock=self._clock, store=self._store)
         self._wired: ports.Ports | None = None
+        self._is_running = False
 
     def __enter__(self) -> Self:
         self._wired = ports.wired()
@@ -159,7 +160,16 @@ class Harness:
 
     def _round(self, run: Run) -> int:
         queues = queues_in_use(using=self._using)
-        return Round(store=self._store, clock=self._clock, queues=queues, run=run).run()
+        if self._is_running:
+            raise RuntimeError(
+                "a job waits for another job, but a harness runs one job at a time; "
+                "use options(after=...) or a workflow, or raise backwave.Snooze"
+            )
+        self._is_running = True
+        try:
+            return Round(store=self._store, clock=self._clock, queues=queues, run=run).run()
+        finally:
+            self._is_running = False
 
     def _check_open(self) -> None:
         if self._wired is None:

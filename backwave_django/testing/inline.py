@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
@@ -17,6 +16,7 @@ from backwave_django.core.signals import GiveUp, RetryAfter
 from backwave_django.jobs import services
 from backwave_django.jobs.registry import registry
 from backwave_django.jobs.signals import Signals
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.activity import Activity, AttemptEnd
 from backwave_django.pumps.atomic import Transactions
 from backwave_django.pumps.attempts import Assignment, Attempts
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock
 
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 #: A job function that waits more often polls for something that cannot happen.
 MAX_WAITS: Final = 100_000
@@ -86,6 +86,7 @@ class _VirtualSignals(Signals):
         super().__init__()
         self._pass_time = pass_time
         self._waits = 0
+        self._waited = 0.0
 
     def wait(self, seconds: float) -> str:
         reason = super().wait(0)
@@ -97,12 +98,14 @@ class _VirtualSignals(Signals):
                 f"the job function has waited {MAX_WAITS:,} times: in a harness, nothing else "
                 "happens meanwhile; to wait for other jobs, raise backwave.Snooze"
             )
+        self._waited += seconds
         self._pass_time(timedelta(seconds=seconds))
         return ""
 
     async def asleep(self, seconds: float) -> str:
-        await asyncio.sleep(0)  # the job's other tasks run meanwhile
-        return self.wait(seconds)
+        until = self._waited + seconds
+        await asyncio.sleep(0)  # the job's other tasks run meanwhile, and may move the time
+        return self.wait(max(0.0, until - self._waited))
 
 
 @dataclass(slots=True, eq=False, kw_only=True)

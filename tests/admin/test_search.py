@@ -74,6 +74,19 @@ def test_search_leads_back_to_the_page_before(admin_client, monkeypatch):
     assert found(admin_client, pages[2].newer_link) == pages[1].result_list
 
 
+def test_search_that_stopped_leads_back_without_a_gap(admin_client, monkeypatch):
+    monkeypatch.setattr(selection, "REACH", 2)
+    jobs = [JobFactory.create(tags={} if number % 3 else {"a": "b"}) for number in range(12)]
+    page = admin_client.get(f"{LIST}?tag=a=b").context["cl"]
+    while page.older_link:
+        page = admin_client.get(LIST + page.older_link).context["cl"]
+    seen = set(page.result_list)
+    while page.newer_link:
+        page = admin_client.get(LIST + page.newer_link).context["cl"]
+        seen |= set(page.result_list)
+    assert seen == {job for job in jobs if job.tags}
+
+
 @pytest.mark.parametrize("query", ["?type=rare", "?q=rare", "?state=succeeded&type=rare"])
 def test_rare_type_is_found_however_old_its_jobs_are(admin_client, monkeypatch, query):
     monkeypatch.setattr(selection, "REACH", 2)

@@ -5,9 +5,9 @@ from collections import Counter
 import pytest
 
 import backwave_django as backwave
+from backwave_django.jobs.observers import TRIAL_TYPE
 from backwave_django.jobs.registry import registry
 from backwave_django.models import Job, OperatorAction
-from backwave_django.monitor import TRIAL_TYPE
 from backwave_django.testing import Harness
 from tests.admin.conftest import text_of
 from tests.admin.test_failures_page import PAGE, VIEW, act_on_all

@@ -51,7 +51,7 @@ def test_a_project_that_came_from_celery_runs_its_tasks(child_environ):
 def test_pumps_retry_and_time_out_as_celery_does():
     with RunningNode(QUEUES=["default"]):
         fetched, failed, late = tasks.fetch.delay(2), tasks.fragile.delay(), tasks.slow.delay()
-        assert fetched.get(timeout=30) == "fetched"
+        assert fetched.get() == "fetched"
         with pytest.raises(backwave.BackwaveError, match="Busy"):
             failed.get(timeout=30)
         late.handle.wait(30)

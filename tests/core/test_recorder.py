@@ -18,7 +18,8 @@ def test_halt_is_replayed_without_the_data_of_jobs():
     recorder = Recorder(rested(job(1, **secret), job(2, **secret)))
     ends = (returned(1)._replace(output=CARD, log=CARD), raised(2))
     asked = recorder.step(e.AttemptsEnded(ends), now=T0)
-    recorder.step(e.StoreFaulted(commands=asked, problem="no table", fatal=True), now=T0)
+    problem = f"no table\nDETAIL: Failing row contains ({CARD})"
+    recorder.step(e.StoreFaulted(commands=asked, problem=problem, fatal=True), now=T0)
     text = json.dumps(recorder.recording())
     assert [word for word in ("4111", OOPS.message) if word in text] == []
     steps = list(replay(json.loads(text)))

@@ -77,7 +77,7 @@ def url(own_server):
     with admin(own_server.url) as session:
         with contextlib.suppress(Exception):
             session.execute("CREATE ROLE few LOGIN")
-        session.execute("ALTER ROLE few CONNECTION LIMIT 5")
+        session.execute("ALTER ROLE few LOGIN CONNECTION LIMIT 5")
         session.execute("GRANT pg_read_all_data, pg_write_all_data TO few")
     return own_server.url.replace("postgres://postgres@", "postgres://few@")
 
@@ -91,6 +91,15 @@ def test_a_server_that_refuses_more_sessions_only_makes_bodies_wait(field, ledge
     assert field.stop(process) == [0]
     assert set(Outcome.objects.values_list("kind", flat=True)) == {"succeeded"}
     assert process.log.count("allow 8 for this process") == 1
+
+
+@pytest.mark.slow
+def test_job_that_may_not_log_in_fails_with_the_reason(field, url, own_server):
+    field.ready(environ={"DATABASE_URL": url})
+    with admin(own_server.url) as session:
+        session.execute("ALTER ROLE few NOLOGIN")
+    jobs.crowded.enqueue(0)
+    until(Outcome.objects.filter(kind="failed", message__contains="not permitted to log in").exists)
 
 
 @pytest.mark.slow

@@ -4,6 +4,7 @@ import pytest
 from django.db import connection, transaction
 
 import backwave_django as backwave
+from backwave_django.jobs.enqueue import _warn_of_queue
 
 
 @backwave.job("first.greet")
@@ -23,6 +24,7 @@ def test_enqueue_before_migrate_says_to_migrate(db, change):
 
 
 def test_mistyped_queue_is_logged_once_with_those_that_exist(db, caplog):
+    _warn_of_queue.cache_clear()
     for queue in ("mail", "mial", "mial"):
         assert greet.options(queue=queue).enqueue().created
     (line,) = caplog.messages

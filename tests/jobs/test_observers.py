@@ -12,8 +12,10 @@ from backwave_django.core.observing import Ended
 from backwave_django.core.states import Cause, JobState
 from backwave_django.jobs.observers import MARK, Observers, observers
 from backwave_django.jobs.payload import decode, encode
+from backwave_django.jobs.registry import registry
 from backwave_django.models import Job
 from backwave_django.testing import Harness
+from backwave_django.trials import REQUEUE_REST
 
 ONCE = backwave.Retry(max_attempts=1)
 EVENTS: list[backwave.OutcomeEvent] = []
@@ -244,8 +246,25 @@ def test_the_limit_of_an_observer_has_a_plain_key():
             """Be limited by what is not known."""
 
 
+@pytest.fixture
+def apart(monkeypatch):
+    """Forget what the test declares."""
+    monkeypatch.setattr(registry, "_by_name", dict(registry._by_name))
+    for name, value in vars(Observers()).items():
+        monkeypatch.setattr(observers, name, value)
+
+
 @pytest.mark.django_db
-def test_observer_whose_tags_are_close_to_the_limit_runs():
+def test_observer_of_everything_does_not_hear_of_trials(apart):
+    backwave.on_outcome("cancelled")(backwave.job("all.hear")(lambda event: event.attempt))
+    with Harness() as harness:
+        REQUEUE_REST.enqueue([], as_of="", actor={}, options={}).cancel(actor="ann")
+        refund.enqueue().cancel(actor="ann")
+        assert len(harness.enqueued("all.hear")) == 1
+
+
+@pytest.mark.django_db
+def test_observer_whose_tags_are_close_to_the_limit_runs(apart):
     full = {"full": "x" * 4_080}
 
     @backwave.job("tagged.work", tags=full)
@@ -260,7 +279,7 @@ def test_observer_whose_tags_are_close_to_the_limit_runs():
         assert harness.run_until_idle() == 2
 
 
-def test_observer_with_a_share_is_refused():
+def test_observer_with_a_share_is_refused(apart):
     @backwave.job("sharing.hear", share=lambda event: event.tags["tenant"])
     def hear(event: backwave.OutcomeEvent) -> None: ...
 

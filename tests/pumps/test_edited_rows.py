@@ -1,10 +1,11 @@
 """People set jobs back by hand, or save an instance that they read before the job ran."""
 
 import pytest
+from django.utils import timezone
 
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.store import default_store
-from tests.builders import T0, claim_request
+from tests.builders import claim_request
 from tests.pumps.any_values import any_job
 from tests.pumps.running import RunningNode
 from tests.pumps.waiting import until
@@ -14,7 +15,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 def test_running_job_that_is_set_back_keeps_its_lease_and_halts_no_pump(caplog):
     edited, other = any_job.enqueue_many([(0,), (0,)])
-    default_store().claim(claim_request(limit=1), now=T0)
+    default_store().claim(claim_request(limit=1), now=timezone.now())
     Job.objects.update(state="scheduled", run=0)
     with RunningNode():
         until(lambda: other.refresh().state == "succeeded" or "halted" in caplog.text)

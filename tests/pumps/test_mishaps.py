@@ -147,8 +147,9 @@ def test_progress_beyond_its_column_halts_no_pump(caplog):
 
 
 def test_log_filter_that_raises_takes_no_worker_along(caplog, monkeypatch):
-    caplog.set_level(logging.DEBUG, "backwave.job")
-    monkeypatch.setattr(logging.getLogger("backwave.job"), "filters", [lambda line: line.request])
+    for name in ("backwave.job", "backwave.pump", "backwave.store"):
+        caplog.set_level(logging.DEBUG, name)
+        monkeypatch.setattr(logging.getLogger(name), "filters", [lambda line: line.request])
     handle = plain.enqueue("output that is changed later")
     with RunningNode(POOL_SIZE=1):
         until(all_ended)

@@ -7,6 +7,7 @@ import pytest
 from django.db import Error, connection, transaction
 
 from backwave_django.core.errors import StoreUnavailable
+from backwave_django.models import Lease
 from backwave_django.store import default_store
 from backwave_django.store.upkeep.heartbeat import SEEN
 from tests.builders import HOUR, T0, beat, claim_request, new_job, succeeded
@@ -42,6 +43,7 @@ def test_job_is_recovered_from_a_pump_that_is_frozen_in_its_heartbeat(
     monkeypatch.setattr(executor, "_run", freeze)
     with pytest.raises(StoreUnavailable):
         frozen.heartbeat(beat(job.lease_id), now=T0)
+    assert not Lease.objects.exists()
 
 
 def test_atomic_job_is_recovered_from_a_process_that_is_frozen_before_the_commit(
@@ -59,3 +61,4 @@ def test_atomic_job_is_recovered_from_a_process_that_is_frozen_before_the_commit
     with pytest.raises((Error, StoreUnavailable)):
         freeze()
     connection.close()
+    assert not Lease.objects.exists()

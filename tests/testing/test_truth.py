@@ -1,5 +1,6 @@
 """A harness hides nothing from a test, and nobody waits in real time."""
 
+import asyncio
 from datetime import timedelta
 
 import pytest
@@ -107,6 +108,28 @@ def test_handle_waits_in_virtual_time_and_no_longer_than_necessary(harness):
         handle.wait(timedelta(days=1))
     assert async_to_sync(handle.await_)(timedelta(days=9)).output == 21
     assert harness.now - began == timedelta(days=2)
+
+
+@backwave.job("truth.impatient")
+def impatient() -> None:
+    answers.enqueue().wait(60)
+
+
+@backwave.job("truth.side_by_side")
+async def side_by_side(ctx: backwave.JobContext = backwave.context()) -> None:
+    await asyncio.gather(ctx.asleep(20), ctx.asleep(30), ctx.asleep(10))
+
+
+def test_job_that_waits_for_another_is_told_what_to_use(harness):
+    impatient.enqueue()
+    with pytest.raises(RuntimeError, match="one job at a time"):
+        harness.run_until_idle()
+
+
+def test_waits_at_the_same_time_do_not_add_up(harness):
+    began = harness.now
+    side_by_side.enqueue().wait(0)
+    assert harness.now - began == timedelta(seconds=30)
 
 
 def test_middleware_of_the_project_applies(db, settings):

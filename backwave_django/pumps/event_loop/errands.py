@@ -7,7 +7,6 @@ awaits anything else, it has neither. So a thousand of them need a few threads a
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import threading
 import time
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.forks import end_if_forked
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from backwave_django.pumps.sessions.carried import CarriedConnections
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 P = ParamSpec("P")
 T = TypeVar("T")
 

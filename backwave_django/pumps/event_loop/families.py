@@ -7,6 +7,7 @@ import logging
 from contextvars import Context, ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.activity import fields_of
 
 if TYPE_CHECKING:
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs import LeasedJob
     from backwave_django.core.leases import PumpInfo
 
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 #: How long tasks may take to end that a job function has left behind.
 _STRAY_SECONDS: Final = 2.0

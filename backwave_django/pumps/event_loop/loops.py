@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from django.db import connections
 
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.event_loop.families import Family, make_task
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
     from traceback import FrameSummary
 
-logger = logging.getLogger("backwave.pump")
+logger = SafeLogger("backwave.pump")
 P = ParamSpec("P")
 T = TypeVar("T")
 

@@ -6,7 +6,6 @@ reaches the next: no transaction, hook or query log, and no tenant that a job fu
 
 from __future__ import annotations
 
-import logging
 import os
 import socket
 import threading
@@ -17,6 +16,7 @@ from weakref import WeakKeyDictionary
 
 from django.db import connections
 
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps.sessions.crowding import lend_patiently
 from backwave_django.pumps.sessions.stacks import NewSessions
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.sessions.session import Parameters, Session
     from backwave_django.pumps.sessions.stacks import Sessions, Source
 
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 #: How long a server may take to end a session; it takes a millisecond.
 _GOODBYE_SECONDS: Final = 0.25

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from contextvars import ContextVar
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from backwave_django.conf import get_config
 from backwave_django.core.signals import Cancelled
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from backwave_django.jobs.signals import Signals
     from backwave_django.pumps.sessions.session import Session
 
-logger = logging.getLogger("backwave.job")
+logger = SafeLogger("backwave.job")
 
 #: The signals of the running attempt, which end its wait.
 current_signals: Final[ContextVar[Signals | None]] = ContextVar("backwave_signals", default=None)
@@ -26,6 +26,10 @@ _FIRST_PAUSE_SECONDS: Final = 0.1
 #: The server starts a process for each connection that it refuses.
 _LONGEST_PAUSE_SECONDS: Final = 1.0
 _SILENCE_SECONDS: Final = 60.0
+#: What a full PostgreSQL or PgBouncer says. A refused connection has no error code.
+_FULL: Final = ("too many", "connection slots", "no more connections")
+#: For any other refusal. It may be a restart, or the same words in another language.
+_PATIENCE_SECONDS: Final = 10.0
 
 
 class _Teller:
@@ -56,12 +60,12 @@ _teller: Final = _Teller()
 def lend_patiently(lend: Callable[[], Session], wrapper: Any, *, slots: int) -> Session:
     """Return what ``lend`` returns, if need be after other attempts have ended.
 
-    That is for the database of the jobs only. Its pump is connected to it, so that a refusal hardly
-    has another reason. Raises what ``lend`` raises, or ``Cancelled`` as ``ctx.wait`` does.
+    That is for the database of the jobs only. Raises what ``lend`` raises, or ``Cancelled`` as
+    ``ctx.wait`` does.
 
     The attempt is not released instead, because it would repeat all that it has done so far.
     """
-    pause = _FIRST_PAUSE_SECONDS
+    pause, began = _FIRST_PAUSE_SECONDS, time.perf_counter()
     while True:
         try:
             return lend()
@@ -72,7 +76,10 @@ def lend_patiently(lend: Callable[[], Session], wrapper: Any, *, slots: int) -> 
             # A server that does not answer has not refused anything.
             if type(error).__name__ == "ConnectionTimeout":
                 raise
-            _teller.tell(wrapper.alias, error, slots=slots)
+            if any(words in str(error) for words in _FULL):
+                _teller.tell(wrapper.alias, error, slots=slots)
+            elif time.perf_counter() - began > _PATIENCE_SECONDS:
+                raise
         if reason := signals.wait(pause):
             raise Cancelled(reason)
         pause = min(pause * 1.5, _LONGEST_PAUSE_SECONDS)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 from itertools import groupby
 from typing import TYPE_CHECKING
 
 from backwave_django.core.contract import ClaimAnswer
+from backwave_django.logs import SafeLogger
 from backwave_django.store.claim.lanes import Cursors, LaneMemory
 from backwave_django.store.claim.limited import next_tokens, take_carefully
 from backwave_django.store.claim.shares import take_turns
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from backwave_django.store.claim.lanes import Lane, Survey
     from backwave_django.store.database.session import Session
 
-logger = logging.getLogger("backwave.store")
+logger = SafeLogger("backwave.store")
 
 
 @repairing

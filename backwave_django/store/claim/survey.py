@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from datetime import timedelta
 from functools import cache
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from backwave_django.core.bounds import MAX_KEYS_PER_CLAIM
 from backwave_django.core.limits import queue_key
 from backwave_django.core.windows import UnreadableWindow, stored_window
+from backwave_django.logs import SafeLogger
 from backwave_django.store.claim.lanes import Cursors, Lane, Survey
 from backwave_django.store.claim.rotation import in_round
 from backwave_django.store.database.statements import Statement
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from backwave_django.core.limits import Declared
     from backwave_django.store.database.session import Session
 
-logger = logging.getLogger("backwave.store")
+logger = SafeLogger("backwave.store")
 
 
 class _Served(NamedTuple):

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from typing import TYPE_CHECKING, Final
 
 from backwave_django.core.contract import ReportAnswer
 from backwave_django.core.outcomes import Failure, Outcome, OutcomeKind, Reported, Verdict
 from backwave_django.core.states import Cause, JobState
 from backwave_django.core.texts import cleaned
+from backwave_django.logs import SafeLogger
 from backwave_django.store.database.faults import database_errors, is_refused_data
 from backwave_django.store.edits import repairing
 from backwave_django.store.report.applied import ANY_LEASE, Fence
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from backwave_django.store.database.session import Session
     from backwave_django.store.report.applied import Applied
 
-logger = logging.getLogger("backwave.store")
+logger = SafeLogger("backwave.store")
 
 _REFUSED: Final = "backwave_django.RefusedByDatabase"
 

@@ -51,7 +51,7 @@ class Command(BaseCommand):
                 [sys.executable, str(MANAGE), *command], stdout=output, stderr=output
             )
             try:
-                self._import(options["orders"], pumps)
+                self._import(options["orders"], pumps, until=began + options["within"])
                 self._watch(pumps, began=began, within=options["within"])
             finally:
                 seconds = perf_counter() - began
@@ -64,13 +64,14 @@ class Command(BaseCommand):
                 f" the last of its log is\n{last_lines}"
             )
 
-    def _import(self, orders: int | None, pumps: subprocess.Popen[bytes]) -> None:
+    def _import(self, orders: int | None, pumps: subprocess.Popen[bytes], *, until: float) -> None:
         """Import one order and show its first finished job, then import the others."""
         if orders != 0 and not Job.objects.exists():
             call_command("import_orders", orders=1, stdout=self.stdout)
             finished = Job.objects.filter(state="succeeded")
             while not (job := finished.first()) and not _ends_within(pumps, 0.05):
-                continue
+                if perf_counter() > until:
+                    break
             if job:
                 self.stdout.write(f"The first job has succeeded: {job}")
                 self.stdout.flush()
