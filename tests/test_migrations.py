@@ -1,12 +1,13 @@
 """Rows of the release before are carried over, and back."""
 
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import timedelta
 from typing import Any
 
 import pytest
 from django.apps.registry import Apps
-from django.db import connection
+from django.db import OperationalError, connection
 from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
@@ -92,3 +93,28 @@ def test_preflight_reads_the_tables_of_the_release_before() -> None:
     migrated("0007_queue_defaults")
     found, read = stranded()
     assert (sorted(found.values()), read) == ([1, 6], 6)
+
+
+@pytest.mark.vendor("postgresql")
+def test_f125_indexes_are_built_beside_writers_and_again_after_an_interruption() -> None:
+    migrated("0022_last_lines_and_former_pumps")
+    invalid = "SELECT count(*) FROM pg_index WHERE NOT indisvalid"
+    with closing(connection.copy()) as other, other.cursor() as writer:
+        writer.execute("BEGIN; LOCK backwave_job IN ROW EXCLUSIVE MODE")
+        with closing(connection), connection.cursor() as cursor:
+            cursor.execute("SET lock_timeout = '0.2s'")
+            with pytest.raises(OperationalError, match="lock timeout"):
+                migrated("0023_indexes_of_jobs")
+        writer.execute("COMMIT")
+        # Only a build that needs no lock against writers gets this far.
+        assert writer.execute(invalid).fetchone() == (1,)
+        migrated("0023_indexes_of_jobs")
+        assert writer.execute(invalid).fetchone() == (0,)
+        found = other.introspection.get_constraints(writer, "backwave_job")
+    assert {index.name for index in Job._meta.indexes} <= set(found)
+
+
+def test_indexes_that_exist_are_kept() -> None:
+    executor = MigrationExecutor(connection)
+    executor.migrate([("backwave", "0022_last_lines_and_former_pumps")], fake=True)
+    migrated("0023_indexes_of_jobs")

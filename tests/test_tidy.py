@@ -65,13 +65,13 @@ def test_package_leaves_nothing_to_do_without_an_issue():
     assert marks == []
 
 
-def test_migrations_import_nothing_of_ours():
+def test_migrations_import_nothing_of_ours_but_their_own_helpers():
     migrations = [path for folder in FOLDERS for path in (ROOT / folder).rglob("migrations/*.py")]
     ours = [
         f"{named(path)} imports {module}"
         for path in migrations
         for module in imported(path)
-        if module.split(".")[0] in {"", *FOLDERS}
+        if module.split(".")[0] in {"", *FOLDERS} and ".migrations._" not in module
     ]
     assert ours == []
 

@@ -33,7 +33,7 @@ def _tables(apps, schema_editor):
     if schema_editor.connection.vendor != "postgresql":
         return
     for model, own in PARAMETERS.items():
-        name = apps.get_model("backwave", model)._meta.db_table  # noqa: SLF001 - documented
+        name = apps.get_model("backwave", model)._meta.db_table
         yield schema_editor.quote_name(name), {**own, **VACUUM}
 
 

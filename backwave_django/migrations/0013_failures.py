@@ -1,5 +1,5 @@
 from django.db import migrations, models
-from django.db.models import F, Max, Min, OuterRef, Subquery
+from django.db.models import F, OuterRef, Subquery
 from django.db.models.functions import Coalesce, NullIf
 
 #: Jobs that a deploy can wait for: the newest, of each state in which jobs that failed end.
@@ -15,18 +15,26 @@ def carry_over(apps, schema_editor):
     groups = apps.get_model("backwave", "FailureGroup")
     last = outcomes.filter(job_id=OuterRef("pk"), run__isnull=False).order_by("-run")
     how = last.values_list(Coalesce(NullIf("fingerprint", models.Value("")), "kind"))[:1]
+    found = {}
     for state in ("dead_lettered", "quarantined"):
         newest = jobs.filter(state=state).order_by("-terminal_at", "-pk")
         keys = list(newest.values_list("pk", flat=True)[:MOST])
         for start in range(0, len(keys), STEP):
             some = jobs.filter(pk__in=keys[start : start + STEP])
             some.update(fingerprint=Subquery(how), failed_at=F("terminal_at"))
-    found = jobs.filter(fingerprint__isnull=False).order_by().values("wire_name", "fingerprint")
-    for group in found.annotate(first_at=Min("failed_at"), last_at=Max("failed_at")):
-        alike = jobs.filter(wire_name=group["wire_name"], fingerprint=group["fingerprint"])
-        errors = outcomes.filter(job_id=alike.values("pk")[:1]).order_by("-run")
-        error = errors.values_list("error_class", flat=True).first()
-        groups.objects.using(alias).create(**group, error_class=error or "")
+            fields = some.values_list("wire_name", "fingerprint", "failed_at", "pk")
+            for wire_name, fingerprint, *job in fields.exclude(fingerprint=None):
+                found.setdefault((wire_name, fingerprint), []).append(job)
+    for (wire_name, fingerprint), alike in found.items():
+        (first_at, _), (last_at, job_id) = min(alike), max(alike)
+        errors = outcomes.filter(job_id=job_id).order_by("-run")
+        groups.objects.using(alias).create(
+            wire_name=wire_name,
+            fingerprint=fingerprint,
+            first_at=first_at,
+            last_at=last_at,
+            error_class=errors.values_list("error_class", flat=True).first() or "",
+        )
 
 
 class Migration(migrations.Migration):
@@ -74,20 +82,6 @@ class Migration(migrations.Migration):
             model_name="job",
             name="fingerprint",
             field=models.CharField(max_length=32, null=True, verbose_name="fingerprint"),
-        ),
-        migrations.AddIndex(
-            model_name="job",
-            index=models.Index(
-                condition=models.Q(
-                    ("fingerprint__isnull", False),
-                    (
-                        "state__in",
-                        ["scheduled", "awaiting", "leased", "dead_lettered", "quarantined"],
-                    ),
-                ),
-                fields=["wire_name", "fingerprint", "failed_at", "state"],
-                name="backwave_job_failing",
-            ),
         ),
         migrations.RunPython(carry_over, migrations.RunPython.noop),
     ]

@@ -22,12 +22,4 @@ class Migration(migrations.Migration):
             name="share",
             field=models.CharField(db_default="", default="", max_length=200, verbose_name="share"),
         ),
-        migrations.AddIndex(
-            model_name="job",
-            index=models.Index(
-                condition=models.Q(("limit_key__isnull", False), ("state", "scheduled")),
-                fields=["queue", "share", "limit_key", "priority", "due_at", "id"],
-                name="backwave_job_claim_shares",
-            ),
-        ),
     ]

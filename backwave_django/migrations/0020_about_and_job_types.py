@@ -20,14 +20,6 @@ class Migration(migrations.Migration):
             name="about",
             field=models.CharField(max_length=255, null=True, verbose_name="about"),
         ),
-        migrations.AddIndex(
-            model_name="job",
-            index=models.Index(
-                condition=models.Q(("about__isnull", False)),
-                fields=["about", "terminal_at", "id"],
-                name="backwave_job_about",
-            ),
-        ),
         migrations.CreateModel(
             name="JobType",
             fields=[],
