@@ -81,7 +81,7 @@ def test_f004_what_had_not_begun_has_spent_nothing(field, ledger):
     assert len({entry.job_id for entry in finished}) == 6
 
 
-def test_f013_a_job_longer_than_its_lease_runs_once(field, ledger):
+def test_f013_f016_a_job_longer_than_its_lease_runs_once(field, ledger):
     jobs.sleep.enqueue(3)
     settings = {"LEASE_DURATION": 1, "HEARTBEAT_INTERVAL": 0.3, "MAINTENANCE_INTERVAL": 0.2}
     processes = [field.runpumps(**settings) for _ in range(2)]

@@ -2,8 +2,8 @@
 
 ``soak --minutes N``: pumps under load, with others that come, go and are killed; a report of what
 grows. ``mixed``: what a long body costs the short ones beside it. ``hints``: what wake-up hints
-cost those who enqueue. ``failing``: what failures cost. Each takes
-``--database postgresql|sqlite``.
+cost those who enqueue. ``failing``: what failures cost. ``flood``: what forged notifications cost.
+Each takes ``--database postgresql|sqlite``.
 """
 
 import argparse
@@ -16,7 +16,7 @@ from tests.field.stage import stage
 def main(arguments: Sequence[str]) -> int:
     """Run one command; return its exit code."""
     parser = argparse.ArgumentParser(prog="python -m tests.field", description=__doc__)
-    parser.add_argument("command", choices=["soak", "mixed", "failing", "hints"])
+    parser.add_argument("command", choices=["soak", "mixed", "failing", "flood", "hints"])
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--database", choices=["postgresql", "sqlite"], default="postgresql")
     options = parser.parse_args(arguments)
@@ -30,6 +30,8 @@ def main(arguments: Sequence[str]) -> int:
             return measures.mixed(directory)
         if options.command == "failing":
             return measures.failing(directory)
+        if options.command == "flood":
+            return measures.flood(directory)
         return measures.hints()
 
 

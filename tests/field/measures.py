@@ -22,6 +22,16 @@ SHORTS = 600
 SHORT_SECONDS = 0.005
 LONG_SECONDS = 60.0
 ENQUEUES = 2_000
+#: Up to 10,000 notifications a second.
+FLOOD = """
+import time
+from tests.field.servers import fetch
+print("sending", flush=True)
+while True:
+    fetch("SELECT pg_notify('backwave', json_build_object('q', 'default', 'p', p)::text)"
+          " FROM generate_series(1, 100) p")
+    time.sleep(0.01)
+"""
 
 
 def mixed(directory: Path) -> int:
@@ -96,6 +106,26 @@ def _waits(calls: list[tuple[str]], *, times: int) -> list[float]:
     until(lambda: Outcome.objects.count() == times * len(calls))
     rows = Outcome.objects.values_list("started_at", "job__created_at")
     return [(started - created).total_seconds() for started, created in rows if started]
+
+
+def flood(directory: Path) -> int:
+    """Send well-formed notifications to a pump: first while it is idle, then while it works."""
+    field = Ground(environ=os.environ, directory=directory)
+    try:
+        process = field.ready(POOL_SIZE=8, LEASE_DURATION=60, HEARTBEAT_INTERVAL=20)
+        _rate()
+        for _ in range(3):
+            alone = _rate()
+            sender = field.manage("shell", "-c", FLOOD)
+            until(lambda: "sending" in sender.log)  # noqa: B023 - called at once
+            before = cpu_seconds(process)
+            passes(5)
+            share = (cpu_seconds(process) - before) / 5
+            say(f"idle: {share:.0%} of a core; busy: {_rate():.0f} jobs/s instead of {alone:.0f}")
+            sender.kill()
+    finally:
+        field.close()
+    return 0
 
 
 def hints() -> int:

@@ -4,6 +4,7 @@ import asyncio
 import decimal
 import logging
 import sys
+import threading
 import traceback
 from collections.abc import Callable
 from datetime import timedelta
@@ -14,7 +15,7 @@ from django.db import connection, connections, transaction
 
 import backwave_django as backwave
 from backwave_django.core.states import TERMINAL
-from backwave_django.models import Job, Lease, Pump
+from backwave_django.models import Job, Lease, Outcome, Pump
 from backwave_django.pumps.failures import describe
 from tests.pumps.marks import GO
 from tests.pumps.running import RunningNode
@@ -135,6 +136,23 @@ def test_twenty_mistakes_end_their_own_jobs_and_halt_no_pump(caplog):
     causes = {case: handle.refresh().cause for case, handle in handles.items()}
     assert causes == {case: cause for case, (_, cause) in CASES.items()}
     assert running.code == 0
+
+
+class Unbuildable(Exception):
+    def __init__(self, _first: object, _second: object) -> None:
+        self.args = ("no luck",)
+        self.held = threading.Lock(), Job()
+
+
+def test_f107_exception_that_cannot_be_pickled_or_rebuilt_is_recorded(monkeypatch):
+    error = Unbuildable(1, 2)
+    error.__cause__ = ValueError(Unbuildable(3, 4))
+    monkeypatch.setitem(CASES, "unbuildable", (lambda _: throw(error), "failed"))
+    plain.enqueue("unbuildable")
+    with RunningNode(POOL_SIZE=1):
+        until(all_ended)
+    recorded = list(Outcome.objects.values_list("error_class", "message"))
+    assert recorded == [(f"{__name__}.Unbuildable", "no luck")] * 2
 
 
 def test_progress_beyond_its_column_halts_no_pump(caplog):

@@ -1,0 +1,42 @@
+"""Settings of the project that Backwave has to respect."""
+
+import json
+
+import pytest
+
+from tests.fieldapp.jobs import noop
+
+LOGGING = """
+LOGGING = {
+    "version": 1,
+    "formatters": {"json": {"format": '{"logger": "%(name)s", "job": "%(job_id)s"}'}},
+    "filters": {"jobs": {"name": "backwave.job"}},
+    "handlers": {"j": {"class": "logging.StreamHandler", "formatter": "json", "filters": ["jobs"]}},
+    "root": {"handlers": ["j"], "level": "INFO"},
+}
+"""
+
+
+@pytest.fixture
+def manage(field, tmp_path):
+    def run(settings: str, *arguments: str) -> str:
+        (tmp_path / "own.py").write_text(f"from tests.fieldapp.settings import *\n{settings}")
+        process = field.manage(*arguments, f"--pythonpath={tmp_path}", "--settings=own")
+        assert process.wait() == 0, process.log
+        return str(process.log)
+
+    return run
+
+
+@pytest.mark.parametrize("disable", [True, False])
+def test_f103_each_line_goes_once_to_the_handler_of_the_project(manage, disable):
+    job_id = str(noop.enqueue().id)
+    settings = f"{LOGGING}LOGGING['disable_existing_loggers'] = {disable}"
+    log = manage(settings, "runpumps", "--group", "field", "--drain")
+    lines = [json.loads(line) for line in log.splitlines() if job_id in line]
+    assert lines == [{"logger": "backwave.job", "job": job_id}]
+
+
+def test_f124_default_for_primary_keys_needs_no_migration(manage):
+    settings = "DEFAULT_AUTO_FIELD = 'django.db.models.AutoField'"
+    manage(settings, "makemigrations", "backwave", "--check", "--dry-run")
