@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from django.db.models import Count, Q
@@ -17,6 +18,7 @@ from backwave_django.core.limits import (
     Limits,
     holding,
     is_pattern,
+    keys_of,
     queue_key,
     queue_of,
 )
@@ -121,11 +123,12 @@ def _chosen(keys: Sequence[str]) -> Limits:
 
 def _running(keys: Collection[str]) -> Mapping[str, int]:
     leases = Lease.objects.using(get_config().database).order_by()
-    queues = {key: queue for key in keys if (queue := queue_of(key)) is not None}
-    by_queue = leases.filter(queue__in=queues.values()).values_list("queue")
-    by_key = leases.filter(limit_key__in=set(keys) - queues.keys()).values_list("limit_key")
-    found = {queue_key(queue): count for queue, count in by_queue.annotate(count=Count("pk"))}
-    return found | dict(by_key.annotate(count=Count("pk")))
+    queues = [queue for key in keys if (queue := queue_of(key)) is not None]
+    held = leases.filter(Q(queue__in=queues) | Q(limit_key__in=keys))
+    found: Counter[str] = Counter()
+    for queue, limit_key, count in held.values_list("queue", "limit_key").annotate(Count("pk")):
+        found.update(dict.fromkeys(keys_of(queue, limit_key), count))
+    return found
 
 
 def _buckets(keys: Sequence[str]) -> Mapping[str, datetime]:

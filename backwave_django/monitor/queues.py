@@ -32,14 +32,14 @@ MOST_QUEUES = 200
 
 # Jumps from one queue name to the next along the claim index, whatever lies between them.
 _WITH_JOBS = """
-WITH RECURSIVE lane(name) AS (
+SELECT name FROM (WITH RECURSIVE lane(name) AS (
     SELECT min(queue) FROM {job} WHERE state = 'scheduled' AND limit_key IS {null}
     UNION ALL
     SELECT (SELECT min(queue) FROM {job}
             WHERE state = 'scheduled' AND limit_key IS {null} AND queue > lane.name)
     FROM lane WHERE lane.name IS NOT NULL
 )
-SELECT name FROM lane WHERE name IS NOT NULL LIMIT {most}
+SELECT name FROM lane WHERE name IS NOT NULL LIMIT {most}) found
 """
 
 
@@ -178,9 +178,10 @@ def known_wire_names(pumps: Iterable[PumpView]) -> set[str]:
 
 
 def _queues_with_jobs() -> set[str]:
-    found: set[str] = set()
+    both = (
+        _WITH_JOBS.format(job=table("job"), null=null, most=MOST_QUEUES)
+        for null in ("NULL", "NOT NULL")
+    )
     with connection().cursor() as cursor:
-        for null in ("NULL", "NOT NULL"):
-            cursor.execute(_WITH_JOBS.format(job=table("job"), null=null, most=MOST_QUEUES))
-            found.update(name for (name,) in cursor.fetchall())
-    return found
+        cursor.execute("UNION".join(both))
+        return {name for (name,) in cursor.fetchall()}

@@ -8,10 +8,11 @@ from backwave_django.conf import get_config
 from backwave_django.core.states import JobState
 from backwave_django.models import Job
 from backwave_django.monitor.details import SENSITIVE_JOB
+from backwave_django.monitor.surroundings import Surroundings
 from backwave_django.monitor.why import headline, standing
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Sequence
     from datetime import datetime
 
 #: Jobs that are shown. The list of jobs has all of them.
@@ -32,17 +33,9 @@ def jobs_about(text: str, *, clock: datetime) -> Sequence[JobAbout]:
     alive = list(ordered.filter(terminal_at__isnull=True)[:MOST_SHOWN])
     ended = ordered.filter(terminal_at__isnull=False)
     found = [*alive, *ended[: MOST_SHOWN - len(alive)]]
-    return [JobAbout(*pair) for pair in zip(found, _reasons(found, clock), strict=True)]
+    around = Surroundings(alive, clock=clock)
 
+    def reason(job: Job) -> str:
+        return "" if job.state == JobState.SUCCEEDED else headline(standing(job, clock, around))
 
-def _reasons(jobs: Iterable[Job], clock: datetime) -> Iterable[str]:
-    known: dict[object, str] = {}
-    for job in jobs:
-        # Jobs that are due for the first time wait for what their queue waits for: read that once.
-        is_new = job.state == JobState.SCHEDULED and not job.run and job.due_at <= clock
-        alike = (job.queue, job.limit_key, job.wire_name, job.payload_version, job.deadline)
-        key = alike if is_new else job.pk
-        if key not in known:
-            done = job.state == JobState.SUCCEEDED
-            known[key] = "" if done else headline(standing(job, clock))
-        yield known[key]
+    return [JobAbout(job, reason(job)) for job in found]

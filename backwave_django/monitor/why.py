@@ -14,7 +14,7 @@ from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.jobs import EdgeMode
-from backwave_django.core.limits import keys_of, queue_of
+from backwave_django.core.limits import keys_of
 from backwave_django.core.states import REQUEUEABLE, TERMINAL, Cause, JobState
 from backwave_django.jobs.declared import declared
 from backwave_django.jobs.names import is_found
@@ -28,13 +28,13 @@ from backwave_django.monitor.clock import moment, span
 from backwave_django.monitor.limits import (
     closed_text,
     full_text,
-    limit_views,
     opens_at,
     rate_text,
     set_by,
 )
-from backwave_django.monitor.pumps import ENDED, PumpView, pump_of, pump_views
+from backwave_django.monitor.pumps import ENDED, PumpView, pump_of
 from backwave_django.monitor.queues import is_paused
+from backwave_django.monitor.surroundings import MOST_HOLDERS, Surroundings
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -43,8 +43,6 @@ if TYPE_CHECKING:
 
     from backwave_django.monitor.limits import LimitView
 
-#: Jobs that are named as holders of a limit.
-MOST_HOLDERS = 5
 #: Parents that are named before the rest is summed up.
 MOST_PARENTS = 20
 #: Why a job rests until its due time, by how its last attempt ended.
@@ -73,7 +71,7 @@ def headline(reasons: Iterable[Reason]) -> str:
     return first
 
 
-def standing(job: Job, clock: datetime) -> Iterator[Reason]:
+def standing(job: Job, clock: datetime, around: Surroundings | None = None) -> Iterator[Reason]:
     """Yield what decides about the job's next step. Each reason is looked for when it is asked."""
     state = JobState(job.state)
     if state in TERMINAL:
@@ -85,12 +83,13 @@ def standing(job: Job, clock: datetime) -> Iterator[Reason]:
     if state is JobState.LEASED:
         yield from _leased(job, clock)
     else:
+        around = around or Surroundings([job], clock=clock)
         blocked = False
-        for reason in _scheduled(job, clock):
+        for reason in _scheduled(job, clock, around):
             blocked = True
             yield reason
         if not blocked:
-            yield _waits_its_turn(job, clock)
+            yield _waits_its_turn(job, around)
         yield from _turns(job, clock)
     yield from _suspected(job, clock)
 
@@ -176,17 +175,16 @@ def _last_loss(job: Job) -> Outcome | None:
     return outcomes.only("finished_at").order_by("-id").first()
 
 
-def _scheduled(job: Job, clock: datetime) -> Iterator[Reason]:
+def _scheduled(job: Job, clock: datetime, around: Surroundings) -> Iterator[Reason]:
     if job.deadline is not None and job.deadline <= clock:
         text = _("The deadline passed %(time)s. The next sweep ends the job.")
         yield Reason("deadline", text % {"time": moment(job.deadline, now=clock)})
     if job.due_at > clock:
         yield Reason("not_due", _not_due(job, clock))
-    yield from _queue_reasons(job.queue, clock)
-    keys = keys_of(job.queue, job.limit_key)
-    for view in limit_views(keys, clock=clock).values():
-        yield from _limit_reasons(view, clock)
-    yield from _pump_reasons(job, pump_views(clock=clock, gone=False))
+    yield from _queue_reasons(job.queue, around.queues.get(job.queue), clock)
+    for key in keys_of(job.queue, job.limit_key):
+        yield from _limit_reasons(around.limits[key], clock, around)
+    yield from _pump_reasons(job, around.pumps)
 
 
 def _not_due(job: Job, clock: datetime) -> str:
@@ -207,8 +205,7 @@ def _not_due(job: Job, clock: datetime) -> str:
     return _("The job is due %(time)s.") % {"time": due}
 
 
-def _queue_reasons(name: str, clock: datetime) -> Iterator[Reason]:
-    queue = Queue.objects.using(get_config().database).filter(pk=name).first()
+def _queue_reasons(name: str, queue: Queue | None, clock: datetime) -> Iterator[Reason]:
     if queue is not None and is_paused(queue, now=clock):
         yield Reason("paused", paused_text(queue, clock=clock))
     own = None if queue is None else queue.window
@@ -237,21 +234,14 @@ def paused_text(queue: Queue, *, clock: datetime) -> str:
     return " ".join(sentences)
 
 
-def _limit_reasons(view: LimitView, clock: datetime) -> Iterator[Reason]:
+def _limit_reasons(view: LimitView, clock: datetime, around: Surroundings) -> Iterator[Reason]:
     cap, number_from, rate_from = view.holding
     if cap.number is not None and number_from is not None and view.running >= cap.number:
-        text = _held_by(full_text(view), _holders(view.key))
+        text = _held_by(full_text(view), around.holders(view.key))
         yield Reason("limit", f"{text} {set_by(view.key, number_from)}")
     if rate_from is not None and view.next_start is not None:
         text = rate_text(view, view.next_start, clock=clock)
         yield Reason("rate", f"{text} {set_by(view.key, rate_from)}")
-
-
-def _holders(key: str) -> list[UUID]:
-    """Return jobs that run under a limit: one more than are named, if there are so many."""
-    queue, leases = queue_of(key), Lease.objects.using(get_config().database)
-    held = leases.filter(limit_key=key) if queue is None else leases.filter(queue=queue)
-    return list(held.order_by("job_id").values_list("job_id", flat=True)[: MOST_HOLDERS + 1])
 
 
 def _held_by(text: str, holders: Sequence[UUID]) -> str:
@@ -305,13 +295,11 @@ def _command(queue: str) -> str:
     return f"python manage.py runpumps --group {groups[0] if groups else '...'}"
 
 
-def _waits_its_turn(job: Job, clock: datetime) -> Reason:
+def _waits_its_turn(job: Job, around: Surroundings) -> Reason:
     """Return why a job has not started that nothing blocks: all slots are busy, or it is next."""
-    pumps = pump_views(clock=clock, gone=False)
-    serving = [view.pump for view in pumps if view.serves(job.queue)]
+    serving = [view.pump for view in around.pumps if view.serves(job.queue)]
     slots = sum(pump.pool_size for pump in serving)
-    leases = Lease.objects.using(get_config().database)
-    running = leases.filter(pump_id__in=[pump.pk for pump in serving]).count()
+    running = sum(around.running.get(pump.pk, 0) for pump in serving)
     if 0 < slots <= running:
         text = ngettext(
             "The only slot for queue %(queue)s is busy.",

@@ -22,6 +22,25 @@ def test_every_page_keeps_to_its_number_of_queries(admin_client):
     assert {name: number for name, number in numbers.items() if number > 12} == {}
 
 
+@pytest.mark.django_db(transaction=True)
+def test_limits_and_more_waiting_jobs_keep_pages_to_their_number_of_queries(admin_client):
+    def queries(url: str) -> int:
+        return len(times.queries_of(lambda: admin_client.get(url)))
+
+    Incident(dead=12)
+    order, numbers = pages.details()["order"], []
+    alike = {"about": Job.objects.exclude(about=None)[0].about, "wire_name": "webhooks.deliver"}
+    f.LimitFactory.create(key="queue:default", rate="5/minute")
+    for tenant in range(4):
+        f.JobFactory.create(limit_key=f"tenant:{tenant}", run=2, **alike)
+        numbers.append(queries(order))
+    job = Job.objects.get(limit_key="tenant:3")
+    f.DependencyFactory.create(child=job)
+    assert numbers[-1] <= numbers[0]
+    assert queries(pages.url("job_change", job.pk)) <= 12
+    assert queries(pages.lists()["queues"]) <= 12
+
+
 def test_list_says_that_a_job_is_being_retried_and_what_it_raised(admin_client):
     f.FailureGroupFactory.create(fingerprint="ab", error_class="smtplib.SMTPException")
     f.JobFactory.create(fingerprint="ab", run=1, spent=1)
