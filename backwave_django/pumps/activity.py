@@ -116,7 +116,7 @@ class Activity:
         if logger.isEnabledFor(logging.DEBUG):
             text = "job %s (%s) began: attempt %d, queue %s"
             values = (job.job_id, job.wire_name, job.attempt, job.queue)
-            logger.log(logging.DEBUG, text, *values, extra=self.fields(job))
+            logger.debug(text, *values, extra=self.fields(job))
 
     def ended(self, end: AttemptEnd) -> None:
         """Log an attempt that ended, unless it failed: that is logged with its exception."""

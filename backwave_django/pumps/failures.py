@@ -68,6 +68,7 @@ def is_printable(error: BaseException) -> bool:
             if not is_storable(text):
                 return False
             bool(current)  # logging asks for it, and an exception may have its own answer
+            isinstance(current, BaseExceptionGroup)  # the same for its ``__class__``
             cause = current.__cause__
             current = current.__context__ if cause is None else cause
     except BaseException:  # its attributes are the author's code
