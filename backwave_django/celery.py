@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import functools
 import inspect
-import logging
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta
@@ -23,6 +22,7 @@ from backwave_django.core.durations import MAX_DURATION
 from backwave_django.core.retries import MOST_ATTEMPTS
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload import encode
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -46,7 +46,7 @@ _INSTEAD: Final = {
     "revoke": "use result.handle.cancel(actor=...)",
     "conf": "set BACKWAVE, and declare schedules with backwave.add_schedule",
 }
-_log: Final = logging.getLogger("backwave.job")
+_log: Final = SafeLogger("backwave.job")
 _STATES: Final = {
     "scheduled": "PENDING",
     "awaiting": "PENDING",

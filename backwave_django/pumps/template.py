@@ -27,6 +27,7 @@ from django.db import connections
 
 from backwave_django.core.commands import CancelReason
 from backwave_django.jobs.registry import registry
+from backwave_django.logs import SafeLogger
 from backwave_django.pumps import error_reports
 from backwave_django.pumps.attempts import Assignment
 from backwave_django.pumps.clock import SystemClock
@@ -166,7 +167,7 @@ class _Template:
             sys.stdout.flush()
             sys.stderr.flush()
         except BaseException:
-            logging.getLogger("backwave.job").exception("the process of a job broke")
+            SafeLogger("backwave.job").exception("the process of a job broke")
             os._exit(1)
         os._exit(0)
 

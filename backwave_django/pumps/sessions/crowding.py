@@ -78,6 +78,7 @@ def lend_patiently(lend: Callable[[], Session], wrapper: Any, *, slots: int) -> 
                 raise
             if any(words in str(error) for words in _FULL):
                 _teller.tell(wrapper.alias, error, slots=slots)
+                began = time.perf_counter()
             elif time.perf_counter() - began > _PATIENCE_SECONDS:
                 raise
         if reason := signals.wait(pause):
