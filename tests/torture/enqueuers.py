@@ -183,6 +183,9 @@ class Enqueuer:
                     _roll_back()
             except RolledBack:
                 lost, self._asked = self._asked[inside:], self._asked[:inside]
+            # If the savepoint could not be rolled back, Django rolls back everything, silently.
+            if transaction.get_rollback():
+                lost, kept, self._asked = [*lost, *self._asked], [], []
         for label in lost:
             self._journal.write("enqueue.rolled_back", label=label)
         self._all_committed(kept)
