@@ -46,6 +46,7 @@ DATABASE_FREE = (
 # A quick run leaves out real processes, and searches through many cases: most of the time, and few
 # of the mistakes of a day.
 LONG = (
+    "tests/admin/test_addresses.py",
     "tests/admin/test_in_a_browser.py",
     "tests/broker",
     "tests/conformance/test_differential.py",
