@@ -53,6 +53,12 @@ def closed() -> None:
     """Not open to people."""
 
 
+@pytest.fixture(autouse=True)
+def _room_for_all(monkeypatch):
+    """The tests together declare more job types than the page shows."""
+    monkeypatch.setattr(job_types, "MOST_SHOWN", 100_000)
+
+
 def url(page, name="tests.admin.export"):
     return reverse(f"admin:backwave_jobtype_{page}", args=[name])
 

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import psycopg
 import pytest
-from django.db import connection
+from django.db import connection, transaction
 
 from backwave_django.store.database.executor import Executor
 from backwave_django.store.database.faults import is_transient
@@ -74,10 +74,13 @@ def test_silent_server_is_given_up(open_store: OpenStore) -> None:
     executor = open_store(lease_duration=timedelta(seconds=3)).executor
     # A server that is well would say in time that the statement takes too long.
     executor.execute(Statement("RESET ALL"), {})
-    for why in (r"silent for 0\.5 s", "in progress"):  # its answer may still come, and is nobody's
-        with pytest.raises(psycopg.OperationalError, match=why) as caught:
-            executor.fetch(Statement("SELECT pg_sleep(5)"), {})
-        assert is_transient(caught.value)
+    lock = "SELECT pg_advisory_xact_lock(1)"
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute(lock)  # so the server is silent however long this process is held up
+        for why in (r"silent for 0\.5 s", "in progress"):  # its answer may still come
+            with pytest.raises(psycopg.OperationalError, match=why) as caught:
+                executor.fetch(Statement(lock), {})
+            assert is_transient(caught.value)
 
 
 @pytest.mark.vendor("postgresql")
