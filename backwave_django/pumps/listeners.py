@@ -189,9 +189,9 @@ def _version(connection: sqlite3.Connection) -> int | None:
 
 def _connected(parameters: dict[str, Any]) -> psycopg.Connection[Any]:
     # Here, because a project on SQLite has no psycopg.
-    from backwave_django.store.database.postgresql import PatientConnection  # noqa: PLC0415
+    from backwave_django.store.database.postgresql import connect  # noqa: PLC0415
 
-    return PatientConnection.connect(**parameters, autocommit=True)
+    return connect(parameters)
 
 
 def _parameters(using: str) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from datetime import timedelta
 import psycopg
 import pytest
 from django.db import connection, transaction
+from opentelemetry.instrumentation.psycopg import PsycopgInstrumentor
 
 from backwave_django.store.database.executor import Executor
 from backwave_django.store.database.faults import is_transient
@@ -70,7 +71,16 @@ def test_connection_notices_a_dead_server_within_a_sixth_of_the_lease(
 
 @pytest.mark.vendor("postgresql")
 @pytest.mark.django_db(transaction=True)
-def test_silent_server_is_given_up(open_store: OpenStore) -> None:
+@pytest.mark.parametrize("tracing", ["untouched", "on", "switched off again"])
+def test_silent_server_is_given_up(
+    open_store: OpenStore, tracing: str, request: pytest.FixtureRequest
+) -> None:
+    if tracing != "untouched":
+        PsycopgInstrumentor().instrument()
+        if tracing == "on":
+            request.addfinalizer(PsycopgInstrumentor().uninstrument)
+        else:
+            PsycopgInstrumentor().uninstrument()
     executor = open_store(lease_duration=timedelta(seconds=3)).executor
     # A server that is well would say in time that the statement takes too long.
     executor.execute(Statement("RESET ALL"), {})

@@ -55,19 +55,24 @@ _HAS_TRANSACTION_TIMEOUT: Final = 170_000
 _SERVERS_SHARE: Final = 0.8
 
 
-class PatientConnection(psycopg.Connection[Any]):
-    """A connection that gives the server up when it stays silent for ``patience_seconds``.
+def connect(
+    parameters: Mapping[str, Any], *, patience_seconds: float = 10.0
+) -> psycopg.Connection[Any]:
+    """Open a connection that raises ``OperationalError`` when the server is silent for too long.
 
     A server that hangs, or a host that a firewall cut off, acknowledges what is sent or says
     nothing at all: its own time-outs do not come, and those of TCP come late or never. What was
-    sent may still be carried out. The connection is good for nothing after that, but to be closed.
+    sent may still be carried out. After the error, the connection can only be closed.
     """
+    connection = psycopg.Connection.connect(**parameters, autocommit=True)
+    wait_for_ever = connection.wait
 
-    patience_seconds: float = 10.0
+    def wait(gen: PQGen[Any], *args: Any, **kwargs: Any) -> Any:
+        return wait_for_ever(patient(gen, patience_seconds), *args, **kwargs)
 
-    def wait(self, gen: PQGen[Any], *args: Any, **kwargs: Any) -> Any:
-        """Wait for what ``gen`` waits for. Raises ``OperationalError`` after the patience."""
-        return super().wait(patient(gen, self.patience_seconds), *args, **kwargs)
+    # Not in a subclass: after OpenTelemetry's uninstrument(), connect() ignores subclasses.
+    connection.wait = wait  # type: ignore[method-assign]  # as above
+    return connection
 
 
 def patient(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
@@ -222,7 +227,6 @@ class PostgresPump(OwnConnection):
             parameters.pop(name, None)
         seconds = max(self._patience_ms // 1000, 1)
         parameters.update(
-            autocommit=True,
             application_name=self._application_name,
             connect_timeout=max(seconds, 2),  # libpq knows no shorter one
             keepalives=1,
@@ -232,8 +236,7 @@ class PostgresPump(OwnConnection):
             tcp_user_timeout=self._patience_ms,
             prepare_threshold=None if self._pooler else 0,
         )
-        connection = PatientConnection.connect(**parameters)
-        connection.patience_seconds = self._patience_ms / 1000
+        connection = connect(parameters, patience_seconds=self._patience_ms / 1000)
         connection.prepared_max = 400
         # psycopg numbers prepared statements. Behind a transaction pooler that the settings do not
         # mention, pumps share sessions, and one could run another's statement by the same number.
