@@ -29,12 +29,15 @@ if TYPE_CHECKING:
 logger = SafeLogger("backwave.pump")
 
 FIRST_BACKOFF_SECONDS: Final = 0.5
-MOST_BACKOFF_SECONDS: Final = 10.0
+MOST_BACKOFF_SECONDS: Final = 5.0
 WATCH_SECONDS: Final = 0.05
 #: How long a silent connection is trusted before the server is asked whether it is still there.
 SILENCE_SECONDS: Final = 60.0
 #: How long a hint may take from this process to itself; it takes a millisecond.
 PROBE_SECONDS: Final = 5.0
+#: After a cut, the server waits longer and longer before it sends again what was lost, and new
+#: notifications queue up behind that. So a listener drops a cut connection early.
+_NOTICES_CUTS: Final = {"keepalives_idle": 5, "keepalives_interval": 1, "tcp_user_timeout": 8_000}
 
 
 class PostgresListener:
@@ -203,4 +206,4 @@ def _parameters(using: str) -> dict[str, Any]:
     parameters: dict[str, Any] = wrapper.get_connection_params()
     for own in ("context", "cursor_factory", "prepare_threshold"):
         parameters.pop(own, None)
-    return {**TIMEOUTS, **parameters, **name}
+    return {**TIMEOUTS, **parameters, **_NOTICES_CUTS, **name}

@@ -50,7 +50,7 @@ def test_notifications_arrive_soon_after_the_link_is_back(host, field, own_serve
     with host.cut_off():
         hears("meanwhile")
         passes(15)  # just after TCP has tried again
-    until(lambda: hears("after"), seconds=40)
+    until(lambda: hears("after"), seconds=15)
 
 
 def test_job_on_a_cut_connection_fails_and_no_session_is_left(
