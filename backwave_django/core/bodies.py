@@ -41,19 +41,23 @@ class Bodies:
         """Give each job to a slot, and some of them a process of their own."""
         if not jobs:
             return ()
-        running = self._held.running
-        apart = frozenset(j.lease_id for j in jobs if self._suspicion.holds_for(j, now=now))
+        apart = []
         for job in jobs:
-            running[job.lease_id] = Attempt(job, now)
-            if job.lease_id not in apart:
-                self.began(job.lease_id, now=now)
-        return (c.Execute(jobs=jobs, own_process=apart),)
+            attempt = self._held.running[job.lease_id] = Attempt(job, now)
+            if self._suspicion.holds_for(job, now=now):
+                apart.append(job.lease_id)
+            else:
+                self._start_timeout(attempt, now=now)
+        return (c.Execute(jobs=jobs, own_process=frozenset(apart)),)
 
     def began(self, lease_id: UUID, *, now: datetime) -> None:
         """Let the timeout of a body run from now on."""
-        attempt = self._held.running.get(lease_id)
-        timeout = None if attempt is None else self._timeout_of(attempt.job)
-        if attempt is not None and timeout is not None:
+        if attempt := self._held.running.get(lease_id):
+            self._start_timeout(attempt, now=now)
+
+    def _start_timeout(self, attempt: Attempt, *, now: datetime) -> None:
+        timeout = self._timeout_of(attempt.job)
+        if timeout is not None:
             attempt.timeout_at = now + timeout
             self._look_by(attempt.timeout_at)
 

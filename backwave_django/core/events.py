@@ -351,10 +351,10 @@ def together(events: Iterable[Event]) -> list[Event]:
     hints: dict[DueHinted, None] = {}
     rest: list[Event] = []
     for event in events:
-        if isinstance(event, AttemptEnded):
-            ends.append(event)
-        elif isinstance(event, DueHinted):
+        if isinstance(event, DueHinted):
             hints[event] = None
+        elif isinstance(event, AttemptEnded):
+            ends.append(event)
         elif isinstance(event, ProgressSaved):
             progress.append(event)
         elif event not in rest:

@@ -81,6 +81,7 @@ class Job(models.Model):
         ]
         verbose_name = _("job")
         verbose_name_plural = _("jobs")
+        # Migration 0024 gives PostgreSQL shorter forms of the first three.
         constraints = [
             models.CheckConstraint(name="backwave_job_state", condition=Q(state__in=STATES)),
             models.CheckConstraint(

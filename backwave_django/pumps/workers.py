@@ -101,29 +101,28 @@ class Workers:
 
         The leases in ``own_process`` are to have a process each, whose start is an event too.
         """
-        assignments = [
-            Assignment(job, pump_id=self._pump_id, tell=self._inbox.slip) for job in jobs
-        ]
-        for assignment in assignments if own_process else ():
-            lease_id = assignment.job.lease_id
-            if lease_id in own_process:
-                began = AttemptBegan(lease_id=lease_id)
-                assignment.began = partial(self._inbox.put, began)
-        for assignment in assignments:
-            runs_here = assignment.began is None
-            assignment.is_task = runs_here and self._attempts.are_tasks(assignment.job)
-        self._running.update({each.job.lease_id: each for each in assignments})
-        self._begin_tasks([each for each in assignments if each.is_task])
-        self._begin_on_threads([each for each in assignments if not each.is_task])
+        tasks: list[Assignment] = []
+        others: list[Assignment] = []
+        for job in jobs:
+            assignment = Assignment(job, pump_id=self._pump_id, tell=self._inbox.slip)
+            if own_process and job.lease_id in own_process:
+                assignment.began = partial(self._inbox.put, AttemptBegan(lease_id=job.lease_id))
+            else:
+                assignment.is_task = self._attempts.are_tasks(job)
+            self._running[job.lease_id] = assignment
+            (tasks if assignment.is_task else others).append(assignment)
+        self._begin_tasks(tasks)
+        self._begin_on_threads(others)
 
     def settling(self) -> tuple[int, float]:
         """Return how many bodies are about to end, and how many seconds to give them.
 
         Outcomes are cheaper by the dozen. A batch of brisk bodies that was handed out a moment ago
         will have ended a moment later: what ends first waits for the others, never for long, and
-        never when bodies take a while.
+        never when bodies take a while. A lone job also gets that moment, so that its thread does
+        not have to wait for the pump's before it can start.
         """
-        if self._mean_seconds > _BRISK_SECONDS:
+        if self._mean_seconds > _BRISK_SECONDS and len(self._running) > 1:
             return 0, 0.0
         running = self._running
         left = sum(lease_id in running for lease_id in self._latest)
@@ -221,14 +220,18 @@ class Workers:
 
     def _begin_on_threads(self, assignments: Sequence[Assignment]) -> None:
         self._latest = tuple(each.job.lease_id for each in assignments)
-        patience = _PATIENCE_SECONDS + 2 * self._mean_seconds * len(assignments)
+        brisk = self._mean_seconds <= _BRISK_SECONDS
+        patience = _PATIENCE_SECONDS + (2 * self._mean_seconds * len(assignments) if brisk else 0)
         self._settled_at = time.perf_counter() + min(patience, _MOST_PATIENCE_SECONDS)
-        self._handout.put(assignments, in_a_row=self._mean_seconds <= _BRISK_SECONDS)
-        while len(self._threads) < min(self._size, self._on_threads()) and self._start():
+        self._handout.put(assignments, in_a_row=brisk)
+        while self._lacks_threads() and self._start():
             continue
 
-    def _on_threads(self) -> int:
-        return sum(not each.is_task for each in tuple(self._running.values()))
+    def _lacks_threads(self) -> bool:
+        threads = len(self._threads)
+        if threads >= min(self._size, len(self._running)):
+            return False
+        return threads < sum(not each.is_task for each in tuple(self._running.values()))
 
     async def _arun(self, assignment: Assignment) -> None:
         self._end(assignment, await self._attempts.arun(assignment))

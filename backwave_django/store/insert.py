@@ -68,6 +68,9 @@ def insert_plain(session: Session, jobs: Sequence[NewJob]) -> list[datetime]:
     Return when each of them was inserted, by the database's clock.
     """
     now = session.present()
+    if len(jobs) == 1 and now is None:  # what most requests do, so it takes the shortest way
+        row = _row(jobs[0], now=None)
+        return [session.executor.fetch(_alone(_given([row])), row)[0].created_at]
     created = _insert(session, [_row(job, now=now) for job in jobs], keyed=False)
     return [created[job.id] for job in jobs]
 
@@ -141,9 +144,9 @@ def insert_one_by_one(
     """Insert rows in plain SQL; return when, for the ids of those whose unique keys were free."""
     executor = session.executor
     given = _given(rows)
-    statement = _one(given, keyed=keyed)
-    if keyed or "created_at" not in given:
-        return dict(new for row in rows for new in executor.fetch(statement, row))
+    statement = _one(given)
+    if keyed:
+        return dict(new for row in rows for new in executor.fetch(_keyed(statement.text), row))
     if len(rows) == 1:
         executor.execute(statement, rows[0])
     else:
@@ -159,8 +162,13 @@ def _given(rows: Iterable[NewRow]) -> tuple[str, ...]:
 
 
 @cache
-def _one(given: tuple[str, ...], *, keyed: bool) -> Statement[_New]:
-    """Return the statement for one row, which answers with what the caller cannot know.
+def _alone(given: tuple[str, ...]) -> Statement[_Moment]:
+    return Statement(_one(given).text + "\nRETURNING created_at", _Moment)
+
+
+@cache
+def _one(given: tuple[str, ...]) -> Statement[Any]:
+    """Return the statement for one row.
 
     On Django's connection it is read and planned for each enqueue, so it names what there is to
     insert, and leaves the rest to be NULL.
@@ -173,13 +181,10 @@ def _one(given: tuple[str, ...], *, keyed: bool) -> Statement[_New]:
     _without_null(values)
     values.setdefault("created_at", "{now}")
     values.setdefault("due_at", values["created_at"])
-    text = (
+    return Statement(
         f"INSERT INTO {{job}} ({', '.join(values)}, run, spent, pending_parents)\n"
         f"VALUES ({', '.join(values.values())}, 0, 0, 0)"
     )
-    if keyed:
-        text += _IF_FREE
-    return Statement(text + _RETURNING if keyed or "created_at" not in given else text, _New)
 
 
 def _without_null(values: dict[str, str]) -> None:

@@ -91,7 +91,7 @@ class DjangoExecutor:
         """Call ``callback`` after the caller's transaction, or now if there is none."""
         wrapper = connections[self.using]
         if wrapper.in_atomic_block or wrapper.get_autocommit():
-            transaction.on_commit(callback, using=self.using, robust=True)
+            wrapper.on_commit(callback, robust=True)
         else:
             # Django does not tell when a transaction ends that was begun by turning autocommit off.
             # What the callback sends to other processes, the server delivers at the commit.

@@ -34,11 +34,11 @@ def test_job_is_recovered_from_a_pump_that_is_frozen_in_its_heartbeat(
     executor: Any = frozen.executor
     run = executor._run
 
-    def freeze(cursor: object, statement: object, parameters: object) -> None:
+    def freeze(statement: object, parameters: object, *, place: int = 0) -> object:
         if statement is SEEN:
             until(is_locked)
             until(lambda: other.expire_leases(limit=1, now=T0 + HOUR).count, seconds=20)
-        run(cursor, statement, parameters)
+        return run(statement, parameters, place=place)
 
     monkeypatch.setattr(executor, "_run", freeze)
     with pytest.raises(StoreUnavailable):

@@ -1,6 +1,6 @@
 """What PostgreSQL is sent is what was reviewed: the hot statements, as files of SQL.
 
-A pump's turn sends ``report.sql`` and ``claim.sql`` together. With ``BACKWAVE_GOLDEN=renew`` in the
+A pump's turn sends ``report.sql`` and a claim together. With ``BACKWAVE_GOLDEN=renew`` in the
 environment, this test writes the files anew.
 """
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from backwave_django.store.claim.postgresql import CLAIM, LEASE
+from backwave_django.store.claim.postgresql import CLAIM, CLAIM_IN_ONE, LEASE
 from backwave_django.store.claim.survey import PLAIN
 from backwave_django.store.databases import DATABASES
 from backwave_django.store.report.postgresql import REPORT
@@ -18,6 +18,7 @@ from backwave_django.store.upkeep.heartbeat import NEWS, OWNED, RENEW, SEEN
 GOLDEN = Path(__file__).parent / "golden"
 HOT = {
     "claim": (CLAIM,),
+    "claim_in_one_lane": (CLAIM_IN_ONE,),
     "claim_under_limits": (LEASE,),
     "heartbeat": (RENEW, SEEN, OWNED, NEWS),
     "report": (REPORT,),

@@ -159,7 +159,7 @@ MUTATIONS = (
     Mutation(
         "a claim waits for rows that others hold",
         checks.claim_steps_over_a_held_row,
-        (Swap(r"FOR UPDATE SKIP LOCKED\) j", "FOR UPDATE) j"),),
+        (Swap(r"(LIMIT %\(size\)s FOR UPDATE) SKIP LOCKED", r"\1"),),
     ),
     Mutation(
         "a report waits for leases that others hold",

@@ -56,8 +56,22 @@ pick AS MATERIALIZED (
       AND b.priority = lane.priority AND b.due_at <= %(now)s
       AND (b.due_at, b.id) >= (lane.floor_due, lane.floor_id)
       AND (b.deadline IS NULL OR b.deadline > %(now)s)
-      AND (b.wire_name || ' ' || b.payload_version) <> ALL (%(others)s::text[])
+      AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
     ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED) j LIMIT %(size)s),
+"""
+#: The same for one lane, which most claims have. Without arrays, a job starts sooner.
+_PICK_IN_ONE: Final = """
+WITH pick AS MATERIALIZED (
+  SELECT b.id, 1 AS ord, gen_random_uuid() AS lease_id FROM {job} b
+  WHERE b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = %(queue)s::text
+    AND b.priority = %(priority)s::smallint AND b.due_at <= %(now)s
+    AND (b.due_at, b.id) >= (%(floor)s::timestamptz, %(floor_id)s::uuid)
+    AND (b.deadline IS NULL OR b.deadline > %(now)s)
+    AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
+    AND NOT EXISTS (SELECT FROM {queue} q WHERE q.name = %(queue)s::text AND (q."window" IS NULL
+      AND (NOT q.paused OR q.paused_until <= %(now)s)) IS NOT TRUE)
+    AND NOT EXISTS (SELECT FROM {limit} c WHERE c.key = {key_of:%(queue)s::text})
+  ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED),
 """
 #: For jobs under limits, which were picked and locked one lane at a time.
 _PICKED: Final = """
@@ -70,10 +84,14 @@ claimed AS (  -- the numbers that govern an attempt are the job's own, its type'
   UPDATE {job} j SET state = 'leased', run = LEAST(j.run, 2147483646) + 1,
     max_attempts = COALESCE(j.own_attempts, split_part(
       COALESCE({policy:j.own_retry}, %(own)s::jsonb ->> j.wire_name, %(retry)s), ';', 1)::int),
-    at_most_once = j.wire_name = ANY (%(once)s::text[])
+    at_most_once = (j.wire_name = ANY (%(once)s::text[])) IS TRUE
   FROM pick WHERE j.id = pick.id AND j.id = ANY (ARRAY(SELECT p.id FROM pick p))
-  RETURNING j.*, pick.lease_id, pick.ord, j.max_attempts || substring(
-    COALESCE({policy:j.own_retry}, %(own)s::jsonb ->> j.wire_name, %(retry)s) FROM ';.*') AS retry),
+  RETURNING pick.lease_id, pick.ord, j.id, j.wire_name, j.queue, j.run, j.spent, j.payload,
+    j.payload_version, j.tags, j.due_at, j.deadline, j.limit_key, j.unroutable_since, j.schedule,
+    j.scheduled_for, j.workflow, j.trace, j.created_at, j.own_timeout_seconds, j.priority, j.lost,
+    j.crashed, j.at_most_once, j.max_attempts || ltrim(
+      COALESCE({policy:j.own_retry}, %(own)s::jsonb ->> j.wire_name, %(retry)s), '0123456789'
+    ) AS retry),
 leased AS (
   INSERT INTO {lease} (id, job_id, queue, limit_key, pump_id, run, acquired_at, expires_at,
     cancel_requested, retry)
@@ -86,6 +104,7 @@ SELECT lease_id, id AS job_id, wire_name, queue, run, spent, payload, payload_ve
 FROM claimed ORDER BY ord, due_at, id
 """
 CLAIM: Final = Statement(_PICK + _LEASE, Claimed)
+CLAIM_IN_ONE: Final = Statement(_PICK_IN_ONE + _LEASE, Claimed)
 LEASE: Final = Statement(_PICKED + _LEASE, Claimed)
 
 
@@ -114,17 +133,25 @@ def claim(
 def claim_query(
     session: Session, request: ClaimRequest, lanes: Sequence[Lane], limit: int, *, now: datetime
 ) -> Query:
-    """Return the statement with its lanes, one array for each column."""
+    """Return the statement for ``lanes``, with its parameters."""
     memory = session.memory(LaneMemory)
+    parameters = {
+        "size": limit,
+        "others": session.memory(LeftToOthers).by(request.pump_id, now=now) or None,
+        **_lease_parameters(request, now=now),
+    }
+    if len(lanes) == 1:
+        (lane,) = lanes
+        due, job_id = memory.floor(lane)
+        parameters.update(queue=lane.queue, priority=lane.priority, floor=due, floor_id=job_id)
+        return CLAIM_IN_ONE, parameters
     floors = [memory.floor(lane) for lane in lanes]
     return CLAIM, {
         "queues": [lane.queue for lane in lanes],
         "priorities": [lane.priority for lane in lanes],
         "floors": [due for due, _ in floors],
         "floor_ids": [job_id for _, job_id in floors],
-        "size": limit,
-        "others": session.memory(LeftToOthers).by(request.pump_id, now=now),
-        **_lease_parameters(request, now=now),
+        **parameters,
     }
 
 
@@ -164,13 +191,14 @@ def _leased(session: Session, rows: Sequence[Claimed]) -> list[LeasedJob]:
 
 
 def _lease_parameters(request: ClaimRequest, *, now: datetime) -> dict[str, Any]:
+    """Return the values of ``_LEASE``. Empty ones are NULL, which the server need not parse."""
     return {
         "now": now,
         "expires": now + request.lease_duration,
         "pump": request.pump_id,
         "retry": request.retries.default.encode(),
-        "own": _own_policies(request.retries),
-        "once": list(request.retries.at_most_once),
+        "own": _own_policies(request.retries) if request.retries.own else None,
+        "once": list(request.retries.at_most_once) or None,
     }
 
 

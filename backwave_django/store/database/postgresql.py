@@ -48,6 +48,7 @@ _RELAX: Final = (
     "SELECT set_config(s.name, s.reset_val, true) FROM pg_settings s WHERE s.name = ANY($1)"
 )
 _DJANGO_ONLY: Final = ("context", "cursor_factory", "prepare_threshold", "pool")
+_MOST_STATEMENTS: Final = 400
 _SHORTEST_WAIT_MS: Final = 100
 _LONGEST_WAIT_MS: Final = 2**31 - 1
 _HAS_TRANSACTION_TIMEOUT: Final = 170_000
@@ -118,8 +119,9 @@ class PostgresPump(OwnConnection):
         self._pooler = pooler
         self._connection: psycopg.Connection[Any] | None = None
         self._cursor: psycopg.Cursor[Any] | None = None
-        #: For the second statement of a pipeline, and those after it.
-        self._cursors: list[psycopg.Cursor[Any]] = []
+        #: By statement and place in a pipeline. A cursor that repeats its statement keeps its
+        #: converters, where psycopg would otherwise build one for each parameter and column.
+        self._cursors: dict[tuple[Statement[Any], int], psycopg.Cursor[Any]] = {}
         self.values = Values()
 
     def command(self, text: str) -> object:
@@ -136,27 +138,19 @@ class PostgresPump(OwnConnection):
         if self._pooler and not self._inside:
             with self.transaction():
                 return self.fetch(statement, parameters)
-        cursor = self._cursor or self._open()
-        self._run(cursor, statement, parameters)
-        return self.values.rows(statement, cursor)
+        return self.values.rows(statement, self._run(statement, parameters))
 
     def fetch_all(self, *queries: Query) -> list[list[Any]]:
         """Run statements in order, in one round trip and at one commit; return the rows of each."""
         if self._pooler or self._inside or not psycopg.Pipeline.is_supported():
             with self.transaction():
                 return [self.fetch(*query) for query in queries]
-        first = self._open()
-        assert self._connection is not None
-        while len(self._cursors) < len(queries) - 1:
-            self._cursors.append(_cursor(self._connection))
-        cursors = [first, *self._cursors]
         # Between two syncs the server makes all statements one transaction.
-        with self._connection.pipeline():
-            for cursor, query in zip(cursors, queries, strict=False):
-                self._run(cursor, *query)
+        with self._open().connection.pipeline():
+            cursors = [self._run(*query, place=place) for place, query in enumerate(queries)]
         return [
             self.values.rows(statement, cursor)
-            for cursor, (statement, _) in zip(cursors, queries, strict=False)
+            for cursor, (statement, _) in zip(cursors, queries, strict=True)
         ]
 
     def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
@@ -164,9 +158,7 @@ class PostgresPump(OwnConnection):
         if self._pooler and not self._inside:
             with self.transaction():
                 return self.execute(statement, parameters)
-        cursor = self._cursor or self._open()
-        self._run(cursor, statement, parameters)
-        return cursor.rowcount
+        return self._run(statement, parameters).rowcount
 
     def execute_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
@@ -192,14 +184,16 @@ class PostgresPump(OwnConnection):
                 connection.close()
 
     def _run(
-        self,
-        cursor: psycopg.Cursor[Any],
-        statement: Statement[Any],
-        parameters: Mapping[str, object],
-    ) -> None:
+        self, statement: Statement[Any], parameters: Mapping[str, object], *, place: int = 0
+    ) -> psycopg.Cursor[Any]:
+        cursor = self._cursors.get((statement, place))
+        if cursor is None:
+            if len(self._cursors) >= _MOST_STATEMENTS:
+                self._cursors.clear()
+            cursor = self._cursors[statement, place] = _cursor(self._open().connection)
         reading = statement.on(self.database)
         values = [parameters[name] for name in reading.names]
-        cursor.execute(
+        return cursor.execute(
             reading.numbered, [array(each) if type(each) is list else each for each in values]
         )
 
@@ -237,7 +231,7 @@ class PostgresPump(OwnConnection):
             prepare_threshold=None if self._pooler else 0,
         )
         connection = connect(parameters, patience_seconds=self._patience_ms / 1000)
-        connection.prepared_max = 400
+        connection.prepared_max = _MOST_STATEMENTS
         # psycopg numbers prepared statements. Behind a transaction pooler that the settings do not
         # mention, pumps share sessions, and one could run another's statement by the same number.
         connection._prepared._prepared_idx = randbits(63)  # noqa: SLF001 - there is no other way

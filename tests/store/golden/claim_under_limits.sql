@@ -6,10 +6,14 @@ claimed AS (
   UPDATE "backwave_job" j SET state = 'leased', run = LEAST(j.run, 2147483646) + 1,
     max_attempts = COALESCE(j.own_attempts, split_part(
       COALESCE(substring(j.own_retry FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})'), %(own)s::jsonb ->> j.wire_name, %(retry)s), ';', 1)::int),
-    at_most_once = j.wire_name = ANY (%(once)s::text[])
+    at_most_once = (j.wire_name = ANY (%(once)s::text[])) IS TRUE
   FROM pick WHERE j.id = pick.id AND j.id = ANY (ARRAY(SELECT p.id FROM pick p))
-  RETURNING j.*, pick.lease_id, pick.ord, j.max_attempts || substring(
-    COALESCE(substring(j.own_retry FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})'), %(own)s::jsonb ->> j.wire_name, %(retry)s) FROM ';.*') AS retry),
+  RETURNING pick.lease_id, pick.ord, j.id, j.wire_name, j.queue, j.run, j.spent, j.payload,
+    j.payload_version, j.tags, j.due_at, j.deadline, j.limit_key, j.unroutable_since, j.schedule,
+    j.scheduled_for, j.workflow, j.trace, j.created_at, j.own_timeout_seconds, j.priority, j.lost,
+    j.crashed, j.at_most_once, j.max_attempts || ltrim(
+      COALESCE(substring(j.own_retry FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})'), %(own)s::jsonb ->> j.wire_name, %(retry)s), '0123456789'
+    ) AS retry),
 leased AS (
   INSERT INTO "backwave_lease" (id, job_id, queue, limit_key, pump_id, run, acquired_at, expires_at,
     cancel_requested, retry)
