@@ -3,7 +3,8 @@
 Arguments are handed to pytest, except these:
 
 - ``--database sqlite|postgresql`` uses only one database.
-- ``--quick`` leaves out what takes long, and uses SQLite unless you name a database.
+- ``--short`` leaves out real processes and searches through many cases.
+- ``--quick`` leaves out more, to end within a minute. It uses SQLite unless you name a database.
 - ``--all`` runs each test on both. Otherwise, only the tests of the store and of the pumps do, and
   each of the others runs on one of them.
 
@@ -30,6 +31,8 @@ DATABASES = tuple(TITLES)
 TIMEOUT_SECONDS = 180
 #: Set in the environment of runs that share the tests.
 SHARES = "TESTS_SHARE_DATABASES"
+#: Set in the environment of a quick run.
+QUICK = "TESTS_QUICK"
 WORKERS = 3
 
 # What touches no database needs no second run.
@@ -43,7 +46,7 @@ DATABASE_FREE = (
     "tests/test_tidy.py",
 )
 
-# A quick run leaves out real processes, and searches through many cases: most of the time, and few
+# A short run leaves out real processes, and searches through many cases: most of the time, and few
 # of the mistakes of a day.
 LONG = (
     "tests/admin/test_addresses.py",
@@ -75,6 +78,18 @@ LONG = (
     "tests/torture",
 )
 
+# A quick run also leaves these out. Of the admin, it keeps the test that opens every page.
+NOT_QUICK = (
+    *(
+        f"tests/admin/{path.name}"
+        for path in ROOT.glob("tests/admin/test_*.py")
+        if path.name != "test_permissions.py"
+    ),
+    "tests/conformance/test_dependencies.py",
+    "tests/conformance/test_races.py",
+    "tests/pumps/test_event_loop.py",
+    "tests/test_migrations.py",
+)
 
 # What databases do in their own way.
 ON_BOTH = (
@@ -91,16 +106,20 @@ def main(arguments: Sequence[str]) -> int:
         prog="python -m tests", description=__doc__, allow_abbrev=False
     )
     parser.add_argument("--database", choices=DATABASES, action="append")
+    parser.add_argument("--short", action="store_true")
     parser.add_argument("--quick", action="store_true")
     parser.add_argument("--all", action="store_true")
     options, rest = parser.parse_known_args(arguments)
     databases = options.database or (("sqlite",) if options.quick else DATABASES)
     # Named tests run on both, for whoever works on them.
     shares = len(databases) > 1 and not options.all and not any(map(_names_tests, rest))
+    too_long = LONG + NOT_QUICK if options.quick else LONG if options.short else ()
+    if options.quick:
+        os.environ[QUICK] = "yes"
     results: dict[str, tuple[int, float]] = {}
     for database in databases:
         started = time.perf_counter()
-        ignored = (LONG if options.quick else ()) + (DATABASE_FREE if results else ())
+        ignored = too_long + (DATABASE_FREE if results else ())
         _say(f"\n{TITLES[database]}\n{'=' * len(TITLES[database])}")
         with _url_of(database) as url:
             code = _pytest(rest, ignored=ignored, url=url, shares=shares)

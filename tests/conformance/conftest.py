@@ -1,5 +1,6 @@
 """Which stores the clauses are checked against."""
 
+import os
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -7,6 +8,7 @@ from django.db import connection
 
 from backwave_django.core.contract import Store, StoreSettings
 from backwave_django.store.store import DatabaseStore
+from tests.__main__ import QUICK
 from tests.conformance.subjects import Subject, django_subject, memory_subject, pump_subject
 from tests.memory import Snapshot
 
@@ -35,7 +37,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     about_databases = metafunc.definition.get_closest_marker("on_databases") is not None
     names = [] if about_databases else ["memory"]
     if not (about_locks and connection.vendor == "sqlite"):
-        names += ["django", "pump"]
+        names += ["pump"] if QUICK in os.environ else ["django", "pump"]
     kinds = [
         pytest.param(name, marks=[] if name == "memory" else [ON_A_DATABASE]) for name in names
     ]
