@@ -7,6 +7,8 @@ OpenTelemetry's conventions for messaging. Payloads and the messages of exceptio
 from __future__ import annotations
 
 import sys
+import threading
+from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
 logger = SafeLogger("backwave.job")
 
 _SCHEMA: Final = "https://opentelemetry.io/schemas/1.45.0"
+_FLUSH_SECONDS: Final = 2.0
 _HEADER: Final = "traceparent"
 _QUEUE: Final = "messaging.destination.name"
 
@@ -62,7 +65,7 @@ def send(
         record_exception=False,
         set_status_on_exception=False,
     ) as span:
-        trace = _current()
+        trace = current()
         try:
             answers = insert([replace(job, trace=trace) for job in jobs])
         except BaseException as error:
@@ -85,7 +88,7 @@ def created(job: NewJob) -> NewJob:
     try:
         name = f"create {job.queue}"
         with tracer.start_as_current_span(name, kind=SpanKind.PRODUCER, attributes=given):
-            return replace(job, trace=_current())
+            return replace(job, trace=current())
     except Exception:  # a project's sampler must not halt a pump
         logger.exception("could not trace a job of schedule %s", job.schedule)
         return job
@@ -126,7 +129,7 @@ def mark_failed(span: Span, error: str) -> None:
     span.set_status(StatusCode.ERROR)
 
 
-def _current() -> str | None:
+def current() -> str | None:
     """Return the current span as jobs keep it."""
     from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415 - see above
 
@@ -135,10 +138,30 @@ def _current() -> str | None:
     return carrier.get(_HEADER)
 
 
-def context_of(job: LeasedJob) -> Context:
-    """Return the context in which ``job`` was enqueued; an empty one if that is not known."""
+def context_of(span: str | None) -> Context:
+    """Return the context of a span as ``current`` wrote it; an empty one for anything else."""
     from opentelemetry.context import Context  # noqa: PLC0415 - see above
     from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415 - see above
 
-    carrier = {_HEADER: job.trace or ""}
+    carrier = {_HEADER: span or ""}
     return tracecontext.TraceContextTextMapPropagator().extract(carrier, Context())
+
+
+def follow(span: str | None) -> None:
+    """Make this thread's next spans children of one that another process has begun."""
+    if span is not None:
+        from opentelemetry.context import attach  # noqa: PLC0415 - see above
+
+        attach(context_of(span))
+
+
+def flush() -> None:
+    """Wait until spans are exported, for 2 s at most. ``os._exit()`` would lose them."""
+    api = sys.modules.get("opentelemetry.trace")
+    export = api and getattr(api.get_tracer_provider(), "force_flush", None)
+    if export:
+        # On a thread, because the SDK ignores its timeout while a collector does not answer.
+        thread = threading.Thread(target=export, name="backwave-spans", daemon=True)
+        with suppress(RuntimeError):  # a job has left no memory for a thread
+            thread.start()
+            thread.join(_FLUSH_SECONDS)

@@ -197,7 +197,10 @@ class Attempts:
         event, signals = None, assignment.signals
         assignment.began_at = self._clock.now()
         if self._own_process and not (signals.stopping or signals.cancel_reason):
-            event = self._own_process(assignment)
+            context = Context()
+            for observer in self._observers[1:]:  # the process of the attempt will log it
+                context.run(observer.began, assignment.job)
+            event = context.run(self._own_process, assignment)
             self._progress.forget(assignment.job.lease_id)
         if event is None:
             began()

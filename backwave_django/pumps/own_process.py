@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from django.utils.autoreload import get_child_arguments
 
+from backwave_django import telemetry
 from backwave_django.core import events as e
 from backwave_django.core.checkpoints import Setbacks
 from backwave_django.core.commands import CancelReason
@@ -88,6 +89,7 @@ class OwnProcesses:
             Line(talk).tell(
                 job=job_fields(assignment.job),
                 group=group,
+                span=telemetry.current() if telemetry.get_tracer() else None,
                 pump_id=assignment.pump_id,
                 now=clock.now(),
                 mark=clock.mark(),

@@ -1,8 +1,9 @@
 """The process that forks a child for each attempt that has one to itself.
 
 It has set up Django, has opened nothing, and has one thread: a fork copies no other thread, and the
-locks that those hold would never open again. It alone ends and reaps its children, so that no
-signal meets another process. When its pump is gone, so are all of them.
+locks that those hold would never open again. Only threads that are made for forks may run beside
+it. It alone ends and reaps its children, so that no signal meets another process. When its pump is
+gone, so are all of them.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from uuid import UUID
 
 from django.db import connections
 
+from backwave_django import telemetry
 from backwave_django.core.commands import CancelReason
 from backwave_django.jobs.registry import registry
 from backwave_django.logs import SafeLogger
@@ -46,6 +48,8 @@ if TYPE_CHECKING:
 
 _LISTEN_SECONDS: Final = 0.2
 _FILES: Final = 3
+#: How the names of OpenTelemetry's threads begin. It renews them and their locks after a fork.
+_MADE_FOR_FORKS: Final = "Otel"
 _PR_SET_PDEATHSIG: Final = 1
 
 
@@ -78,6 +82,7 @@ def serve(descriptor: int, *, plan: NodePlan, config: Config) -> None:
         with _Listening(line, assignment, progress) as listening:
             listening.obey(*since)
             attempts.warm()
+            telemetry.follow(said.get("span"))
             _limit_memory(assignment.job.wire_name)
             event = attempts.run(assignment)
         line.tell(event=event_fields(event))
@@ -119,7 +124,8 @@ class _Template:
             return
         talk, life = (socket.socket(fileno=each) for each in files[:2])
         with talk, os.fdopen(files[2], "wb") as trace:
-            others = [each.name for each in threading.enumerate()[1:]]
+            names = [each.name for each in threading.enumerate()[1:]]
+            others = [name for name in names if not name.startswith(_MADE_FOR_FORKS)]
             if others:
                 Line(life).tell(
                     refused="jobs cannot have a process of their own, because the project starts "
@@ -164,6 +170,7 @@ class _Template:
                 self._run(line, *found)
             logging.shutdown()
             error_reports.flush()
+            telemetry.flush()
             sys.stdout.flush()
             sys.stderr.flush()
         except BaseException:

@@ -5,14 +5,12 @@ from __future__ import annotations
 from functools import wraps
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from backwave_django.core import events as e
 from backwave_django.core.outcomes import OutcomeKind
 from backwave_django.logs import SafeLogger
 from backwave_django.telemetry import attributes, context_of, get_tracer, mark_failed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from datetime import datetime
     from uuid import UUID
 
     from opentelemetry.trace import Span, Tracer
@@ -60,7 +58,8 @@ class Tracing:
             return
         from opentelemetry import context, trace  # noqa: PLC0415 - optional
 
-        span = self._spans[job.lease_id] = self._begin(tracer, job)
+        # An attempt that could not get a process of its own begins again on a thread.
+        span = self._spans[job.lease_id] = self._spans.get(job.lease_id) or self._begin(tracer, job)
         context.attach(trace.set_span_in_context(span))
 
     @_harmless
@@ -70,14 +69,6 @@ class Tracing:
         if span is not None:
             _describe(span, end)
             span.end()
-            return
-        tracer = get_tracer()
-        never_began = isinstance(end.event, e.AttemptReleased) and not end.event.ran
-        if tracer is not None and not never_began:
-            # It ran in a process of its own, which has told nothing until now.
-            span = self._begin(tracer, end.job, at=_nanoseconds(end.started_at))
-            _describe(span, end)
-            span.end(_nanoseconds(end.finished_at))
 
     @_harmless
     def discarded(self, job: LeasedJob) -> None:
@@ -87,17 +78,16 @@ class Tracing:
             mark_failed(span, "lease_lost")
             span.end()
 
-    def _begin(self, tracer: Tracer, job: LeasedJob, *, at: int | None = None) -> Span:
+    def _begin(self, tracer: Tracer, job: LeasedJob) -> Span:
         from opentelemetry import trace  # noqa: PLC0415 - optional
 
-        enqueued = context_of(job)
+        enqueued = context_of(job.trace)
         sent = trace.get_current_span(enqueued).get_span_context()
         return tracer.start_span(
             f"process {job.queue}",
             context=enqueued,
             kind=trace.SpanKind.CONSUMER,
             links=[trace.Link(sent)] if sent.is_valid else [],
-            start_time=at,
             attributes=attributes("process", [job])
             | {
                 "messaging.message.id": str(job.job_id),
@@ -113,7 +103,3 @@ def _describe(span: Span, end: AttemptEnd) -> None:
     if end.kind not in _GOOD:
         failure = getattr(end.event, "failure", None)
         mark_failed(span, failure.error_class if failure else end.kind.value)
-
-
-def _nanoseconds(instant: datetime) -> int:
-    return int(instant.timestamp() * 1e9)

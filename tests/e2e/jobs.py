@@ -34,3 +34,9 @@ def fatal() -> None:
 def late(ctx: backwave.JobContext = backwave.context()) -> None:
     """Exceed the timeout, and end without an exception."""
     ctx.wait(timedelta(minutes=1))
+
+
+@backwave.job("watched.sender", retry=ONCE, own_process=True)
+def sender() -> None:
+    """Enqueue a job that ends its process."""
+    fatal.enqueue()

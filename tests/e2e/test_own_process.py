@@ -1,8 +1,11 @@
 """Attempts that have a process to themselves."""
 
+import json
+
 from django.contrib.auth.models import Group
 
 from backwave_django.models import Job, Lease, Outcome
+from tests.e2e.jobs import sender
 from tests.e2e.processes import await_death
 from tests.fieldapp import jobs
 
@@ -43,3 +46,17 @@ def test_attempt_in_its_own_process_sees_that_its_lease_is_renewed(field):
     handle = jobs.careful.enqueue()
     field.runpumps(HEARTBEAT_INTERVAL=0.3)
     field.until(lambda: handle.refresh().state == "succeeded")
+
+
+def test_attempts_keep_their_own_process_and_their_trace_with_opentelemetry(field):
+    sender.enqueue()
+    environ = {"DJANGO_SETTINGS_MODULE": "tests.e2e.traced_settings", "FIELD_APPS": "tests.e2e"}
+    process = field.runpumps("--max-jobs", "2", environ=environ)
+    assert process.wait() == 0, process.log
+    lines = [line for line in process.log.splitlines() if line.startswith("span ")]
+    spans = [json.loads(line.removeprefix("span ")) for line in lines]
+    first, sent, second = sorted(spans, key=lambda span: span["start_time"])
+    assert (sent["name"], sent["parent_id"]) == ("send default", first["context"]["span_id"])
+    assert second["parent_id"] == sent["context"]["span_id"]
+    outcomes = [span["attributes"]["backwave.outcome"] for span in (first, second)]
+    assert outcomes == ["succeeded", "crashed"]

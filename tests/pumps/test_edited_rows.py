@@ -1,8 +1,10 @@
 """People set jobs back by hand, or save an instance that they read before the job ran."""
 
 import pytest
+from django.contrib.auth.models import Group
 from django.utils import timezone
 
+import backwave_django as backwave
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.store import default_store
 from tests.builders import claim_request
@@ -31,3 +33,18 @@ def test_ended_job_that_is_overwritten_runs_again_and_halts_no_pump(caplog):
         until(lambda: Outcome.objects.count() == 2 or "halted" in caplog.text)
     assert "halted" not in caplog.text
     assert Job.objects.values_list("state", "run").get() == ("succeeded", 2)
+
+
+@backwave.job("edited.write", atomic=True, retry=backwave.Retry(initial=0))
+def write() -> None:
+    Group.objects.create(name=str(Group.objects.count()))
+
+
+def test_atomic_job_that_is_overwritten_fails_once_and_then_runs_again(caplog):
+    stale = Job.objects.get(pk=write.enqueue().id)
+    with RunningNode():
+        until(Outcome.objects.exists)
+        stale.save()
+        until(lambda: Job.objects.get().terminal_at or "halted" in caplog.text)
+    kinds = list(Outcome.objects.order_by("run").values_list("kind", flat=True))
+    assert (kinds, Group.objects.count()) == (["succeeded", "failed", "succeeded"], 2)

@@ -17,16 +17,13 @@ from opentelemetry.sdk.trace.sampling import Decision, StaticSampler
 import backwave_django as backwave
 from backwave_django.core.commands import CancelReason
 from backwave_django.core.events import AttemptSucceeded
-from backwave_django.core.outcomes import OutcomeKind
 from backwave_django.jobs.actors import actor_of
 from backwave_django.jobs.observers import Observers, observers
 from backwave_django.jobs.registry import registry
 from backwave_django.models import Job
-from backwave_django.pumps.activity import AttemptEnd
 from backwave_django.pumps.attempts import Assignment
 from backwave_django.pumps.tracing import Tracing
 from backwave_django.store import default_store
-from tests.builders import T0
 from tests.factories import ScheduleFactory
 from tests.pumps.attempting import Bench, body_of, leased
 from tests.pumps.running import RunningNode
@@ -103,13 +100,6 @@ def test_attempts_that_lose_their_lease_or_time_out_end_their_spans_once(spans):
         bench.attempts.run(lost)
         bench.attempts.run(late)
     assert [span.attributes["error.type"] for span in spans()] == ["lease_lost", "timed_out"]
-
-
-def test_attempts_in_a_process_of_their_own_have_a_span_as_long_as_they_took(spans):
-    end = AttemptEnd(leased("tracing.apart"), OutcomeKind.CRASHED, T0, T0 + timedelta(seconds=2))
-    Tracing(group="test").ended(end)
-    (span,) = spans()
-    assert (span.end_time - span.start_time, span.attributes["error.type"]) == (2e9, "crashed")
 
 
 def test_jobs_succeed_although_a_sampler_is_broken(monkeypatch, caplog):
