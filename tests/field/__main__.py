@@ -3,7 +3,7 @@
 ``soak --minutes N``: pumps under load, with others that come, go and are killed; a report of what
 grows. ``mixed``: what a long body costs the short ones beside it. ``hints``: what wake-up hints
 cost those who enqueue. ``failing``: what failures cost. ``flood``: what forged notifications cost.
-Each takes ``--database postgresql|sqlite``.
+``large``: what large tables cost. Each takes ``--database postgresql|sqlite``.
 """
 
 import argparse
@@ -16,13 +16,13 @@ from tests.field.stage import stage
 def main(arguments: Sequence[str]) -> int:
     """Run one command; return its exit code."""
     parser = argparse.ArgumentParser(prog="python -m tests.field", description=__doc__)
-    parser.add_argument("command", choices=["soak", "mixed", "failing", "flood", "hints"])
+    parser.add_argument("command", choices=["soak", "mixed", "failing", "flood", "hints", "large"])
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--database", choices=["postgresql", "sqlite"], default="postgresql")
     options = parser.parse_args(arguments)
     with stage(options.database, settings={"track_commit_timestamp": "on"}) as directory:
         # Only now: they import models, and Django was just set up.
-        from tests.field import measures, soak  # noqa: PLC0415 - see above
+        from tests.field import large, measures, soak  # noqa: PLC0415 - see above
 
         if options.command == "soak":
             return soak.run(directory, seconds=options.minutes * 60)
@@ -32,6 +32,8 @@ def main(arguments: Sequence[str]) -> int:
             return measures.failing(directory)
         if options.command == "flood":
             return measures.flood(directory)
+        if options.command == "large":
+            return large.run(directory)
         return measures.hints()
 
 

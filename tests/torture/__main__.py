@@ -31,6 +31,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--seconds", type=float, help="instead of minutes")
     parser.add_argument("--seed", type=int, help="of the first run (default: by the clock)")
     parser.add_argument("--pumps", type=int, default=4, help="processes (default: 4)")
+    parser.add_argument("--parents", type=int, default=0, help="more, with --processes 2 each")
     parser.add_argument("--enqueuers", type=int, default=2, help="processes (default: 2)")
     parser.add_argument("--operators", type=int, default=1, help="processes (default: 1)")
     parser.add_argument("--no-faults", action="store_true", help="let everybody live")
@@ -83,6 +84,7 @@ def _one(options: argparse.Namespace, *, seed: int, seconds: float) -> int:
             seed=seed,
             seconds=seconds,
             pumps=options.pumps,
+            parents=options.parents,
             enqueuers=options.enqueuers,
             operators=options.operators,
             torment=not options.no_faults,

@@ -99,11 +99,11 @@ def _be_child(act: Callable[[], int | None], *, log: Path, parent: int) -> None:
         os._exit(code)
 
 
-def runpumps(group: str) -> int:
+def runpumps(group: str, *options: str) -> int:
     """Be a process that runs pumps of this tree."""
     # Without a command line that it can repeat, it gives no job a process of its own.
     sys.modules["__main__"].__spec__ = django.__spec__
-    sys.argv = [django.__file__, "runpumps", "--group", group]
+    sys.argv = [django.__file__, "runpumps", "--group", group, *options]
     execute_from_command_line(sys.argv)
     return 0
 

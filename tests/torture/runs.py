@@ -39,6 +39,8 @@ class Plan:
     seed: int
     seconds: float
     pumps: int = 4
+    #: Further processes, each of which supervises two.
+    parents: int = 0
     enqueuers: int = 2
     operators: int = 1
     backlog: int = 400
@@ -86,6 +88,7 @@ class Run:
         crew.add_pumps(plan.pumps - others - remote, runpumps)
         crew.add_pumps(remote, runpumps if host is None else partial(runpumps_on, host))
         crew.add_pumps(others, self._run_other_release)
+        crew.add_pumps(plan.parents, lambda group: runpumps(group, "--processes", "2"))
         crew.add_clients(enqueuers=plan.enqueuers, operators=plan.operators)
         try:
             self._torment()
