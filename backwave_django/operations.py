@@ -28,6 +28,7 @@ from backwave_django.jobs.options import checked_instant
 from backwave_django.jobs.registry import registry
 from backwave_django.models import FailureGroup, OperatorAction
 from backwave_django.store import default_store
+from backwave_django.store.database.pauses import give_way
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -119,13 +120,16 @@ def on_jobs(
     _check_reason(actor, required=action == "delete")
     if action == "move":
         _check_move(**options)
-    act: Callable[..., tuple[ActionAnswer, ...]] = getattr(default_store(), action)
+    store = default_store()
+    act: Callable[..., tuple[ActionAnswer, ...]] = getattr(store, action)
     whole: OperatorAction | None = None
     counts: Counter[ActionResult] = Counter()
     for batch in _batches(job_ids):
         if whole is None and chosen is None and len(batch) == 1:
             yield from act(batch, actor=actor, now=now, **options)
             continue
+        if whole is not None and transaction.get_autocommit(get_config().database):
+            give_way(store)
         with transaction.atomic(using=get_config().database):
             whole = whole or _entry_of(action, chosen or {}, actor=actor, now=now)
             part = replace(actor, part_of=whole.pk)
@@ -287,9 +291,9 @@ def run_job_type(
 
 def purge(*, now: datetime) -> int:
     """Delete all rows past their retention, in batches, and return their number."""
-    total = 0
+    store, total = default_store(), 0
     while True:
-        answer = default_store().purge(limit=bounds.PURGE_BATCH, now=now)
+        answer = store.purge(limit=bounds.PURGE_BATCH, now=now)
         total += answer.count
         if not answer.full:
             return total

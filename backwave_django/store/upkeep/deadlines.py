@@ -9,6 +9,7 @@ from uuid import UUID
 from backwave_django.core.contract import SweepAnswer
 from backwave_django.core.outcomes import OutcomeKind
 from backwave_django.core.states import Cause, JobState
+from backwave_django.store.database.pauses import give_way
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.report.dependents import leave_queue, queue_parents, settle_dependents
 from backwave_django.store.report.history import APPEND, END, line
@@ -91,7 +92,10 @@ def settle(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
         edges = _settle_left_over(session, limit=limit, now=now) if left_over else 0
         # Settling may have freed jobs that are late already.
         jobs = _end_late(session, limit=limit, now=now)
-    return SweepAnswer(count=edges + jobs, full=limit in {edges, jobs}, clock=session.clock())
+    full = limit in {edges, jobs}
+    if full:
+        give_way(session)
+    return SweepAnswer(count=edges + jobs, full=full, clock=session.clock())
 
 
 def _deleted_parents(session: Session, *, limit: int) -> list[UUID]:

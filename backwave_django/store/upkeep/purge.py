@@ -8,6 +8,7 @@ from backwave_django.core.bounds import PURGE_BATCH, PURGE_INTERVAL
 from backwave_django.core.contract import SweepAnswer
 from backwave_django.models.choices import TERMINAL_STATES
 from backwave_django.store.attempt_counts import forget_attempts
+from backwave_django.store.database.pauses import give_way
 from backwave_django.store.database.statements import Statement
 
 if TYPE_CHECKING:
@@ -185,6 +186,8 @@ def purge(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
                 _keep_names(session, before=each.horizon, now=now)
             if each.kind in _RECORDS:
                 session.executor.execute(_RECORDS[each.kind], {"horizon": each.horizon})
+    if count == limit:
+        give_way(session)
     return SweepAnswer(count=count, full=count == limit, clock=session.clock())
 
 
