@@ -128,7 +128,7 @@ def on_jobs(
         if whole is None and chosen is None and len(batch) == 1:
             yield from act(batch, actor=actor, now=now, **options)
             continue
-        if whole is not None and transaction.get_autocommit(get_config().database):
+        if whole is not None:
             give_way(store)
         with transaction.atomic(using=get_config().database):
             whole = whole or _entry_of(action, chosen or {}, actor=actor, now=now)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 import threading
+import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
@@ -26,6 +27,11 @@ if TYPE_CHECKING:
 logger = SafeLogger("backwave.job")
 
 _SCHEMA: Final = "https://opentelemetry.io/schemas/1.45.0"
+_PROVIDERS: Final = (
+    ("opentelemetry.trace", "get_tracer_provider"),
+    ("opentelemetry._logs", "get_logger_provider"),
+    ("opentelemetry.metrics", "get_meter_provider"),
+)
 _FLUSH_SECONDS: Final = 2.0
 _HEADER: Final = "traceparent"
 _QUEUE: Final = "messaging.destination.name"
@@ -156,12 +162,14 @@ def follow(span: str | None) -> None:
 
 
 def flush() -> None:
-    """Wait until spans are exported, for 2 s at most. ``os._exit()`` would lose them."""
-    api = sys.modules.get("opentelemetry.trace")
-    export = api and getattr(api.get_tracer_provider(), "force_flush", None)
-    if export:
-        # On a thread, because the SDK ignores its timeout while a collector does not answer.
-        thread = threading.Thread(target=export, name="backwave-spans", daemon=True)
-        with suppress(RuntimeError):  # a job has left no memory for a thread
+    """Wait until spans, logs and metrics are exported, for 2 s at most, before ``os._exit()``."""
+    providers = [getattr(api, get)() for name, get in _PROVIDERS if (api := sys.modules.get(name))]
+    exports = [each.force_flush for each in providers if hasattr(each, "force_flush")]
+    # On threads, because the SDK ignores its timeout while a collector does not answer.
+    threads = [threading.Thread(target=export, daemon=True) for export in exports]
+    ends_at = time.perf_counter() + _FLUSH_SECONDS
+    with suppress(RuntimeError):  # a job has left no memory for a thread
+        for thread in threads:
             thread.start()
-            thread.join(_FLUSH_SECONDS)
+        for thread in threads:
+            thread.join(ends_at - time.perf_counter())

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from backwave_django.core import commands as c
 from backwave_django.core import verdicts
 from backwave_django.core.bounds import SLOT_GRACE
-from backwave_django.core.durations import stored_duration
 from backwave_django.core.held_leases import Attempt
 from backwave_django.core.outcomes import OutcomeKind
 from backwave_django.core.suspicion import Suspicion
@@ -56,7 +55,7 @@ class Bodies:
             self._start_timeout(attempt, now=now)
 
     def _start_timeout(self, attempt: Attempt, *, now: datetime) -> None:
-        timeout = self._timeout_of(attempt.job)
+        timeout = self._config.timeout_of(attempt.job)
         if timeout is not None:
             attempt.timeout_at = now + timeout
             self._look_by(attempt.timeout_at)
@@ -153,7 +152,7 @@ class Bodies:
         attempt.timeout_at = None
         attempt.replace_at = now + SLOT_GRACE
         signal = self.signal(job.lease_id, c.CancelReason.TIMEOUT)
-        after = self._timeout_of(job)
+        after = self._config.timeout_of(job)
         assert after is not None, "without a timeout there is no time for it"
         if signal:
             attempt.void = True
@@ -165,12 +164,6 @@ class Bodies:
                 now=now,
             )
         return signal
-
-    def _timeout_of(self, job: LeasedJob) -> timedelta | None:
-        """Return how long the attempt may take, as the job says, else its type, else the group."""
-        if job.own_timeout_seconds is not None:
-            return stored_duration(job.own_timeout_seconds)
-        return self._config.timeouts.get(job.wire_name, self._config.timeout)
 
     def _look_by(self, at: datetime | None) -> None:
         if at is not None and (self.look_at is None or at < self.look_at):

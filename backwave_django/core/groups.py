@@ -9,7 +9,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from backwave_django.core.bounds import LARGEST_DERIVED_BATCH, MAX_BATCH, MAX_QUEUE_CHARS
-from backwave_django.core.durations import ABOVE_ZERO, in_words
+from backwave_django.core.durations import ABOVE_ZERO, in_words, stored_duration
 from backwave_django.core.kinds import duration, one_of, optional, refusal, text, whole
 from backwave_django.core.limits import Declared
 from backwave_django.core.retention import JobRetention
@@ -18,6 +18,8 @@ from backwave_django.core.settings import Derived, Nested, Section, setting
 
 if TYPE_CHECKING:
     from uuid import UUID
+
+    from backwave_django.core.jobs import LeasedJob
 
 #: The names of queues in strict order, or the weight of each.
 QueueOrder: TypeAlias = tuple[str, ...] | Mapping[str, int]
@@ -208,3 +210,9 @@ class DriverConfig(GroupSettings):
     mints: Mapping[str, int] | None = None
     purges: bool = True
     stop: StopRule = field(default_factory=StopRule)
+
+    def timeout_of(self, job: LeasedJob) -> timedelta | None:
+        """Return how long the attempt may take, as the job says, else its type, else the group."""
+        if job.own_timeout_seconds is not None:
+            return stored_duration(job.own_timeout_seconds)
+        return self.timeouts.get(job.wire_name, self.timeout)

@@ -35,8 +35,7 @@ WATCH_SECONDS: Final = 0.05
 SILENCE_SECONDS: Final = 60.0
 #: How long a hint may take from this process to itself; it takes a millisecond.
 PROBE_SECONDS: Final = 5.0
-#: After a cut, the server waits longer and longer before it sends again what was lost, and new
-#: notifications queue up behind that. So a listener drops a cut connection early.
+#: After a cut, TCP retries slowly, which delays new notifications. So a listener reconnects early.
 _NOTICES_CUTS: Final = {"keepalives_idle": 5, "keepalives_interval": 1, "tcp_user_timeout": 8_000}
 
 

@@ -228,7 +228,7 @@ class Node:
                 observers=[tally, Tracing(group=group.name)],
                 own_process=None
                 if processes is None
-                else partial(processes.run, group=group.name, clock=clock, progress=progress),
+                else partial(processes.run, config=config, clock=clock, progress=progress),
             ),
             inbox=inbox,
             progress=progress,

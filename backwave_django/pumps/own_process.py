@@ -32,8 +32,10 @@ from backwave_django.pumps.failures import crash, cut
 from backwave_django.pumps.messages import Line, job_fields, read_event
 
 if TYPE_CHECKING:
+    from datetime import timedelta
     from typing import IO
 
+    from backwave_django.core.groups import DriverConfig
     from backwave_django.pumps.attempts import Assignment
     from backwave_django.pumps.clock import Clock
     from backwave_django.pumps.progress import ProgressBoard
@@ -60,6 +62,8 @@ _PATIENCE: Final = {
 }
 #: How long it may take to write down where it was.
 _LAST_WORDS_SECONDS: Final = 0.5
+#: How long before its timeout the outcome of a job that has ended goes to the pump at the latest.
+_MARGIN_SECONDS: Final = 0.75
 _TRACE_CHARS: Final = 8_000
 
 
@@ -73,7 +77,7 @@ class OwnProcesses:
         self._requests: socket.socket | None = None
 
     def run(
-        self, assignment: Assignment, *, group: str, clock: Clock, progress: ProgressBoard
+        self, assignment: Assignment, *, config: DriverConfig, clock: Clock, progress: ProgressBoard
     ) -> e.AttemptEnded | None:
         """Run an attempt in a process of its own; ``None`` if there is none to be had."""
         with ExitStack() as stack:
@@ -88,14 +92,14 @@ class OwnProcesses:
             far_life.close()
             Line(talk).tell(
                 job=job_fields(assignment.job),
-                group=group,
+                group=config.name,
                 span=telemetry.current() if telemetry.get_tracer() else None,
                 pump_id=assignment.pump_id,
                 now=clock.now(),
                 mark=clock.mark(),
             )
             child = _Child(assignment, talk=talk, life=life, progress=progress)
-            if not child.watch():
+            if not child.watch(timeout=config.timeout_of(assignment.job)):
                 return None
             return child.ending(clock=clock, trace=trace)
 
@@ -170,10 +174,10 @@ class _Child:
         self._asked_at: float | None = None
         self._aborted_at: float | None = None
         self._event: e.AttemptEnded | None = None
-        self._began = False
+        self._began_at: float | None = None
         self._code: int | None = None
 
-    def watch(self) -> bool:
+    def watch(self, *, timeout: timedelta | None) -> bool:
         """Wait for the end of the child; false if there never was one."""
         with selectors.DefaultSelector() as selector:
             selector.register(self._talk, selectors.EVENT_READ)
@@ -182,8 +186,8 @@ class _Child:
                 selector.select(_LOOK_SECONDS)
                 is_alive, was_open = self._is_alive(), not self._talk.closed
                 self._hear()  # whatever a child has said is there when its end is told
-                if not is_alive:
-                    return self._began
+                if not is_alive or self._delays_outcome(timeout):
+                    return self._began_at is not None
                 if was_open and self._talk.closed:
                     selector.unregister(self._talk)  # it would be ready for ever
                 self._pass_on()
@@ -217,6 +221,18 @@ class _Child:
             lease_id=job.lease_id, started_at=started_at, failure=crash(how, where)
         )
 
+    def _delays_outcome(self, timeout: timedelta | None) -> bool:
+        """Tell whether the job has ended, and its outcome cannot wait for the process to exit.
+
+        The process may still be sending telemetry. A slow collector must not make a job run again.
+        """
+        if self._event is None or self._began_at is None:
+            return False
+        if self._assignment.signals.cancel_reason is CancelReason.DRAIN:
+            return True
+        used = time.perf_counter() - self._began_at
+        return timeout is not None and used + _MARGIN_SECONDS >= timeout.total_seconds()
+
     def _is_alive(self) -> bool:
         """Take in what the template says of the child."""
         for message in self._life.heard():
@@ -224,7 +240,7 @@ class _Child:
                 self._code = int(message["ended"])
                 return False
             if "began" in message:
-                self._began = True
+                self._began_at = time.perf_counter()
                 assert self._assignment.began is not None, "it wanted a process"
                 self._assignment.began()
             else:

@@ -1,8 +1,8 @@
 """The process that forks a child for each attempt that has one to itself.
 
 It has set up Django, has opened nothing, and has one thread: a fork copies no other thread, and the
-locks that those hold would never open again. Only threads that are made for forks may run beside
-it. It alone ends and reaps its children, so that no signal meets another process. When its pump is
+locks that those hold would never open again. Only OpenTelemetry's threads are allowed. The template
+alone ends and reaps its children, so that no signal meets another process. When its pump is
 gone, so are all of them.
 """
 
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 _LISTEN_SECONDS: Final = 0.2
 _FILES: Final = 3
-#: How the names of OpenTelemetry's threads begin. It renews them and their locks after a fork.
+#: The prefix of OpenTelemetry's thread names. Its SDK supports forks, and restarts these threads.
 _MADE_FOR_FORKS: Final = "Otel"
 _PR_SET_PDEATHSIG: Final = 1
 
@@ -169,10 +169,10 @@ class _Template:
             if found:
                 self._run(line, *found)
             logging.shutdown()
-            error_reports.flush()
-            telemetry.flush()
             sys.stdout.flush()
             sys.stderr.flush()
+            error_reports.flush()
+            telemetry.flush()
         except BaseException:
             SafeLogger("backwave.job").exception("the process of a job broke")
             os._exit(1)

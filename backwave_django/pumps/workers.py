@@ -119,8 +119,8 @@ class Workers:
 
         Outcomes are cheaper by the dozen. A batch of brisk bodies that was handed out a moment ago
         will have ended a moment later: what ends first waits for the others, never for long, and
-        never when bodies take a while. A lone job also gets that moment, so that its thread does
-        not have to wait for the pump's before it can start.
+        never when bodies take a while. The pump also waits a moment for a lone job, so that its
+        worker gets the GIL immediately.
         """
         if self._mean_seconds > _BRISK_SECONDS and len(self._running) > 1:
             return 0, 0.0

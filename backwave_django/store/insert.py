@@ -68,7 +68,7 @@ def insert_plain(session: Session, jobs: Sequence[NewJob]) -> list[datetime]:
     Return when each of them was inserted, by the database's clock.
     """
     now = session.present()
-    if len(jobs) == 1 and now is None:  # what most requests do, so it takes the shortest way
+    if len(jobs) == 1 and now is None:  # most requests enqueue one job, so this is a shortcut
         row = _row(jobs[0], now=None)
         return [session.executor.fetch(_alone(_given([row])), row)[0].created_at]
     created = _insert(session, [_row(job, now=now) for job in jobs], keyed=False)

@@ -71,6 +71,7 @@ def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path) -> None:
             if not ENDLESS.search(command):
                 said.append(run(command, place=place, environ=environ))
     output = "\n".join(said)
+    print(output)  # noqa: T201 - shown with -s
     assert "(notes.count_words) succeeded: attempt 1" in output
     assert "Schedule notes.nightly: created" in output
     assert "\n5\n" in output

@@ -4,6 +4,7 @@ import os
 from datetime import timedelta
 
 import sentry_sdk
+from opentelemetry import _logs, metrics, trace
 
 import backwave_django as backwave
 
@@ -38,5 +39,13 @@ def late(ctx: backwave.JobContext = backwave.context()) -> None:
 
 @backwave.job("watched.sender", retry=ONCE, own_process=True)
 def sender() -> None:
-    """Enqueue a job that ends its process."""
+    """Enqueue a job that ends its process, log a line and count."""
     fatal.enqueue()
+    _logs.get_logger(__name__).emit(body="logged apart")
+    metrics.get_meter(__name__).create_counter("counted_apart").add(1)
+
+
+@backwave.job("watched.unheard", retry=ONCE, own_process=True, timeout=2)
+def unheard() -> None:
+    """End a span that the collector never accepts."""
+    trace.get_tracer(__name__).start_span("hangs").end()

@@ -23,6 +23,7 @@ def test_three_killers_beside_twelve_neighbours(field, ledger):
     hit = set(Job.objects.filter(wire_name="field.until", lost=1).values_list("pk", flat=True))
     said = {each.explain()[-1].code for each in neighbours if each.id in hit}
     assert said == {"lost"}
+    print(Counter(each.explain()[-1].text for each in (*killers, *neighbours)))  # noqa: T201
     field.open_gate()
     field.until(lambda: Job.objects.filter(state="succeeded").count() == 12)
     assert ends() == {

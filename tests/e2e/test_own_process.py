@@ -5,9 +5,11 @@ import json
 from django.contrib.auth.models import Group
 
 from backwave_django.models import Job, Lease, Outcome
-from tests.e2e.jobs import sender
+from tests.e2e.jobs import sender, unheard
 from tests.e2e.processes import await_death
 from tests.fieldapp import jobs
+
+TRACED = {"DJANGO_SETTINGS_MODULE": "tests.e2e.traced_settings", "FIELD_APPS": "tests.e2e"}
 
 
 def test_attempts_in_their_own_process_return_run_out_of_time_and_out_of_memory(field, ledger):
@@ -50,8 +52,7 @@ def test_attempt_in_its_own_process_sees_that_its_lease_is_renewed(field):
 
 def test_attempts_keep_their_own_process_and_their_trace_with_opentelemetry(field):
     sender.enqueue()
-    environ = {"DJANGO_SETTINGS_MODULE": "tests.e2e.traced_settings", "FIELD_APPS": "tests.e2e"}
-    process = field.runpumps("--max-jobs", "2", environ=environ)
+    process = field.runpumps("--max-jobs", "2", environ=TRACED)
     assert process.wait() == 0, process.log
     lines = [line for line in process.log.splitlines() if line.startswith("span ")]
     spans = [json.loads(line.removeprefix("span ")) for line in lines]
@@ -60,3 +61,11 @@ def test_attempts_keep_their_own_process_and_their_trace_with_opentelemetry(fiel
     assert second["parent_id"] == sent["context"]["span_id"]
     outcomes = [span["attributes"]["backwave.outcome"] for span in (first, second)]
     assert outcomes == ["succeeded", "crashed"]
+    assert "logged apart" in process.log
+    assert "counted_apart" in process.log
+
+
+def test_collector_that_hangs_does_not_turn_a_success_into_a_timeout(field):
+    unheard.enqueue()
+    assert field.runpumps("--max-jobs", "1", environ=TRACED).wait() == 0
+    assert Outcome.objects.get().kind == "succeeded"

@@ -19,7 +19,7 @@ Claim = Callable[[], list[int]]
 
 @pytest.fixture(params=[("default",), ("empty", "default")], ids=["one lane", "two lanes"])
 def claimed(store: PumpStore, request: pytest.FixtureRequest) -> Claim:
-    """Enqueue the jobs 1 to 3. Return what claims two, without a look at the queue before."""
+    """Enqueue the jobs 1 to 3. Return a function that claims two jobs without a survey."""
     store.enqueue([new_job(number) for number in (1, 2, 3)])
     lanes = [Lane(queue, 0, None, None) for queue in request.param]
     return lambda: [job.job_id.int for job in claim(store, claim_request(), lanes, 2, now=T0)]

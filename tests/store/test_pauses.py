@@ -5,7 +5,7 @@ from contextlib import closing
 from datetime import timedelta
 
 import pytest
-from django.db import connection
+from django.db import connection, transaction
 
 from backwave_django import operations
 from backwave_django.core import bounds
@@ -50,3 +50,10 @@ def test_others_write_while_many_jobs_expire(ended: list[int], store: PumpStore)
     while store.settle(limit=2, now=T0).full:
         continue
     assert ended == [2, 4]
+
+
+def test_nothing_pauses_inside_a_transaction(ended: list[int]) -> None:
+    JobFactory.create_batch(5, state="succeeded")
+    with transaction.atomic():
+        assert operations.purge(now=T0 + timedelta(days=8)) == 5
+    assert ended == []

@@ -71,11 +71,11 @@ def test_connection_notices_a_dead_server_within_a_sixth_of_the_lease(
 
 @pytest.mark.vendor("postgresql")
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("tracing", ["untouched", "on", "switched off again"])
+@pytest.mark.parametrize("tracing", ["off", "on", "switched off again"])
 def test_silent_server_is_given_up(
     open_store: OpenStore, tracing: str, request: pytest.FixtureRequest
 ) -> None:
-    if tracing != "untouched":
+    if tracing != "off":
         PsycopgInstrumentor().instrument()
         if tracing == "on":
             request.addfinalizer(PsycopgInstrumentor().uninstrument)

@@ -11,6 +11,8 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from django.db import connections
+
 if TYPE_CHECKING:
     from backwave_django.store.database.session import Session
 
@@ -27,8 +29,11 @@ class _Work:
 
 
 def give_way(session: Session) -> None:
-    """Let others write, if it is their turn. Call it between the transactions of two batches."""
-    if not session.database.has_one_writer:
+    """Let others write, if it is their turn. Call it between the transactions of two batches.
+
+    Inside the caller's transaction, this does nothing, because the lock stays taken.
+    """
+    if not session.database.has_one_writer or connections[session.executor.using].in_atomic_block:
         return
     work, now = session.memory(_Work), time.perf_counter()
     work.since = work.since or now

@@ -62,7 +62,7 @@ def connect(
     """Open a connection that raises ``OperationalError`` when the server is silent for too long.
 
     A server that hangs, or a host that a firewall cut off, acknowledges what is sent or says
-    nothing at all: its own time-outs do not come, and those of TCP come late or never. What was
+    nothing at all: its own timeouts do not come, and those of TCP come late or never. What was
     sent may still be carried out. After the error, the connection can only be closed.
     """
     connection = psycopg.Connection.connect(**parameters, autocommit=True)
@@ -119,7 +119,7 @@ class PostgresPump(OwnConnection):
         self._pooler = pooler
         self._connection: psycopg.Connection[Any] | None = None
         self._cursor: psycopg.Cursor[Any] | None = None
-        #: By statement and place in a pipeline. A cursor that repeats its statement keeps its
+        #: One for each statement and place in a pipeline. A cursor that repeats itself keeps its
         #: converters, where psycopg would otherwise build one for each parameter and column.
         self._cursors: dict[tuple[Statement[Any], int], psycopg.Cursor[Any]] = {}
         self.values = Values()
