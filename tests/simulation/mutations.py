@@ -174,7 +174,7 @@ DRIVER = (
     ),
     Mutation(
         "time-outs are not looked at",
-        "bodies:Bodies.began",
+        "bodies:Bodies._start_timeout",
         "attempt.timeout_at = now + timeout",
         "attempt.timeout_at = None",
         first=12,
