@@ -180,7 +180,9 @@ class _Template:
 
     def _obey(self, pid: int) -> None:
         """Do to a child what its pump says; a pump that says nothing more is done with it."""
-        life, said = self._children[pid], b""
+        life, said = self._children.get(pid), b""
+        if life is None:
+            return  # it has ended at the same moment, and was reaped first
         with suppress(OSError):
             said = life.recv(1)
         if said == ABORT:

@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from backwave_django.pumps.clock import SystemClock
+from backwave_django.pumps.shutdown import DYING
 from tests.torture.children import SHOW_STACKS, Child, runpumps
 from tests.torture.enqueuers import Enqueuer
 from tests.torture.journal import Journal
@@ -29,6 +30,7 @@ class Place:
     name: str
     begin: Callable[[int], int | None]
     is_pump: bool = False
+    is_parent: bool = False
     child: Child | None = None
     lives: int = 0
     #: When a stopped process goes on, or a dead one is replaced, on the run's clock.
@@ -60,6 +62,12 @@ class Crew:
             group = GROUPS[number % len(GROUPS)]
             begin = partial(_run_pumps, run, group)
             self.places.append(Place(f"pump-{number}-{group}", begin, is_pump=True))
+
+    def add_parents(self, count: int) -> None:
+        """Add processes that supervise two processes each."""
+        for _ in range(count):
+            self.add_pumps(1, lambda group: runpumps(group, "--processes", "2"))
+            self.places[-1].is_parent = True
 
     def add_clients(self, *, enqueuers: int, operators: int) -> None:
         """Add those who enqueue, who operate, and who watch."""
@@ -118,7 +126,8 @@ class Crew:
         code = place.child.wait()
         place.codes.append(code)
         place.child = None
-        if code not in EXPECTED_CODES:
+        # A child of --processes may find no database at its start, while its parent shuts down.
+        if code not in EXPECTED_CODES and not (place.is_parent and code == DYING):
             self._broke(place, f"it ended with {code}")
 
     def _broke(self, place: Place, how: str) -> None:

@@ -1,5 +1,6 @@
 """One run: a crew is tormented for a while, then healed, left to come to rest, and audited."""
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -14,6 +15,7 @@ from backwave_django.core.contract import Actor
 from backwave_django.core.limits import queue_key
 from backwave_django.core.schedules import ScheduleSpec
 from backwave_django.core.states import TERMINAL
+from backwave_django.core.suspicion import PROMPT_LOSSES
 from backwave_django.core.timetables import Rule
 from backwave_django.models import Job, Lease, Outcome, SettleQueue
 from backwave_django.monitor import database_clock
@@ -88,7 +90,7 @@ class Run:
         crew.add_pumps(plan.pumps - others - remote, runpumps)
         crew.add_pumps(remote, runpumps if host is None else partial(runpumps_on, host))
         crew.add_pumps(others, self._run_other_release)
-        crew.add_pumps(plan.parents, lambda group: runpumps(group, "--processes", "2"))
+        crew.add_parents(plan.parents)
         crew.add_clients(enqueuers=plan.enqueuers, operators=plan.operators)
         try:
             self._torment()
@@ -170,8 +172,9 @@ class Run:
             if tried(_is_at_rest):
                 return True
             seen = tried(Outcome.objects.count) or written
+            backs_off = tried(_backs_off)
             connections.close_all()
-            if seen != written:
+            if seen != written or backs_off:
                 written, progress_at = seen, self._clock.mark()
             self._stop.pause(0.3)
         return False
@@ -204,6 +207,8 @@ class Run:
             # Nobody edits jobs here, so a repair would hide a bug.
             if b"was changed by hand" in log.read_bytes():
                 violations.append(Violation("lease-iff-leased", f"a repair in {log.name}"))
+            if re.search(rb'template\.py", line \d+, in serve', log.read_bytes()):
+                violations.append(Violation("pumps-go-on", f"a template died, see {log.name}"))
         bodies = found.by_kind.get("body.started", ())
         others = {entry.pid for entry in found.by_kind.get("release.started", ())}
         of_others = sum(body.pid in others for body in bodies)
@@ -231,6 +236,12 @@ class Run:
 
 def _actor(reason: str) -> Actor:
     return Actor(name="torture", source="code", reason=reason)
+
+
+def _backs_off() -> bool:
+    """Tell whether a job is not due yet because it was lost many times. That can take minutes."""
+    lost = Job.objects.filter(state="scheduled", lost__gt=PROMPT_LOSSES)
+    return lost.filter(due_at__gt=database_clock()).exists()
 
 
 def _is_at_rest() -> bool:
