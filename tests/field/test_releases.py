@@ -38,7 +38,7 @@ def test_old_pump_works_during_and_after_the_migrations(field, tmp_path, request
     call_command("migrate", "backwave", "zero", verbosity=0)
     assert field.manage("migrate", prefix=there).wait() == 0
     assert field.manage("shell", "-c", ENQUEUE, prefix=there).wait() == 0
-    old = field.pump(prefix=there, POOL_SIZE=2, LEASE_DURATION=60)
+    old = field.pump(prefix=there, POOL_SIZE=3, LEASE_DURATION=60)
     until(lambda: count("succeeded"))
     call_command("migrate", verbosity=0)
     assert count("scheduled"), "the pump was busy all the time"
