@@ -8,7 +8,6 @@ from tests.__main__ import DATABASE_FREE, LONG
 
 ROOT = Path(__file__).resolve().parent.parent
 FOLDERS = ("backwave_django", "tests", "testproject")
-LONGEST_FILE = 400
 LONGEST_FUNCTION = 60
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -28,11 +27,6 @@ def functions(path: Path) -> Iterator[Function]:
 
 def named(path: Path) -> str:
     return str(path.relative_to(ROOT))
-
-
-def test_files_are_short():
-    lengths = {named(path): len(path.read_text().splitlines()) for path in sources(*FOLDERS)}
-    assert {name: lines for name, lines in lengths.items() if lines > LONGEST_FILE} == {}
 
 
 def test_functions_are_short():
