@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Final, TextIO
 
@@ -60,8 +61,13 @@ class BackwaveConfig(AppConfig):
         post_migrate.connect(_sync_schedules, sender=self)
 
 
-def _sync_schedules(*, using: str, stdout: TextIO, verbosity: int = 1, **_: object) -> None:
-    """Bring the schedules that code declares into the database, once it has all our tables."""
+def _sync_schedules(
+    *, using: str, verbosity: int = 1, stdout: TextIO | None = None, **_: object
+) -> None:
+    """Bring the schedules that code declares into the database, once it has all our tables.
+
+    ``flush`` sends the signal too, without ``stdout``.
+    """
     from backwave_django.core.schedule_answers import DeclareResult  # noqa: PLC0415 - see below
     from backwave_django.monitor.migrations import unapplied  # noqa: PLC0415 - see below
     from backwave_django.store import default_store  # noqa: PLC0415 - see below
@@ -73,7 +79,7 @@ def _sync_schedules(*, using: str, stdout: TextIO, verbosity: int = 1, **_: obje
     for row in sync_schedules(store, now=store.clock()):
         if verbosity and row.result is not DeclareResult.UNCHANGED:
             detail = f" ({row.detail})" if row.detail else ""
-            stdout.write(f"  Schedule {row.name}: {row.result}{detail}\n")
+            (stdout or sys.stdout).write(f"  Schedule {row.name}: {row.result}{detail}\n")
 
 
 def _stores_tasks() -> bool:

@@ -88,3 +88,12 @@ def test_a_wrong_declaration_changes_nothing():
     with pytest.raises(InvalidDeclaration, match="two schedules are named 'a'"):
         sync_schedules(default_store(), now=T0)
     assert not Schedule.objects.exists()
+
+
+@pytest.mark.django_db(transaction=True)
+def test_flush_leaves_the_schedules_of_the_code(capsys):
+    declare("a")
+    ScheduleFactory.create(name="by hand", owner=None)
+    call_command("flush", interactive=False)
+    assert [schedule.name for schedule in Schedule.objects.all()] == ["a"]
+    assert "Schedule a: created" in capsys.readouterr().out
