@@ -2,11 +2,37 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from django.conf import settings
+from django.core.exceptions import ObjectDoesNotExist
 from django.db import models
+from django.db.models.fields.related_descriptors import ForwardManyToOneDescriptor
 from django.utils.translation import gettext_lazy as _
 
 from backwave_django.models.shapes import ObjectField
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+
+class _NoneIfDeleted(ForwardManyToOneDescriptor):  # type: ignore[type-arg]  # generic in stubs only
+    def get_object(self, instance: models.Model) -> Any:
+        try:
+            return super().get_object(instance)
+        except ObjectDoesNotExist:
+            return None
+
+
+class _UserKey(models.ForeignKey):  # type: ignore[type-arg]  # as above
+    """A key whose user reads as ``None`` once deleted. ``dumpdata`` follows it."""
+
+    forward_related_accessor_class = _NoneIfDeleted
+
+    def deconstruct(self) -> tuple[str, str, Sequence[Any], dict[str, Any]]:
+        """Return a plain foreign key, because migrations import none of our code."""
+        name, _path, args, kwargs = super().deconstruct()
+        return name, "django.db.models.ForeignKey", args, kwargs
 
 
 class OperatorAction(models.Model):
@@ -22,7 +48,7 @@ class OperatorAction(models.Model):
     id = models.BigAutoField(primary_key=True)
     at = models.DateTimeField(_("when"))
     actor_name = models.CharField(_("who"), max_length=150)
-    actor = models.ForeignKey(
+    actor = _UserKey(
         settings.AUTH_USER_MODEL,
         verbose_name=_("user"),
         null=True,
