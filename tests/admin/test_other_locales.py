@@ -1,0 +1,45 @@
+"""Numbers that programs read are the same in every locale."""
+
+import re
+from html.parser import HTMLParser
+
+import pytest
+from django.utils import numberformat
+
+from backwave_django.models import Pump
+from tests.console import pages
+from tests.console.incident import Incident
+
+MARK = "\N{CURRENCY SIGN}"
+FOR_PEOPLE = {"aria-label", "data-label", "title"}
+
+
+class LocalisedAttributes(HTMLParser):
+    def __init__(self, html):
+        super().__init__()
+        self.found = []
+        self.feed(html)
+
+    def handle_starttag(self, tag, attrs):
+        marked = {name for name, value in attrs if MARK in (value or "")}
+        self.found += [f"<{tag} {name}>" for name in marked - FOR_PEOPLE]
+
+
+@pytest.mark.django_db
+def test_no_page_localises_an_attribute_a_pid_or_an_id(admin_client, settings, monkeypatch):
+    settings.LANGUAGE_CODE, settings.USE_THOUSAND_SEPARATOR = "de", True
+    Incident(dead=12)
+    # Small numbers look the same in all locales, so each one that is localised gets a mark.
+    localise = numberformat.format
+
+    def marked(*args, **kwargs):
+        return ("" if kwargs.get("use_l10n") is False else MARK) + localise(*args, **kwargs)
+
+    monkeypatch.setattr(numberformat, "format", marked)
+    addresses = pages.lists() | pages.details() | pages.questions()
+    shown = {name: admin_client.get(address).text for name, address in addresses.items()}
+    assert MARK in shown["queues"]
+    found = {(name, it) for name, html in shown.items() for it in LocalisedAttributes(html).found}
+    assert not found
+    assert f"{Pump.objects.latest('pk').hostname}:{MARK}" not in shown["pumps"]
+    assert not re.search(rf"&rsaquo; {MARK}", shown["log entry"])
