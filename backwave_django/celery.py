@@ -21,6 +21,7 @@ import backwave_django as backwave
 from backwave_django.core.durations import MAX_DURATION
 from backwave_django.core.retries import MOST_ATTEMPTS
 from backwave_django.jobs.ids import new_id
+from backwave_django.jobs.injection import parameters_of
 from backwave_django.jobs.payload import encode
 from backwave_django.logs import SafeLogger
 
@@ -203,7 +204,7 @@ class Task(_Stand):
                 return None
             return output
 
-        passed = list(inspect.signature(self.run).parameters.values())
+        passed = parameters_of(self.run)
         vars(body)["__signature__"] = inspect.Signature(passed[bool(self._options.get("bind")) :])
         return body
 

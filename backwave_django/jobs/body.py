@@ -11,7 +11,7 @@ from asgiref.sync import async_to_sync
 from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.jobs import services
 from backwave_django.jobs.context import current_context
-from backwave_django.jobs.injection import constructor_injections
+from backwave_django.jobs.injection import constructor_injections, parameters_of
 from backwave_django.jobs.parameters import Parameters
 
 if TYPE_CHECKING:
@@ -184,4 +184,4 @@ def _refuse_method(function: Callable[..., Any]) -> None:
 
 
 def _first_of(function: Callable[..., Any]) -> str:
-    return next(iter(inspect.signature(function).parameters), "")
+    return next((parameter.name for parameter in parameters_of(function)), "")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 import types
 import typing
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, overload
@@ -18,6 +19,17 @@ T = TypeVar("T")
 Parameter = inspect.Parameter
 
 _STARRED: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+
+
+def parameters_of(function: Callable[..., Any]) -> list[Parameter]:
+    """Return the parameters of a function, whose annotations may name what is not imported."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format  # noqa: PLC0415 - new in 3.14
+
+        signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
+    else:
+        signature = inspect.signature(function)
+    return list(signature.parameters.values())
 
 
 class _ContextDefault:
@@ -103,7 +115,7 @@ def constructor_injections(cls: type[Any], *, label: str) -> dict[str, Injection
     if cls.__init__ is object.__init__:
         return {}
     filled: dict[str, Injection] = {}
-    for parameter in list(inspect.signature(cls.__init__).parameters.values())[1:]:
+    for parameter in parameters_of(cls.__init__)[1:]:
         injection = injection_of(parameter, cls.__init__, label=label)
         if injection is None and wants_context(parameter):
             injection = Injection(None)
@@ -117,6 +129,8 @@ def constructor_injections(cls: type[Any], *, label: str) -> dict[str, Injection
 def wants_context(parameter: Parameter) -> bool:
     """Tell whether ``parameter`` is annotated as a ``JobContext``."""
     annotation = parameter.annotation
+    if isinstance(annotation, typing.ForwardRef):
+        annotation = annotation.__forward_arg__
     if isinstance(annotation, str):
         return annotation.rpartition(".")[2] == JobContext.__name__
     return annotation is JobContext

@@ -7,7 +7,12 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.core.errors import WrongArguments
-from backwave_django.jobs.injection import injection_of, not_injectable, wants_context
+from backwave_django.jobs.injection import (
+    injection_of,
+    not_injectable,
+    parameters_of,
+    wants_context,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
@@ -31,7 +36,7 @@ class Call(NamedTuple):
 def _taken_by(function: Callable[..., Any]) -> tuple[int | None, tuple[str, ...] | None]:
     """Return how many positional arguments a function takes, and which names. ``None``: any."""
     try:
-        listed = list(inspect.signature(function).parameters.values())
+        listed = parameters_of(function)
     except ValueError:  # ``str`` and others of Python's own do not say
         return 1, ()
     kinds = {parameter.kind for parameter in listed}
@@ -51,7 +56,7 @@ class Parameters:
     """
 
     def __init__(self, function: Callable[..., Any], *, label: str, bound: bool = False) -> None:
-        listed = list(inspect.signature(function).parameters.values())[1 if bound else 0 :]
+        listed = parameters_of(function)[1 if bound else 0 :]
         self.injected: Final = {
             parameter.name: injection
             for parameter in listed

@@ -1,0 +1,70 @@
+"""From Python 3.14 on, an annotation may name what only a type checker imports."""
+
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+
+import backwave_django as backwave
+from backwave_django.admin.run_form import _fields
+from backwave_django.celery import shared_task
+from backwave_django.core.errors import InvalidDeclaration
+from backwave_django.testing import Harness
+from tests.tasks.framework import task
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from backwave_django import JobContext
+
+if sys.version_info < (3, 14):
+    pytest.skip("annotations are lazy from Python 3.14 on", allow_module_level=True)
+
+
+def key(ids: Sequence[int]) -> str:
+    return str(len(ids))
+
+
+@backwave.job("tests.lazy.function", limit=backwave.Limit("lazy:*", 1, by=key))
+def function(ids: Sequence[int], times: int = 1) -> int:
+    return sum(ids) * times
+
+
+@backwave.job("tests.lazy.class")
+class Class:
+    def __init__(self, ctx: JobContext) -> None:
+        self.ctx = ctx
+
+    def run(self, ids: Sequence[int]) -> int:
+        return sum(ids) * self.ctx.attempt
+
+
+@shared_task(name="tests.lazy.celery")
+def of_celery(ids: Sequence[int]) -> int:
+    return sum(ids)
+
+
+@task
+def of_django(ids: Sequence[int]) -> int:
+    return sum(ids)
+
+
+@pytest.mark.django_db
+def test_each_kind_of_job_runs():
+    with Harness() as harness:
+        handles = [function.enqueue([1, 2]), Class.enqueue([1, 2])]
+        of_celery.delay([1, 2])
+        of_django.enqueue([1, 2])
+        assert harness.run_until_idle() == 4
+        assert [handle.result() for handle in handles] == [3, 3]
+
+
+def test_form_knows_the_types_that_are_imported():
+    assert type(_fields(function)["times"]).__name__ == "IntegerField"
+
+
+def test_context_without_its_default_is_refused():
+    def body(ctx: JobContext) -> None: ...
+
+    with pytest.raises(InvalidDeclaration, match=r"backwave\.context\(\)"):
+        backwave.job("tests.lazy.refused")(body)
