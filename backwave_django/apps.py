@@ -84,7 +84,12 @@ def _sync_schedules(
 
 def _stores_tasks() -> bool:
     """Tell whether an alias in ``TASKS`` is our backend, or one that is built on it."""
-    paths = [alias.get("BACKEND", "") for alias in getattr(settings, "TASKS", {}).values()]
+    # Before Django 6, a project may have a setting of this name for something else.
+    tasks = getattr(settings, "TASKS", None)
+    aliases = tasks.values() if isinstance(tasks, dict) else ()
+    paths = [
+        alias["BACKEND"] for alias in aliases if isinstance(alias, dict) and "BACKEND" in alias
+    ]
     return any(_is_ours(path) for path in paths if not path.startswith(_DJANGOS_OWN))
 
 

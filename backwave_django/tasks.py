@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import cache
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 from uuid import UUID
 
@@ -22,9 +23,8 @@ from backwave_django.jobs.framework import (
     DEFAULT_TASK_QUEUE_NAME,
     BaseTaskBackend,
     Task,
-    TaskResultDoesNotExist,
+    framework_of_backend,
     normalize_json,
-    task_enqueued,
 )
 from backwave_django.jobs.registry import registry
 from backwave_django.jobs.task_type import TaskJob
@@ -52,6 +52,28 @@ class BackwaveTask(Task):  # type: ignore[type-arg]  # Django's own is not gener
         declared_job(self)
 
 
+@cache
+def _task_class(base: Any) -> type[Task[..., Any]]:
+    """Return ``BackwaveTask``, or its like for the backport beside Django's own tasks."""
+    if base is Task:
+        return BackwaveTask
+
+    @dataclass(frozen=True, slots=True, kw_only=True)
+    class BackportTask(base):  # type: ignore[misc]  # known only now
+        def __post_init__(self) -> None:
+            base.__post_init__(self)
+            declared_job(self)
+
+    return BackportTask
+
+
+class _TaskClass:
+    """The ``task_class`` of a backend, which depends on the framework that asks."""
+
+    def __get__(self, backend: BaseTaskBackend | None, _owner: type) -> type[Task[..., Any]]:
+        return _task_class(Task if backend is None else framework_of_backend(backend).base.Task)
+
+
 class BackwaveBackend(BaseTaskBackend):
     """Stores tasks as jobs, in the transaction that enqueues them.
 
@@ -59,7 +81,7 @@ class BackwaveBackend(BaseTaskBackend):
     ``OPTIONS``: what jobs need is in ``BACKWAVE``.
     """
 
-    task_class = BackwaveTask
+    task_class = _TaskClass()
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
@@ -81,7 +103,11 @@ class BackwaveBackend(BaseTaskBackend):
         if isinstance(run_after, timedelta):
             # Django documents durations, but can only validate instants.
             task = task_results.changed(task, run_after=None)
-        super().validate_task(task)
+        framework = framework_of_backend(self)
+        if framework.base.Task is Task:
+            super().validate_task(task)
+        else:
+            framework.backends.BaseTaskBackend.validate_task(self, task)
 
     def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Insert a job in the transaction that is open on the jobs' database, if one is.
@@ -96,7 +122,7 @@ class BackwaveBackend(BaseTaskBackend):
         options: Any = {"queue": task.queue_name, "priority": task.priority, when: run_after}
         handle = declared_job(task).options(**options).enqueue(*args, **kwargs)
         result = task_results.enqueued(task, handle, args, kwargs, backend=self.alias)
-        task_enqueued.send_robust(type(self), task_result=result)
+        framework_of_backend(self).signals.task_enqueued.send_robust(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> TaskResult[..., Any]:
@@ -104,10 +130,11 @@ class BackwaveBackend(BaseTaskBackend):
 
         Raises ``TaskResultDoesNotExist``, also for a job that is not a task.
         """
-        history = ports.wired().jobs.history(_job_id(result_id))
+        job_id = _job_id(result_id)
+        history = None if job_id is None else ports.wired().jobs.history(job_id)
         found = None if history is None else registry.find(history.record.wire_name)
         if history is None or not isinstance(found, TaskJob):
-            raise TaskResultDoesNotExist(result_id)
+            raise framework_of_backend(self).exceptions.TaskResultDoesNotExist(result_id)
         return task_results.stored(found.task, history, backend=self.alias)
 
     def check(self, **_kwargs: Any) -> list[checks.CheckMessage]:
@@ -137,8 +164,8 @@ class BackwaveBackend(BaseTaskBackend):
             )
 
 
-def _job_id(result_id: object) -> UUID:
+def _job_id(result_id: object) -> UUID | None:
     try:
         return UUID(str(result_id))
     except ValueError:
-        raise TaskResultDoesNotExist(result_id) from None
+        return None

@@ -8,14 +8,16 @@ from django.apps import apps
 from django.core import checks
 
 from backwave_django.checks.settings import TAG
+from backwave_django.jobs.registry import registry
 
 BACKPORT = "django_tasks"
 
 
 @checks.register(TAG)
 def check_backport(**_kwargs: object) -> list[checks.CheckMessage]:
-    """Report a backport of Django's tasks that is used, but not installed as an app."""
-    if BACKPORT not in sys.modules or apps.is_installed(BACKPORT):
+    """Report a backport of Django's tasks that uses our backend, but is not an installed app."""
+    stores_tasks = registry.resolver is not None
+    if not stores_tasks or BACKPORT not in sys.modules or apps.is_installed(BACKPORT):
         return []
     return [
         checks.Warning(

@@ -1,11 +1,17 @@
 """Django's task framework: built in from Django 6.0 on, a backport before.
 
 Import this module only where there are tasks: other projects need neither of the two.
+
+On Django 6, packages such as Wagtail still use the backport. Both then read ``TASKS``, and each has
+its own classes, errors and signals. The names here are those of the first that exists.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import sys
+from functools import cache
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
 
 import django
 
@@ -45,14 +51,45 @@ else:
 __all__ = [
     "DEFAULT_TASK_QUEUE_NAME",
     "BaseTaskBackend",
+    "Framework",
     "Task",
     "TaskContext",
     "TaskError",
     "TaskResult",
     "TaskResultDoesNotExist",
     "TaskResultStatus",
+    "framework_of_backend",
+    "framework_of_task",
     "normalize_json",
     "task_enqueued",
     "task_finished",
     "task_started",
 ]
+
+_BACKPORT: Final = "django_tasks"
+_FIRST: Final = Task.__module__.removesuffix(".base")
+
+
+class Framework:
+    """The modules of one of the two frameworks."""
+
+    def __init__(self, package: str) -> None:
+        self.base = import_module(f"{package}.base")
+        self.backends = import_module(f"{package}.backends.base")
+        self.exceptions = import_module(f"{package}.exceptions")
+        self.signals = import_module(f"{package}.signals")
+
+
+_framework: Final = cache(Framework)
+
+
+def framework_of_task(task: Task[..., Any]) -> Framework:
+    """Return the framework whose ``@task`` has made ``task``."""
+    return _framework(_FIRST if issubclass(type(task), Task) else _BACKPORT)
+
+
+def framework_of_backend(backend: BaseTaskBackend) -> Framework:
+    """Return the framework that has made ``backend``. Each makes its own from ``TASKS``."""
+    handler = getattr(sys.modules.get(_BACKPORT), "task_backends", None)
+    is_of_backport = handler is not None and backend in handler.all(initialized_only=True)
+    return _framework(_BACKPORT if is_of_backport else _FIRST)

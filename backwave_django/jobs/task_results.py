@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import fields
+from dataclasses import asdict, fields
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from backwave_django.core.outcomes import SPENDING, OutcomeKind
 from backwave_django.core.states import Cause, JobState
-from backwave_django.jobs.framework import TaskError, TaskResult, TaskResultStatus, normalize_json
+from backwave_django.jobs.framework import (
+    TaskError,
+    TaskResultStatus,
+    framework_of_task,
+    normalize_json,
+)
 from backwave_django.jobs.payload import call_as_given, decode
 
 if TYPE_CHECKING:
@@ -16,7 +21,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from backwave_django.jobs.context import JobContext
-    from backwave_django.jobs.framework import Task
+    from backwave_django.jobs.framework import Task, TaskResult
     from backwave_django.jobs.handle import JobHandle
     from backwave_django.jobs.ports import JobHistory, JobRecord, PastAttempt
 
@@ -136,7 +141,7 @@ def finish(
 ) -> TaskResult[..., Any]:
     """Note the end of a running attempt in its result, and return that."""
     # Results are frozen for their readers. Django's own backends write them this way.
-    object.__setattr__(result, "status", status)
+    object.__setattr__(result, "status", type(result.status)(status))
     object.__setattr__(result, "finished_at", at)
     return result
 
@@ -148,10 +153,19 @@ def keep_return_value(result: TaskResult[..., Any], value: object) -> None:
     object.__setattr__(result, "_return_value", value)
 
 
-def _result(task: Task[P, R], **values: Any) -> TaskResult[P, R]:
+def _result(
+    task: Task[P, R], *, status: TaskResultStatus, errors: Sequence[TaskError] = (), **values: Any
+) -> TaskResult[P, R]:
+    """Return a result that is made of the classes of the task's own framework."""
+    base = framework_of_task(task).base
     nothing = dict.fromkeys(("started_at", "last_attempted_at", "finished_at"))
-    unknown: dict[str, Any] = {"errors": [], "worker_ids": []}
-    return TaskResult(task=task, **{**nothing, **unknown, **values})
+    result: TaskResult[P, R] = base.TaskResult(
+        task=task,
+        status=base.TaskResultStatus(status),
+        errors=[base.TaskError(**asdict(error)) for error in errors],
+        **{**nothing, "worker_ids": [], **values},
+    )
+    return result
 
 
 def _as_enqueued(task: Task[..., Any], record: JobRecord, *, backend: str) -> Task[..., Any]:

@@ -5,12 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from backwave_django.jobs import ports
-from backwave_django.jobs.framework import (
-    TaskContext,
-    TaskResultStatus,
-    task_finished,
-    task_started,
-)
+from backwave_django.jobs.framework import TaskResultStatus, framework_of_task
 from backwave_django.jobs.job_type import JobType
 from backwave_django.jobs.payload import call_as_given, encode_call
 from backwave_django.jobs.task_results import finish, keep_return_value, running, stored
@@ -22,7 +17,7 @@ if TYPE_CHECKING:
     from django.dispatch import Signal
 
     from backwave_django.jobs.context import JobContext
-    from backwave_django.jobs.framework import Task, TaskResult
+    from backwave_django.jobs.framework import Task, TaskContext, TaskResult
     from backwave_django.jobs.job_type import Declaration
 
 P = ParamSpec("P")
@@ -53,7 +48,10 @@ class TaskJob(JobType[P, R]):
     ) -> TaskContext[..., Any]:
         # No pump has begun a function that is called as plain Python.
         result = ctx.task_result or running(self.task, ctx, args, kwargs, at=ctx.due_at)
-        return TaskContext(task_result=result)
+        context: TaskContext[..., Any] = framework_of_task(self.task).base.TaskContext(
+            task_result=result
+        )
+        return context
 
 
 class TaskSignals:
@@ -61,24 +59,25 @@ class TaskSignals:
 
     def __init__(self, task: Task[..., Any]) -> None:
         self._task = task
+        self._signals = framework_of_task(task).signals
 
     def began(self, ctx: JobContext, *, at: datetime) -> None:
         """Send ``task_started``, for each attempt."""
         ctx.task_result = self._result(ctx, at=at)
-        self._send(task_started, ctx.task_result)
+        self._send(self._signals.task_started, ctx.task_result)
 
     def succeeded(self, ctx: JobContext, value: object, *, at: datetime) -> None:
         """Send ``task_finished``."""
         if ctx.task_result is not None:
             keep_return_value(ctx.task_result, value)
             finish(ctx.task_result, status=TaskResultStatus.SUCCESSFUL, at=at)
-            self._send(task_finished, ctx.task_result)
+            self._send(self._signals.task_finished, ctx.task_result)
 
     def failed(self, ctx: JobContext, *, at: datetime) -> None:
         """Send ``task_finished``, whose receivers find the exception in ``sys.exc_info()``."""
         if ctx.task_result is not None:
             finish(ctx.task_result, status=TaskResultStatus.FAILED, at=at)
-            self._send(task_finished, ctx.task_result)
+            self._send(self._signals.task_finished, ctx.task_result)
 
     def _result(self, ctx: JobContext, *, at: datetime) -> TaskResult[..., Any]:
         # The lease knows all about a first attempt. Only a task that looks at its context can see

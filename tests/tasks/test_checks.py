@@ -4,10 +4,13 @@ import sys
 
 import pytest
 from django.apps import apps
+from django.conf import settings
 from django.core.checks import run_checks
 from django.test import override_settings
 
+from backwave_django.apps import _stores_tasks
 from backwave_django.checks import check_backport
+from backwave_django.jobs.registry import registry
 from backwave_django.tasks import BackwaveBackend
 
 PATH = "backwave_django.tasks.BackwaveBackend"
@@ -62,6 +65,19 @@ def test_a_backport_that_is_no_app_is_a_warning(monkeypatch):
     assert message.id == "backwave.W012"
     monkeypatch.delitem(sys.modules, "django_tasks")
     assert check_backport() == []
+
+
+def test_a_backport_with_another_backend_is_not_our_business(monkeypatch):
+    monkeypatch.setitem(sys.modules, "django_tasks", sys)
+    monkeypatch.setattr(apps, "is_installed", lambda name: name != "django_tasks")
+    monkeypatch.setattr(registry, "resolver", None)
+    assert check_backport() == []
+
+
+@pytest.mark.parametrize("tasks", [["clean", "cook"], {"clean": "daily"}, {"clean": {"at": 7}}])
+def test_a_setting_of_the_same_name_is_left_alone(monkeypatch, tasks):
+    monkeypatch.setattr(settings, "TASKS", tasks)
+    assert not _stores_tasks()
 
 
 @pytest.mark.parametrize("alias", ["default", "other"])
