@@ -7,6 +7,8 @@ from typing import Final, NamedTuple
 
 #: The name under which a position is saved. Remembered calls have names of their own.
 POSITION: Final = ""
+#: The names of the positions of further ``ctx.chunks()`` loops begin with this.
+LOOP_PREFIX: Final = "ctx.chunks "
 
 
 class Checkpoint(NamedTuple):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from django.db import transaction
 
@@ -30,6 +30,9 @@ if TYPE_CHECKING:
     from backwave_django.jobs.signals import Signals
 
 T = TypeVar("T")
+
+#: The key under which ``chunks`` saves a digest of its source. Job functions never see it.
+DIGEST: Final = "chunks_digest"
 
 
 class Shelf(Protocol):
@@ -85,44 +88,58 @@ class Checkpoints:
         self._version = version
         self._upcast = upcast
         self._names: set[str] = set()
-        self._began_with: str | None = None
-        self._saved: Checkpoint | None = None
+        self._began_with: dict[str, str] = {}
+        self._positions: dict[str, Checkpoint] = {}
         self._unused = False
 
-    def position(self) -> Any:
+    def position(self, name: str = POSITION) -> Any:
         """Return the saved position, or ``None`` for the beginning."""
-        saved = self._position()
-        if not saved.saves:
-            return None
-        position = decode(saved.value)
-        return self._upcast(position, saved.version) if saved.version < self._version else position
+        return self.position_and_digest(name)[0]
 
-    def checkpoint(self, position: object, given: T) -> AbstractContextManager[T]:
+    def position_and_digest(self, name: str) -> tuple[Any, int | None]:
+        """Return the saved position, and its digest if this version of the job type saved one."""
+        saved = self._position(name)
+        if not saved.saves:
+            return None, None
+        position = decode(saved.value)
+        digest = position.pop(DIGEST, None) if isinstance(position, dict) else None
+        if saved.version < self._version:
+            return self._upcast(position, saved.version), None
+        return position, digest
+
+    def checkpoint(
+        self, position: object, given: T, *, name: str = POSITION
+    ) -> AbstractContextManager[T]:
         """Return the block that saves ``position`` with its writes, and gives ``given``."""
+        self.check_used()
+        if position is None:
+            hint = 'must not be None, which means the beginning: save a value such as "end"'
+            raise InvalidOption("position", position, hint)
+        text = _encoded(position, where="position", limit=MAX_POSITION_BYTES)
+        block = self._block(name, text, given)
+        self._unused = True
+        return block
+
+    def check_used(self) -> None:
+        """Raise ``UsageError`` if the last checkpoint was never entered."""
         if self._unused:
             raise UsageError(
                 "the previous checkpoint saved nothing: use `with ctx.checkpoint(position):`, "
                 "or `with chunk as rows:` for a chunk"
             )
-        if position is None:
-            hint = 'must not be None, which means the beginning: save a value such as "end"'
-            raise InvalidOption("position", position, hint)
-        text = _encoded(position, where="position", limit=MAX_POSITION_BYTES)
-        block = self._block(text, given)
-        self._unused = True
-        return block
 
     @contextmanager
-    def _block(self, text: str, given: T) -> Iterator[T]:
+    def _block(self, name: str, text: str, given: T) -> Iterator[T]:
         self._unused = False
-        before = self._position()
+        before = self._position(name)
         with self._shelf.transaction():
             yield given
-            count = self._save(before._replace(value=text), differs=text != self._began_with)
+            differs = text != self._began_with.get(name)
+            count = self._save(before._replace(value=text), differs=differs)
         # Known from here on. After a commit without an answer, nothing is saved in this attempt any
         # more, because nobody knows what the database has.
         self._count = count
-        self._saved = Checkpoint(POSITION, text, self._version, before.saves + 1)
+        self._positions[name] = Checkpoint(name, text, self._version, before.saves + 1)
         self.end_if_asked()
 
     def known_answer(self, name: str) -> Checkpoint | None:
@@ -142,6 +159,15 @@ class Checkpoints:
         else:
             check_version(saved.version, known=self._version)
         return saved
+
+    @contextmanager
+    def calling(self, name: str) -> Iterator[None]:
+        """Free ``name`` if the call raises, so that the job function can make it again."""
+        try:
+            yield
+        except BaseException:
+            self._names.discard(name)
+            raise
 
     def keep_answer(self, name: str, answer: object) -> None:
         """Store the answer of a call, so that no later attempt makes the call."""
@@ -169,15 +195,15 @@ class Checkpoints:
             raise Released("nothing was saved: the lease is lost, or an earlier commit is unclear")
         return count
 
-    def _position(self) -> Checkpoint:
+    def _position(self, name: str) -> Checkpoint:
         """Return the saved position, as it is known here; with no ``saves`` if there is none."""
-        if self._saved is None:
-            saved = self._shelf.load(POSITION)
+        if name not in self._positions:
+            saved = self._shelf.load(name)
             if saved is not None:
                 check_version(saved.version, known=self._version)
-                self._began_with = saved.value
-            self._saved = saved or Checkpoint(POSITION, "null")
-        return self._saved
+                self._began_with[name] = saved.value
+            self._positions[name] = saved or Checkpoint(name, "null")
+        return self._positions[name]
 
 
 def check_version(saved: int, *, known: int) -> None:

@@ -16,7 +16,7 @@ from backwave_django.core.errors import UsageError
 from backwave_django.core.shapes import object_in
 from backwave_django.core.signals import Cancelled
 from backwave_django.jobs.ancestors import NoAncestors, StoredAncestors
-from backwave_django.jobs.chunks import chunks
+from backwave_django.jobs.chunks import ChunkLoops
 from backwave_django.jobs.payload import decode, encode_output
 from backwave_django.jobs.tags import checked_tags, encode_tags
 
@@ -68,6 +68,7 @@ class JobContext:
         self._lease_left = lease_left
         self._open_checkpoints = checkpoints
         self._known_checkpoints: Checkpoints | None = None
+        self._loops: ChunkLoops | None = None
         self._added_tags: dict[str, TagValue] = {}
         self._output: object = None
         #: ``output`` as it is stored.
@@ -234,15 +235,19 @@ class JobContext:
         return self._checkpoints.checkpoint(position, None)
 
     def chunks(
-        self, rows: Iterable[Row], size: int = 500
+        self, rows: Iterable[Row], size: int = 500, *, name: str | None = None
     ) -> Iterator[AbstractContextManager[list[Row]]]:
         """Yield ``rows`` in chunks, each of which is a checkpoint.
 
         Use it as ``for chunk in ctx.chunks(rows): with chunk as found:``. A later attempt continues
         after the last chunk that was saved. A queryset is read in the order of its primary key. Any
         other iterable must give the same rows in the same order in each attempt.
+
+        Each loop has its own position. Give loops a ``name`` if a later attempt may run other
+        loops, or the same ones in another order.
         """
-        return chunks(rows, size, self._checkpoints)
+        self._loops = self._loops or ChunkLoops(self._checkpoints)
+        return self._loops.begin(rows, size, name=name)
 
     def remember(self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Return ``call(*args, **kwargs)``, and store the answer under ``name``.
@@ -253,7 +258,8 @@ class JobContext:
         saved = self._checkpoints.known_answer(name)
         if saved is not None:
             return cast("T", decode(saved.value))
-        answer = call(*args, **kwargs)
+        with self._checkpoints.calling(name):
+            answer = call(*args, **kwargs)
         self._checkpoints.keep_answer(name, answer)
         return answer
 
@@ -268,8 +274,7 @@ class JobContext:
             with self.checkpoint(position):
                 pass
 
-        with self._signals.saving():
-            await sync_to_async(save)()
+        await self._signals.shield(sync_to_async(save)())
 
     async def aremember(
         self, name: str, call: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
@@ -278,10 +283,14 @@ class JobContext:
         saved = await sync_to_async(lambda: self._checkpoints.known_answer(name))()
         if saved is not None:
             return cast("T", decode(saved.value))
-        with self._signals.saving():
-            answer = await call(*args, **kwargs)
+
+        async def call_and_store() -> T:
+            with self._checkpoints.calling(name):
+                answer = await call(*args, **kwargs)
             await sync_to_async(self._checkpoints.keep_answer)(name, answer)
-        return answer
+            return answer
+
+        return await self._signals.shield(call_and_store())
 
     @property
     def _checkpoints(self) -> Checkpoints:

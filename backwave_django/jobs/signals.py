@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from backwave_django.core.commands import CancelReason
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Coroutine
     from datetime import timedelta
+
+T = TypeVar("T")
 
 #: Most job functions never wait, so the condition of one is made when it first does.
 _making_conditions: Final = threading.Lock()
@@ -29,8 +31,7 @@ class Signals:
     __slots__ = (
         "_changed",
         "_ends_at",
-        "_postponed",
-        "_saving",
+        "_shielded",
         "_sleepers",
         "cancel_reason",
         "interrupt",
@@ -46,8 +47,7 @@ class Signals:
         self._changed: threading.Condition | None = None
         self._sleepers: tuple[Callable[[], None], ...] = ()
         self._ends_at = 0.0
-        self._saving = 0
-        self._postponed = False
+        self._shielded: tuple[asyncio.Task[Any], ...] = ()
 
     def stop(self, patience: timedelta) -> None:
         """Tell the job function that the pump shuts down, and stops waiting after ``patience``."""
@@ -101,26 +101,32 @@ class Signals:
             self._sleepers = tuple(each for each in self._sleepers if each is not wake)
         return reason
 
-    @contextmanager
-    def saving(self) -> Iterator[None]:
-        """Let a shutdown wait with the interruption of an async job function.
+    async def shield(self, call: Coroutine[Any, Any, T]) -> T:
+        """Await ``call``. A shutdown does not cancel it, because its answer was paid for."""
+        task = asyncio.ensure_future(call)
+        self._shielded = (*(each for each in self._shielded if not each.done()), task)
+        while not task.done():
+            try:
+                await asyncio.wait({task})
+            except asyncio.CancelledError:
+                await self._finish(task, cancel=not self.stopping)
+                raise
+        return task.result()
 
-        It would lose an answer that was paid for, and is about to be saved.
-        """
-        self._saving += 1
-        try:
-            yield
-        finally:
-            self._saving -= 1
-            if self._postponed and not self._saving and self.interrupt is not None:
-                self._postponed = False
-                self.interrupt(CancelReason.DRAIN)
+    async def finish_shielded(self) -> None:
+        """Wait for the shielded calls that a job function has left behind when it raised."""
+        for task in self._shielded:
+            await self._finish(task, cancel=False)
 
-    def postpones(self, reason: CancelReason) -> bool:
-        """Tell whether an interruption has to wait. If so, ``interrupt`` is called again later."""
-        postpones = reason is CancelReason.DRAIN and self._saving > 0
-        self._postponed = self._postponed or postpones
-        return postpones
+    async def _finish(self, task: asyncio.Task[Any], *, cancel: bool) -> None:
+        """Wait for the end of ``task``. Any stop request but a shutdown's cancels it."""
+        while not task.done():
+            if cancel or self.timed_out or self.cancel_reason not in {None, CancelReason.DRAIN}:
+                task.cancel()
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait({task})
+        if not task.cancelled():
+            task.exception()  # The caller raises its own exception, so asyncio need not log this.
 
     def _end(self, until: float) -> str:
         """Return why the job function must stop before ``until``, or an empty text."""

@@ -90,8 +90,12 @@ class Assignment:
         it before the commit, because a timeout after the commit must not end the job for good.
         """
         if setbacks is not None:
-            self.job = self.job._replace(**setbacks._asdict())
-            self.tell(e.ProgressSaved(lease_id=self.job.lease_id, setbacks=setbacks))
+            self.recount(setbacks)
+
+    def recount(self, setbacks: Setbacks) -> None:
+        """Note what counts against the job, and tell the pump."""
+        self.job = self.job._replace(**setbacks._asdict())
+        self.tell(e.ProgressSaved(lease_id=self.job.lease_id, setbacks=setbacks))
 
     @property
     def counts(self) -> bool:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING
 
+from django.db import Error as DatabaseError
 from django.db import transaction
 
-from backwave_django.core.errors import InsideTransaction
+from backwave_django.core.errors import InsideTransaction, StoreError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -25,10 +26,31 @@ class LeasedShelf:
         self._store = transactions.open_store()
         self._clock = transactions.clock
         self._patience = transactions.patience
+        #: The value of the open transaction, and the setbacks that count if it is rolled back.
+        self._uncommitted: tuple[Checkpoint, Setbacks] | None = None
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
         """A transaction of its own. Raises ``InsideTransaction`` inside another one."""
+        try:
+            with self._durable_transaction():
+                yield
+        except BaseException:
+            # Without this, a job whose commit always fails would never run out of attempts.
+            if self._uncommitted is not None and not self._is_committed(self._uncommitted[0]):
+                self._assignment.recount(self._uncommitted[1])
+            raise
+        finally:
+            self._uncommitted = None
+
+    def _is_committed(self, checkpoint: Checkpoint) -> bool:
+        with suppress(StoreError, DatabaseError):
+            found = self.load(checkpoint.name)
+            return found is not None and found.saves > checkpoint.saves
+        return False
+
+    @contextmanager
+    def _durable_transaction(self) -> Iterator[None]:
         executor = self._store.executor
         with ExitStack() as stack:
             try:
@@ -56,5 +78,6 @@ class LeasedShelf:
             now=self._clock.now(),
         )
         if saved:
+            self._uncommitted = checkpoint, self._assignment.job.setbacks
             self._assignment.saved(setbacks)
         return saved

@@ -82,11 +82,15 @@ class Interruption:
         task = self._task = asyncio.current_task()
         assert task is not None, "a coroutine runs in a task"
         loop = asyncio.get_running_loop()
-        self._signals.interrupt = lambda reason: _call_in(loop, partial(self._cancel, reason))
+        self._signals.interrupt = lambda _reason: _call_in(loop, self._cancel)
         try:
             if self._signals.cancel_reason is not None or self._signals.timed_out:
                 self._stop()
-            return await call()
+            try:
+                return await call()
+            except BaseException:
+                await self._signals.finish_shielded()
+                raise
         except asyncio.CancelledError as error:
             if self._cancels:
                 self._stop(error)
@@ -120,8 +124,8 @@ class Interruption:
             return False
         return True
 
-    def _cancel(self, reason: CancelReason) -> None:
-        if self._task is not None and not self._signals.postpones(reason):
+    def _cancel(self) -> None:
+        if self._task is not None:
             self._cancels += 1
             self._task.cancel()
 

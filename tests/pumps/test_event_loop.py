@@ -97,6 +97,28 @@ async def pay(ctx: backwave.JobContext = backwave.context()) -> str:
     return receipt
 
 
+@backwave.job("loop.pay_many", retry=AT_ONCE)
+async def pay_many(how: str, ctx: backwave.JobContext = backwave.context()) -> None:
+    async def charge(name: str) -> None:
+        SEEN.append(name)
+        await asyncio.to_thread(GO.wait, 60)
+
+    async def end_first_attempt() -> None:
+        while ctx.lease_token == 1:
+            await asyncio.sleep(0.01)
+            if ctx.stopping or (how == "failure" and len(SEEN) == 3):
+                BEGUN.set()
+                await ctx.aremember("late", int if how == "failure" else asyncio.sleep, 0)
+
+    calls = [*(ctx.aremember(name, charge, name) for name in "abc"), end_first_attempt()]
+    if how == "group":
+        async with asyncio.TaskGroup() as group:
+            for call in calls:
+                group.create_task(call)
+    else:
+        await asyncio.gather(*calls)
+
+
 @backwave.job("loop.compute_delay", retry_delay=lambda _attempt, _error: _count_jobs())
 async def compute_delay() -> None:
     raise ValueError("as it should")
@@ -258,6 +280,21 @@ def test_shutdown_waits_until_the_answer_of_a_paid_call_is_saved():
     with RunningNode(stop=DRAIN) as running:
         assert running.join() == 0
     assert (handle.refresh().output, SEEN) == ("receipt", ["charged"])
+
+
+@pytest.mark.parametrize("how", ["gather", "group", "failure"])
+def test_calls_in_flight_are_saved_when_another_task_ends_the_attempt(how):
+    handle = pay_many.enqueue(how)
+    with RunningNode() as running:
+        until(lambda: len(SEEN) == 3)
+        if how != "failure":
+            running.node.drain()
+        BEGUN.wait(30)
+        GO.wait(0.2)  # Calls that the end of the attempt cancels are gone by now.
+        GO.set()
+    with RunningNode(stop=DRAIN) as running:
+        assert running.join() == 0
+    assert (handle.refresh().state, sorted(SEEN)) == ("succeeded", ["a", "b", "c"])
 
 
 def test_computed_wait_may_use_the_database():

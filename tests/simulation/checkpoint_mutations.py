@@ -24,7 +24,7 @@ CHECKPOINTS = (
     Mutation(
         "the position of an earlier attempt is not looked for",
         "jobs.checkpoints:Checkpoints._position",
-        "saved = self._shelf.load(POSITION)",
+        "saved = self._shelf.load(name)",
         "saved = None",
     ),
 )

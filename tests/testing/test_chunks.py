@@ -1,0 +1,192 @@
+"""Each row of a loop is given once, across attempts, or the loop is refused before the first."""
+
+from contextlib import suppress
+from datetime import timedelta
+
+import pytest
+from django.contrib.auth.models import Group, Permission
+from django.db.models import F, Window
+from django.db.models.functions import RowNumber
+
+import backwave_django as backwave
+from backwave_django.models import Checkpoint, Outcome
+from backwave_django.monitor.checkpoints import saved_values
+from backwave_django.testing import Harness
+from testproject.bench.models import Row
+from tests.pumps.attempting import body_of
+
+CONTEXT = backwave.context()
+THRICE = backwave.Retry(max_attempts=3, initial=timedelta(minutes=1), multiplier=1.0, jitter=0.0)
+TEN = list(range(10))
+
+
+@pytest.fixture
+def harness(db):
+    Row.objects.bulk_create(Row(n=n) for n in TEN)
+    with Harness(raises=False) as harness:
+        yield harness
+
+
+def run(harness, loops, *, stop_after):
+    """Return the rows that a job gets from ``loops(ctx)``, and how its last attempt ended."""
+    seen = []
+
+    def body(ctx=CONTEXT):
+        for loop in loops(ctx):
+            for chunk in loop:
+                with chunk as rows:
+                    seen.extend(getattr(row, "n", row) for row in rows)
+
+    with body_of(body) as job:
+        handle = job.enqueue()
+        harness.stop_next(job, after=stop_after)
+        harness.run_until_idle()
+    return seen, Outcome.objects.filter(job_id=handle.id).latest("run")
+
+
+@pytest.mark.parametrize("stop_after", [1, 3, 4, 6, 8])
+def test_each_loop_gets_all_its_rows_wherever_the_job_stops(harness, stop_after):
+    def loops(ctx):
+        return (ctx.chunks(rows, size=4) for rows in (TEN, TEN, Row.objects.all()))
+
+    seen, last = run(harness, loops, stop_after=stop_after)
+    assert (seen, last.kind, last.run) == (TEN * 3, "succeeded", 2)
+    assert saved_values(last.job_id).answers == ()
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        lambda: Row.objects.order_by("n").reverse(),
+        lambda: Row.objects.order_by("?").distinct(),
+        lambda: Row.objects.raw("SELECT * FROM bench_row ORDER BY n"),
+        lambda: set(Row.objects.all()),
+        lambda: frozenset(TEN),
+    ],
+)
+def test_each_row_is_given_once(harness, rows):
+    seen, last = run(harness, lambda ctx: [ctx.chunks(rows(), size=4)], stop_after=1)
+    assert (seen, last.kind) == (TEN, "succeeded")
+
+
+def test_set_is_read_in_an_order_that_each_process_finds(harness):
+    names = [f"name {n}" for n in TEN]
+    assert run(harness, lambda ctx: [ctx.chunks(set(names), size=4)], stop_after=1)[0] == names
+
+
+def test_rows_of_a_join_are_not_lost_between_chunks(harness):
+    permissions = Permission.objects.order_by("pk")[:3]
+    for name in "ab":
+        Group.objects.create(name=name).permissions.set(permissions)
+    rows = Group.objects.annotate(n=F("permissions"))
+    seen, _ = run(harness, lambda ctx: [ctx.chunks(rows.all(), size=2)], stop_after=1)
+    assert sorted(seen) == sorted([each.pk for each in permissions] * 2)
+
+
+@pytest.mark.parametrize(
+    ("rows", "words"),
+    [
+        (lambda: Row.objects.filter(n=1).union(Row.objects.filter(n__gt=2)), "a union()"),
+        (lambda: Row.objects.distinct("n"), "distinct() on fields"),
+        (Row.objects.select_for_update, "select_for_update()"),
+        (lambda: Row.objects.annotate(place=Window(RowNumber())), "a window function"),
+        (lambda: Row.objects.values("n"), "needs model instances"),
+        (lambda: {1, "a"}, "cannot sort this set"),
+    ],
+)
+def test_rows_that_cannot_be_continued_are_refused_before_the_first(harness, rows, words):
+    seen, last = run(harness, lambda ctx: [ctx.chunks(rows(), size=2)], stop_after=1)
+    assert (seen, words in last.message) == ([], True)
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        lambda run: TEN if run == 1 else TEN[::-1],
+        lambda run: list(Row.objects.filter(n__gte=4 * (run - 1)).order_by("n")),
+        lambda run: Row.objects.exclude(n=100 + run),
+    ],
+)
+def test_position_of_other_rows_is_refused(harness, rows):
+    seen, last = run(harness, lambda ctx: [ctx.chunks(rows(ctx.lease_token), size=4)], stop_after=1)
+    assert (seen, "got other rows" in last.message) == (TEN[:4], True)
+
+
+def test_named_loops_may_come_in_another_order(harness):
+    def loops(ctx):
+        names = "ab" if ctx.lease_token == 1 else "ba"
+        return (ctx.chunks([f"{name}{n}" for n in range(2)], 1, name=name) for name in names)
+
+    assert run(harness, loops, stop_after=1)[0] == ["a0", "b0", "b1", "a1"]
+
+
+@pytest.mark.parametrize(
+    ("rows", "position", "expected"),
+    [(TEN, '{"rows":6}', TEN[6:]), (set(TEN), '{"rows":6}', [])],
+)
+def test_position_without_a_digest_continues_unless_its_order_is_unknown(
+    harness, rows, position, expected
+):
+    def loops(ctx):
+        saved = {"value": position, "version": 1, "run": 1, "saves": 1, "saved_at": harness.now}
+        Checkpoint.objects.create(job_id=ctx.job_id, name="", **saved)
+        return [ctx.chunks(rows)]
+
+    assert run(harness, loops, stop_after=9)[0] == expected
+
+
+def _nested(ctx):
+    for chunk in ctx.chunks(TEN):
+        with chunk:
+            pass
+        next(ctx.chunks(TEN))
+
+
+def _without_with(ctx):
+    for _chunk in ctx.chunks(TEN):
+        pass
+
+
+@pytest.mark.parametrize(
+    ("use", "words"),
+    [
+        (_nested, "cannot be nested"),
+        (_without_with, "saved nothing"),
+        (lambda ctx: [ctx.chunks(TEN, name="a") for _ in "12"], "was used before"),
+        (lambda ctx: ctx.chunks(TEN, name=""), "must be a text"),
+    ],
+)
+def test_wrong_loop_is_refused(harness, use, words):
+    assert words in run(harness, use, stop_after=9)[1].message
+
+
+@pytest.mark.django_db(transaction=True)
+def test_chunk_whose_commit_always_fails_runs_out_of_attempts():
+    def body(ctx=CONTEXT):
+        for chunk in ctx.chunks(TEN):
+            with chunk:
+                Permission.objects.create(content_type_id=10**6, codename="none")
+
+    with body_of(body, retry=THRICE) as job, Harness(raises=False) as harness:
+        handle = job.enqueue()
+        assert harness.advance(hours=1) == 3
+    assert handle.refresh().state == "dead_lettered"
+
+
+def test_call_that_raised_may_be_made_again(harness):
+    answers = [ConnectionError(), "paid"]
+
+    def pay():
+        if isinstance(answer := answers.pop(0), Exception):
+            raise answer
+        return answer
+
+    def body(ctx=CONTEXT):
+        while True:
+            with suppress(ConnectionError):
+                return ctx.remember("charge", pay)
+
+    with body_of(body) as job:
+        handle = job.enqueue()
+        harness.run_until_idle()
+    assert handle.refresh().output == "paid"
