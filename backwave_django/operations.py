@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
@@ -89,10 +90,16 @@ def requeue(
 ) -> tuple[ActionAnswer, ...]:
     """Requeue ended jobs that did not succeed, due now with all attempts available.
 
-    Jobs continue from their saved positions, unless ``from_beginning``.
+    Jobs continue from their saved positions, unless ``from_beginning``. Jobs that were cancelled
+    because of them wait again: see the ``dependents`` of each answer.
     """
     ids = dict.fromkeys(job_ids)
     return tuple(on_jobs("requeue", ids, from_beginning=from_beginning, actor=actor, now=now))
+
+
+def count_dependents(job_ids: Iterable[UUID]) -> int:
+    """Return how many other jobs a requeue of these would take along now. Changes nothing."""
+    return default_store().count_dependents(list(job_ids))
 
 
 def run_now(job_ids: Iterable[UUID], *, actor: Actor, now: datetime) -> tuple[ActionAnswer, ...]:
@@ -122,6 +129,8 @@ def on_jobs(
         _check_move(**options)
     store = default_store()
     act: Callable[..., tuple[ActionAnswer, ...]] = getattr(store, action)
+    if action == "requeue":
+        act = partial(_requeue_once, act, {})
     whole: OperatorAction | None = None
     counts: Counter[ActionResult] = Counter()
     for batch in _batches(job_ids):
@@ -139,6 +148,25 @@ def on_jobs(
             whole.result = max(counts, key=lambda result: (result.changed, counts[result]))
             whole.save(update_fields=["after", "result"])
         yield from answers
+
+
+def _requeue_once(
+    act: Callable[..., tuple[ActionAnswer, ...]],
+    taken: dict[UUID, ActionAnswer],
+    batch: Sequence[UUID],
+    **options: Any,
+) -> tuple[ActionAnswer, ...]:
+    """Requeue one batch. A job that an earlier batch has ``taken`` along counts as requeued."""
+    answers = act([job_id for job_id in batch if job_id not in taken], **options)
+    taken |= {each.job_id: each for each in dependents_of(answers) if each.result.changed}
+    by_id = {answer.job_id: answer for answer in answers}
+    return tuple(by_id.get(job_id) or taken[job_id] for job_id in batch)
+
+
+def dependents_of(answers: Iterable[ActionAnswer]) -> list[ActionAnswer]:
+    """Return the answers for the jobs that a requeue took along, and that nobody named."""
+    every = {answer.job_id: answer for answer in answers}
+    return [each for one in every.values() for each in one.dependents if each.job_id not in every]
 
 
 def _entry_of(

@@ -17,9 +17,9 @@ from django.db import transaction
 from backwave_django import monitor, operations
 from backwave_django.conf import get_config
 from backwave_django.core.contract import Actor
+from backwave_django.core.workflows import TRIAL_TYPE
 from backwave_django.jobs.decorators import checked_declaration
 from backwave_django.jobs.job_type import JobType
-from backwave_django.jobs.observers import TRIAL_TYPE
 from backwave_django.monitor.records import read_record
 
 if TYPE_CHECKING:

@@ -10,7 +10,15 @@ from backwave_django.core import bounds
 from backwave_django.core.contract import ActionResult, Actor
 from backwave_django.core.errors import InvalidOption
 from backwave_django.models import Job, Lease, OperatorAction, Outcome, Pump, Queue
-from tests.factories import MINUTE, T0, JobFactory, LeaseFactory, PumpFactory, uuid7
+from tests.factories import (
+    MINUTE,
+    T0,
+    DependencyFactory,
+    JobFactory,
+    LeaseFactory,
+    PumpFactory,
+    uuid7,
+)
 
 pytestmark = pytest.mark.django_db
 
@@ -162,3 +170,15 @@ def test_purge_goes_on_until_nothing_is_past_its_retention(monkeypatch):
 def test_actor_of_nobody_is_named_so():
     actor = operations.actor_for(AnonymousUser())
     assert (actor.name, actor.user_id) == ("", None)
+
+
+def test_job_that_an_earlier_batch_took_along_counts_as_requeued(monkeypatch):
+    monkeypatch.setattr(bounds, "MAX_BATCH", 1)
+    parent = JobFactory.create(state="dead_lettered")
+    child, grandchild = JobFactory.create_batch(2, state="cancelled", cause="parent")
+    DependencyFactory.create(parent=parent, child=child, settled=True)
+    DependencyFactory.create(parent=child, child=grandchild, settled=True)
+    assert operations.count_dependents([parent.pk]) == 2
+    answers = operations.requeue([parent.pk, child.pk], actor=Actor(name="maria"), now=T0)
+    assert operations.tally(answers) == {ActionResult.DONE: 2}
+    assert [each.job_id for each in operations.dependents_of(answers)] == [grandchild.pk]

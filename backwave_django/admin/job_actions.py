@@ -15,6 +15,7 @@ from backwave_django.admin.actions import Action, ActionForm, Told, unchanged
 from backwave_django.admin.chosen import MOST_AT_ONCE, MOST_LISTED, SEARCH, Chosen
 from backwave_django.core.contract import ActionResult
 from backwave_django.core.states import TERMINAL, JobState
+from backwave_django.monitor.patience import TookTooLong, patience
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -30,6 +31,18 @@ _WAITING: Final = ngettext_lazy(
     "If they succeed, %(count)s more jobs follow.",
     "number",
 )
+_DEPENDENTS: Final[dict[ActionResult, StrPromise]] = {
+    ActionResult.DONE: ngettext_lazy(
+        "%(count)s dependent job is waiting again.",
+        "%(count)s dependent jobs are waiting again.",
+        "number",
+    ),
+    ActionResult.CONFLICT: ngettext_lazy(
+        "%(count)s dependent job stays cancelled, because another job has its unique key.",
+        "%(count)s dependent jobs stay cancelled, because other jobs have their unique keys.",
+        "number",
+    ),
+}
 _REST: Final[dict[ActionResult, StrPromise]] = {
     ActionResult.REQUESTED: ngettext_lazy(
         "Asked %(count)s running job to stop.", "Asked %(count)s running jobs to stop.", "number"
@@ -111,7 +124,7 @@ class DeleteForm(ActionForm):
             raise forms.ValidationError(text % {"number": self._number})
 
 
-def _counted(text: StrPromise, number: int) -> str:
+def _counted(text: StrPromise | str, number: int) -> str:
     return text % {"number": number, "count": f"{number:,}"}
 
 
@@ -126,6 +139,8 @@ def _told(
     counts = operations.tally(answers)
     texts = [_counted(done, counts.pop(ActionResult.DONE))] if ActionResult.DONE in counts else []
     texts += [_counted(_REST[result], number) for result, number in counts.items()]
+    dependents = operations.tally(operations.dependents_of(answers))
+    texts += [_counted(_DEPENDENTS[result], number) for result, number in dependents.items()]
     if waiting:
         texts.append(_counted(_WAITING, waiting))
     if len(answers) + waiting < chosen.total:
@@ -149,6 +164,25 @@ def _left_out(chosen: Chosen) -> Iterator[str]:
         yield _("Cancelled jobs are not included. To requeue them, choose their tab first.")
 
 
+def _dependents(chosen: Chosen) -> Iterator[str]:
+    """Yield how many other jobs a requeue takes along."""
+    if chosen.selection is not None:
+        return
+    try:
+        with patience():
+            number = operations.count_dependents(chosen.ids())
+    except TookTooLong:
+        yield _("Dependent jobs that were cancelled as a result are requeued too.")
+        return
+    if number:
+        text = ngettext(
+            "%(count)s dependent job was cancelled as a result. It is requeued too.",
+            "%(count)s dependent jobs were cancelled as a result. They are requeued too.",
+            number,
+        )
+        yield _counted(text, number)
+
+
 def _unended(chosen: Chosen) -> Iterator[str]:
     """Yield that jobs of a list stay as long as they have not ended."""
     if chosen.selection is not None and "state" not in chosen.by:
@@ -169,7 +203,7 @@ def _command(name: str, chosen: Chosen, *more: str) -> str:
     if len(ids) > MOST_LISTED or SEARCH in chosen.by or not (ids or chosen.by):
         return ""
     options = (f"--{option.replace('_', '-')}={quote(text)}" for option, text in chosen.by.items())
-    return " ".join([name, *ids, *options, *more, "--reason=..."])
+    return " ".join([name, *ids, *options, *more])
 
 
 def _action(
@@ -216,6 +250,7 @@ ACTIONS: Final = (
     _action(
         "requeue",
         ngettext_lazy("Requeued %(count)s job.", "Requeued %(count)s jobs.", "number"),
+        _dependents,
         _left_out,
         _blocked,
         permission="requeue_job",

@@ -67,7 +67,7 @@ ACTIONS: Final[tuple[Action[WorkflowDetail], ...]] = (
         effect=gettext_lazy(
             "The jobs run again with all attempts available, and wait for each other as before."
         ),
-        applies_to=lambda found: found.status in _FAILED,
+        applies_to=lambda found: found.status in _FAILED or found.stranded,
         form=RetryForm,
         reason_required=True,
         run=_running(

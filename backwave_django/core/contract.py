@@ -263,6 +263,11 @@ class Store(Protocol):
         Without a deadline, and waiting again for parents that live; parents that are named come
         back before their children. ``refused`` with an ``on_success`` parent that has failed or
         is gone, which ``detail`` names; ``conflict`` when a live job holds the unique key.
+
+        Jobs that were cancelled because of a requeued job (cause ``parent``) wait again, to any
+        depth, unless another parent that they need has failed, or they continue a trial. Each is
+        audited, and is among the ``dependents`` of one answer. A due time that is still to come
+        stays, here and in a workflow's retry.
         """
 
     def run_now(

@@ -144,12 +144,16 @@ class ActionResult(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActionAnswer:
-    """The result for one job, with the state it is in now and a sentence for a person."""
+    """The result for one job, with the state it is in now and a sentence for a person.
+
+    ``dependents`` has the results for the jobs that a requeue took along with this one.
+    """
 
     job_id: UUID
     result: ActionResult
     state: JobState | None
     detail: str = ""
+    dependents: tuple[ActionAnswer, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,15 +8,18 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.core.dependencies import is_dead, parents_first
 from backwave_django.core.jobs import EdgeMode
 from backwave_django.core.states import TERMINAL, Cause, JobState
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Container, Iterable, Mapping, Sequence
     from uuid import UUID
+
+#: Backwave's own job type, which requeues the rest of a trial. A trial that stopped stays stopped.
+TRIAL_TYPE: Final = "backwave.requeue_rest"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,7 +66,8 @@ def status_of(counts: Mapping[JobState, int]) -> WorkflowStatus | None:
 class RetryScope(StrEnum):
     """What a retry in place brings back.
 
-    ``FAILED``: the failures, with the members that were cancelled because of them.
+    ``FAILED``: the failures, and the members that were cancelled because of a parent and can run
+    again.
     ``FAILED_AND_BELOW``: also whatever ran after them, successes included.
     """
 
@@ -119,12 +123,23 @@ def to_retry(
 
 
 def _comes_along(member: Standing, *, below: bool, scope: RetryScope) -> bool:
-    if member.state in FAILURES:
+    if member.state in FAILURES or member.cause is Cause.PARENT:
         return True
-    if not below or member.state not in TERMINAL or member.cause is Cause.SUPERSEDED:
-        return False
-    cascaded = member.state is JobState.CANCELLED and member.cause is Cause.PARENT
-    return cascaded or scope is RetryScope.FAILED_AND_BELOW
+    ended = member.state in TERMINAL and member.cause is not Cause.SUPERSEDED
+    return ended and below and scope is RetryScope.FAILED_AND_BELOW
+
+
+def requeued_parent(
+    edges: Sequence[Edge], states: Mapping[UUID, JobState | None], *, requeued: Container[UUID]
+) -> UUID | None:
+    """Return the parent with which a job comes back that was cancelled because of a parent.
+
+    ``edges`` lead to that job. Returns ``None`` while another parent that it needs has failed.
+    """
+    if any(is_dead(edge.mode, states.get(edge.parent)) for edge in edges):
+        return None
+    needed = (edge.parent for edge in edges if edge.mode is EdgeMode.ON_SUCCESS)
+    return next((parent for parent in needed if parent in requeued), None)
 
 
 def _state(

@@ -24,6 +24,7 @@ from backwave_django.core.observing import OutcomeEvent
 from backwave_django.core.shapes import object_in
 from backwave_django.core.states import TERMINAL, JobState
 from backwave_django.core.texts import cleaned
+from backwave_django.core.workflows import TRIAL_TYPE
 from backwave_django.jobs.decorators import job
 from backwave_django.jobs.job_type import JobType
 from backwave_django.jobs.names import is_task
@@ -43,8 +44,6 @@ R = TypeVar("R")
 #: The tag that a job of an observer has: the id of the job that it is about. Also where another
 #: process does not know the observer, it tells that this job's own end is nobody's business.
 MARK: Final = "backwave.observes"
-#: Backwave's own job type, which requeues the rest of a trial. No observer hears of it.
-TRIAL_TYPE: Final = "backwave.requeue_rest"
 _MESSAGE_CHARS: Final = 1_000
 
 

@@ -13,7 +13,7 @@ from uuid import UUID
 from backwave_django.conf import get_config
 from backwave_django.core.outcomes import OutcomeKind
 from backwave_django.core.states import JobState
-from backwave_django.jobs.observers import TRIAL_TYPE
+from backwave_django.core.workflows import TRIAL_TYPE
 from backwave_django.models import Dependency, FailureGroup, Job, OperatorAction
 from backwave_django.models.choices import FAILING_STATES
 from backwave_django.monitor.causes import KIND_LABELS

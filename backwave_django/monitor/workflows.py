@@ -7,12 +7,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import Count
+from django.db.models import Count, Exists, OuterRef
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
-from backwave_django.core.states import JobState
+from backwave_django.core.jobs import EdgeMode
+from backwave_django.core.states import REQUEUEABLE, Cause, JobState
 from backwave_django.core.workflows import WorkflowStatus, status_of
 from backwave_django.jobs.ports import WorkflowRecord
 from backwave_django.models import Dependency, Job, OperatorAction, Workflow
@@ -91,12 +92,16 @@ class Member(NamedTuple):
 
 
 class WorkflowDetail(NamedTuple):
-    """One workflow with its first members, in the order in which they were added."""
+    """One workflow with its first members, in the order in which they were added.
+
+    ``stranded``: a member was cancelled because of a parent that has been requeued since.
+    """
 
     record: WorkflowRecord
     status: WorkflowStatus | None
     members: tuple[Member, ...]
     actions: tuple[OperatorAction, ...]
+    stranded: bool = False
 
     @property
     def unlisted(self) -> int:
@@ -124,7 +129,16 @@ def workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
             Member(job, steps.get(job.pk, ""), tuple(gates.get(job.pk, ()))) for job in listed
         ),
         actions=tuple(log.order_by("-id")[:MOST_ACTIONS]),
+        stranded=JobState.CANCELLED in record.counts and _is_stranded(workflow_id),
     )
+
+
+def _is_stranded(workflow_id: UUID) -> bool:
+    jobs = Job.objects.using(get_config().database)
+    sound = jobs.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE)
+    needed = Dependency.objects.filter(child_id=OuterRef("pk"), mode=EdgeMode.ON_SUCCESS.value)
+    doomed = Exists(needed.filter(~Exists(sound)))
+    return jobs.filter(~doomed, workflow=workflow_id, cause=Cause.PARENT.value).exists()
 
 
 def _gates(children: Iterable[UUID]) -> Mapping[UUID, list[Gate]]:

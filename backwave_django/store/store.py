@@ -43,6 +43,7 @@ class DatabaseStore(Session):
 
     # Beside the contract:
     add_attempts = guarded(attempt_counts.add_attempts)
+    count_dependents = guarded(requeue.count_dependents)
 
     cancel = guarded(jobs.cancel)
     requeue = guarded(requeue.requeue)

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 import backwave_django as backwave
-from backwave_django.jobs.observers import TRIAL_TYPE
+from backwave_django.core.workflows import TRIAL_TYPE
 from backwave_django.jobs.registry import registry
 from backwave_django.models import Job, OperatorAction
 from backwave_django.testing import Harness

@@ -7,6 +7,7 @@ from backwave_django.core.jobs import EdgeMode
 from backwave_django.core.limits import Cap
 from backwave_django.core.outcomes import OutcomeKind
 from backwave_django.core.states import Cause, JobState
+from backwave_django.core.workflows import TRIAL_TYPE
 from tests.builders import (
     ACTOR,
     HOUR,
@@ -262,13 +263,62 @@ def test_vanished_parent_counts_as_one_that_did_not_succeed_at_a_requeue(
     assert answer.result == result
 
 
-def test_settled_children_are_left_alone_when_their_parent_comes_back(
+def test_requeue_takes_along_what_the_failure_cancelled(store: Store, observe: Observe) -> None:
+    later = new_job(3, parents=after(2), due_at=T0 + HOUR)
+    store.enqueue(
+        [new_job(1), new_job(2, parents=after(1)), later, new_job(4, parents=after(2, 3))]
+    )
+    end(store)
+    (answer,) = store.requeue([uid(1)], actor=ACTOR, now=NOW)
+    assert told(answer.dependents) == [(number, DONE, "awaiting") for number in (2, 3, 4)]
+    assert audited(observe())[-1][2:5] == (
+        str(uid(4)),
+        {"state": "cancelled"},
+        {"state": "awaiting", "with": str(uid(1))},
+    )
+    for expected, now in ((1, NOW), (2, NOW), (3, T0 + HOUR), (4, T0 + HOUR)):
+        assert facts(observe(), expected).due_at == now
+        (job,) = store.claim(claim_request(), now=now).jobs
+        assert numbers((job,)) == (expected,)
+        store.report([succeeded(job)], now=now)
+
+
+def test_requeue_leaves_what_a_person_cancelled_and_a_stopped_trial(
     store: Store, observe: Observe
 ) -> None:
-    store.enqueue([new_job(1), new_job(2, parents=after(1))])
+    trial = new_job(4, parents=after(1), wire_name=TRIAL_TYPE)
+    store.enqueue(
+        [new_job(1), new_job(2, parents=after(1)), new_job(3, parents=after(1, 2)), trial]
+    )
+    store.cancel([uid(2)], actor=ACTOR, now=T0)
     end(store)
-    store.requeue([uid(1)], actor=ACTOR, now=NOW)
-    assert (states(observe(), 2), edges(observe(), 2)) == (("cancelled",), {uid(1): True})
+    assert store.requeue([uid(1)], actor=ACTOR, now=NOW)[0].dependents == ()
+    assert states(observe(), 2, 3, 4) == ("cancelled",) * 3
+
+
+def test_dependent_of_two_failures_comes_back_with_the_second(store: Store) -> None:
+    store.enqueue([new_job(1), new_job(2), new_job(3, parents=after(1, 2))])
+    store.cancel([uid(1), uid(2)], actor=ACTOR, now=T0)
+    assert store.requeue([uid(1)], actor=ACTOR, now=NOW)[0].dependents == ()
+    (second,) = store.requeue([uid(2)], actor=ACTOR, now=NOW)
+    assert told(second.dependents) == [(3, DONE, "awaiting")]
+
+
+def test_dependent_whose_key_is_held_stays_with_those_below(store: Store, observe: Observe) -> None:
+    keyed = new_job(2, parents=after(1), unique_key="k")
+    store.enqueue([new_job(1), keyed, new_job(3, parents=after(2))])
+    end(store)
+    store.enqueue([new_job(9, unique_key="k")])
+    (answer,) = store.requeue([uid(1)], actor=ACTOR, now=NOW)
+    assert told(answer.dependents) == [(2, CONFLICT, "cancelled")]
+    assert states(observe(), 1, 3) == ("scheduled", "cancelled")
+
+
+def test_named_job_comes_back_behind_a_dependent_that_nobody_named(store: Store) -> None:
+    store.enqueue([new_job(1), new_job(2, parents=after(1)), new_job(3, parents=after(2))])
+    end(store)
+    answers = store.requeue([uid(3), uid(1)], actor=ACTOR, now=NOW)
+    assert told(answers) == [(3, DONE, "awaiting"), (1, DONE, "scheduled")]
 
 
 def test_requeue_is_audited(store: Store, observe: Observe) -> None:

@@ -190,6 +190,25 @@ def test_retry_with_what_is_below_runs_successes_again(store: Store, observe: Ob
     assert states(observe(), 1, 2, 3) == ("succeeded",) * 3
 
 
+def test_retry_keeps_the_due_time_of_a_later_step(store: Store, observe: Observe) -> None:
+    start(store, step(1), step(2, 1, due_at=T0 + HOUR))
+    run(store, 1)
+    store.retry_workflow(FLOW, scope=FAILED, actor=ACTOR, now=NOW)
+    run(store)
+    assert facts(observe(), 2) == Facts(JobState.SCHEDULED, 0, 0, T0 + HOUR)
+
+
+def test_stranded_steps_can_be_retried(store: Store, observe: Observe) -> None:
+    start(store, step(1), step(2, 1, unique_key="k"), step(3, 2))
+    run(store, 1)
+    store.enqueue([new_job(9, unique_key="k")])
+    store.requeue([uid(1)], actor=ACTOR, now=NOW)
+    run(store)
+    assert told(store.retry_workflow(FLOW, scope=FAILED, actor=ACTOR, now=NOW)) == (DONE, (2, 3))
+    run(store)
+    assert states(observe(), 1, 2, 3) == ("succeeded",) * 3
+
+
 def test_retry_where_nothing_failed_is_refused(store: Store, observe: Observe) -> None:
     start(store, step(1))
     assert told(store.retry_workflow(FLOW, scope=BELOW, actor=ACTOR, now=NOW)) == (REFUSED, ())

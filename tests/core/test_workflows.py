@@ -7,6 +7,7 @@ from backwave_django.core.workflows import (
     RetryScope,
     Standing,
     WorkflowStatus,
+    requeued_parent,
     status_of,
     tally,
     to_retry,
@@ -94,3 +95,22 @@ def test_live_and_replaced_members_are_left_alone():
 
 def test_nothing_comes_back_where_nothing_failed():
     assert chosen({1: GOOD, 2: STOPPED}, (1, 2), scope=BELOW) == ()
+
+
+def test_member_whose_parent_was_requeued_alone_comes_back_with_those_below():
+    assert chosen({1: GOOD, 2: CASCADED, 3: CASCADED}, (1, 2), (2, 3)) == (2, 3)
+
+
+@pytest.mark.parametrize(
+    ("mode", "other", "expected"),
+    [
+        (EdgeMode.ON_SUCCESS, JobState.SUCCEEDED, uid(1)),
+        (EdgeMode.ON_SUCCESS, JobState.DEAD_LETTERED, None),
+        (EdgeMode.ON_SUCCESS, None, None),
+        (EdgeMode.ON_ANY, JobState.SUCCEEDED, None),
+    ],
+)
+def test_dependent_follows_a_parent_that_it_needs_unless_another_has_failed(mode, other, expected):
+    edges = [Edge(uid(2), uid(3), EdgeMode.ON_SUCCESS), Edge(uid(1), uid(3), mode)]
+    states = {uid(1): JobState.SCHEDULED, uid(2): other}
+    assert requeued_parent(edges, states, requeued={uid(1)}) == expected

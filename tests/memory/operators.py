@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING
 
 from backwave_django.core.contract import ActionAnswer, ActionResult
 from backwave_django.core.dependencies import birth, is_dead, is_over, parents_first
+from backwave_django.core.jobs import EdgeMode
 from backwave_django.core.limits import UNLIMITED, cap_view, checked_number, queue_of
 from backwave_django.core.states import CANCELLABLE, REQUEUEABLE, TERMINAL, Cause, JobState
 from backwave_django.core.windows import Window
+from backwave_django.core.workflows import TRIAL_TYPE, Edge, requeued_parent
 from tests.memory.endings import settle
 from tests.memory.rows import ActionRow
 from tests.memory.sweeps import forget, has_live_child
@@ -41,15 +43,54 @@ class Desk:
         return tuple(answers[job_id] for job_id in job_ids)
 
     def requeue(self, job_ids: Sequence[UUID], *, from_beginning: bool) -> tuple[ActionAnswer, ...]:
-        """Bring jobs back, parents before their children."""
-        parents = {job_id: tuple(self._tables.parents.get(job_id, ())) for job_id in job_ids}
+        """Bring jobs back with what their ends cancelled, parents before their children."""
+        tables = self._tables
+        ids = sorted(self._with_dependents(job_ids), key=self._key_of)
+        parents = {job_id: tuple(tables.parents.get(job_id, ())) for job_id in ids}
         more = {"from_beginning": True} if from_beginning else {}
-        order = parents_first(job_ids, parents=parents)
-        answers = self._each("requeue", order, self._requeue, more)
-        for job_id, answer in answers.items() if from_beginning else ():
-            if answer.result is ActionResult.DONE:
-                self._tables.checkpoints.pop(job_id, None)
+        answers: dict[UUID, ActionAnswer] = {}
+        roots: dict[UUID, UUID] = {}
+        for job_id in parents_first(ids, parents=parents):
+            edges = [
+                Edge(e.parent, job_id, e.mode) for e in tables.parents.get(job_id, {}).values()
+            ]
+            states = {edge.parent: tables.state_of(edge.parent) for edge in edges}
+            if job_id in job_ids:
+                answers |= self._each("requeue", [job_id], self._requeue, more)
+                if answers[job_id].result is ActionResult.DONE:
+                    roots[job_id] = job_id
+                    if from_beginning:
+                        tables.checkpoints.pop(job_id, None)
+            elif parent := requeued_parent(edges, states, requeued=roots):
+                root = answers[roots[parent]]
+                answer = self._requeue_dependent(tables.jobs[job_id], root=root.job_id)
+                answers[root.job_id] = replace(root, dependents=(*root.dependents, answer))
+                if answer.result is ActionResult.DONE:
+                    roots[job_id] = root.job_id
         return tuple(answers[job_id] for job_id in job_ids)
+
+    def _with_dependents(self, job_ids: Sequence[UUID]) -> list[UUID]:
+        tables = self._tables
+        found = [job_id for job_id in job_ids if tables.state_of(job_id) in REQUEUEABLE]
+        for parent in found:
+            for child, edge in tables.children.get(parent, {}).items():
+                job = tables.jobs.get(child)
+                cascaded = job and job.cause is Cause.PARENT and job.new.wire_name != TRIAL_TYPE
+                if cascaded and edge.mode is EdgeMode.ON_SUCCESS and child not in found:
+                    found.append(child)
+        return list(dict.fromkeys([*job_ids, *sorted(found)]))
+
+    def _key_of(self, job_id: UUID) -> str:
+        job = self._tables.jobs.get(job_id)
+        return (job and job.new.unique_key) or ""
+
+    def _requeue_dependent(self, job: JobRow, *, root: UUID) -> ActionAnswer:
+        before, due_at = _job_view("requeue", job), job.due_at
+        result, detail = self._requeue(job)
+        job.due_at = max(job.due_at, due_at)
+        after = _job_view("requeue", job) | {"with": str(root)}
+        self._audit("requeue", ("job", str(job.id)), before, after, result)
+        return ActionAnswer(job_id=job.id, result=result, state=job.state, detail=detail)
 
     def run_now(self, job_ids: Sequence[UUID]) -> tuple[ActionAnswer, ...]:
         """Make scheduled jobs due."""

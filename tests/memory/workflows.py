@@ -131,10 +131,11 @@ class WorkflowDesk:
         for edge in edges:
             edge.settled = is_over(states[edge.parent])
         born = birth((edge.mode, states[edge.parent]) for edge in edges)
+        due_at = max(job.due_at, self._now) if job.cause is Cause.PARENT else self._now
         self._tables.move(job, born.state, at=self._now)
         job.pending_parents = born.pending
         job.lost = job.crashed = 0
-        job.spent, job.due_at, job.deadline, job.unroutable_since = 0, self._now, None, None
+        job.spent, job.due_at, job.deadline, job.unroutable_since = 0, due_at, None, None
         job.output = None
 
     def _restart(self, new_id: Callable[[], UUID]) -> WorkflowAnswer:

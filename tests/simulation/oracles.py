@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from backwave_django.core.dependencies import is_dead
 from backwave_django.core.jobs import EdgeMode
 from backwave_django.core.limits import queue_key
 from backwave_django.core.outcomes import SPENDING, OutcomeKind
@@ -350,8 +351,26 @@ def keys_have_one_live_holder(step: "Step") -> Iterator[str]:
 @invariant("audit-complete")
 def operators_leave_a_trace(step: "Step") -> Iterator[str]:
     expected = 1 if step.kind in OPERATIONS else 0
+    if step.kind == "requeue":
+        expected += sum(len(answer.dependents) for answer in step.answer)
     if len(step.tables.actions) - step.actions_before != expected:
         yield f"{step.kind} left {len(step.tables.actions) - step.actions_before} audit rows"
+
+
+@invariant("edge-dependents-return")
+def requeues_strand_no_dependent(step: "Step") -> Iterator[str]:
+    tables = step.tables
+    for parent, before, after in step.changed if step.kind == "requeue" else ():
+        if before is None or before.state not in TERMINAL or after.state in TERMINAL:
+            continue
+        for child, edge in tables.children.get(parent, {}).items():
+            job = tables.jobs.get(child)
+            if job is None or job.cause != "parent" or edge.mode is not EdgeMode.ON_SUCCESS:
+                continue
+            edges = tables.parents[child].values()
+            doomed = any(is_dead(each.mode, tables.state_of(each.parent)) for each in edges)
+            if not doomed and job.new.unique_key not in tables.live_keys:
+                yield f"job {child.int} stays cancelled although job {parent.int} is back"
 
 
 @invariant("return-value-only-on-success")

@@ -166,6 +166,13 @@ STORE = (
         first=21,
     ),
     Mutation(
+        "a requeue leaves dependents cancelled",
+        "memory.operators:Desk._with_dependents",
+        "found.append(child)",
+        "pass",
+        first=23,
+    ),
+    Mutation(
         "hand-backs have no grace",
         "memory.reports:_hand_back",
         "if grace_is_over and (misfit or not able)",

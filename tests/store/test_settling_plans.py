@@ -7,6 +7,7 @@ from django.db import connection
 
 from backwave_django.store import PumpStore
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.operators.requeue import CANCELLED_BELOW
 from backwave_django.store.report.dependents import (
     _APPEND,
     _CANCEL,
@@ -28,6 +29,7 @@ STATEMENTS: dict[str, tuple[Statement[Any], dict[str, object]]] = {
     "edges": (OPEN, {"parents": JOBS, "limit": 1_001}),
     "children": (_CHILDREN, {"children": JOBS}),
     "parents": (PARENTS, {"after": uid(1), "limit": 500}),
+    "dependents": (CANCELLED_BELOW, {"jobs": JOBS, "trial": "trial"}),
     "marks": (_MARK, {"edges": [1, 2]}),
     "counts": (_COUNT, {"jobs": JOBS, "settled": 1}),
     "releases": (_RELEASE, {"jobs": JOBS, "due": T0}),
@@ -87,3 +89,9 @@ def test_sqlite_enters_edges_by_their_parents(
 ) -> None:
     steps = sqlite_steps(store, statement)
     assert any(f"INDEX {index} (parent_id=?" in step for step in steps), steps
+
+
+@pytest.mark.vendor("sqlite")
+def test_sqlite_finds_the_dependents_of_a_requeue_by_keys(store: PumpStore) -> None:
+    steps = sqlite_steps(store, CANCELLED_BELOW)
+    assert not {"SCAN j", "SCAN d", "SCAN c"} & {step[:6] for step in steps if "json" not in step}

@@ -76,7 +76,11 @@ class Evidence:
         """What the operators of the run did; its own preparations are not among that."""
         found: dict[str, list[Row]] = defaultdict(list)
         for action in self.actions:
-            if action["actor_name"] == TORTURER and action.get("target_kind") != "jobs":
+            # Nobody names the dependents that a requeue takes along.
+            named = action.get("target_kind") != "jobs" and "with" not in (
+                action.get("after") or {}
+            )
+            if action["actor_name"] == TORTURER and named:
                 found[action["reason"]].append(action)
         return found
 

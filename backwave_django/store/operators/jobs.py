@@ -49,11 +49,12 @@ class Locked(NamedTuple):
     priority: int
     due_at: datetime
     unique_key: str | None
+    cause: Cause | None
 
 
 _JOBS: Final = Statement(
     """
-SELECT j.id, j.state, j.spent, j.queue, j.priority, j.due_at, j.unique_key FROM {job} j
+SELECT j.id, j.state, j.spent, j.queue, j.priority, j.due_at, j.unique_key, j.cause FROM {job} j
 WHERE j.id {any:jobs} ORDER BY j.id {lock:j}
 """,
     Locked,

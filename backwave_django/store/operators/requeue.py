@@ -1,22 +1,23 @@
-"""Requeue: terminal jobs other than successes come back, parents before their children."""
+"""Requeue: terminal jobs other than successes come back, with what their ends cancelled."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from backwave_django.core.contract import ActionAnswer, ActionResult
-from backwave_django.core.dependencies import birth, is_dead, is_over, parents_first
+from backwave_django.core.dependencies import birth, is_dead, is_over, parents_first, released_due
 from backwave_django.core.states import REQUEUEABLE, JobState
-from backwave_django.core.workflows import Edge
+from backwave_django.core.workflows import TRIAL_TYPE, Edge, requeued_parent
 from backwave_django.store.database.faults import is_duplicate
 from backwave_django.store.database.statements import Id, Statement
+from backwave_django.store.enqueue.dependencies import read_states
 from backwave_django.store.hints import announce
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.jobs import answers_to, gone, lock_jobs, refused
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
     from datetime import datetime
     from uuid import UUID
 
@@ -29,10 +30,30 @@ _EDGES: Final = Statement(
     " WHERE child_id {any:jobs} ORDER BY id",
     Edge,
 )
+# Whatever the planner believes of the tables, edges are looked up parent by parent.
+_BELOW: Final = """
+WITH RECURSIVE below (id) AS (
+  SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause <> 'succeeded'
+  UNION
+  SELECT d.child_id FROM below b CROSS JOIN EDGES
+  WHERE d.mode = 'on_success' AND (
+    SELECT c.state = 'cancelled' AND c.cause = 'parent' AND c.wire_name <> %(trial)s
+    FROM {job} c WHERE c.id = d.child_id))
+SELECT id FROM below ORDER BY id
+"""
+CANCELLED_BELOW: Final = Statement(
+    _BELOW.replace(
+        "EDGES",
+        "LATERAL (SELECT e.child_id, e.mode FROM {dependency} e"
+        " WHERE e.parent_id = b.id OFFSET 0) d",
+    ),
+    Id,
+    without_lateral=_BELOW.replace("EDGES", "{dependency} d ON d.parent_id = b.id"),
+)
 _HOLDER: Final = Statement("SELECT id FROM {job} WHERE unique_live = %(key)s", Id)
 _BRING_BACK: Final = Statement(
     """
-UPDATE {job} SET state = %(state)s, spent = 0, lost = 0, crashed = 0, due_at = %(now)s,
+UPDATE {job} SET state = %(state)s, spent = 0, lost = 0, crashed = 0, due_at = %(due)s,
   deadline = NULL, cause = NULL, terminal_at = NULL, unroutable_since = NULL, output = NULL,
   pending_parents = %(pending)s, unique_live = unique_key WHERE id = %(job)s
 """
@@ -64,7 +85,7 @@ class Comeback:
     _jobs_left: list[dict[str, Any]] = field(default_factory=list)
     _edges_left: list[dict[str, Any]] = field(default_factory=list)
 
-    def requeue(self, job_id: UUID) -> tuple[ActionResult, str]:
+    def requeue(self, job_id: UUID, *, keeps_due: bool) -> tuple[ActionResult, str]:
         """Bring one job back, or say why not."""
         job = self.jobs[job_id]
         if self.states[job_id] not in REQUEUEABLE:
@@ -74,7 +95,7 @@ class Comeback:
         if failed:
             names = ", ".join(sorted(map(str, failed)))
             return ActionResult.REFUSED, f"requeue its parent first: {names}"
-        holder = self.holder(job) or self.bring_back(job)
+        holder = self.bring_back(job, keeps_due=keeps_due)
         if holder is not None:
             return ActionResult.CONFLICT, f"job {holder} holds its unique key"
         return ActionResult.DONE, ""
@@ -86,12 +107,15 @@ class Comeback:
         rows = self.session.executor.fetch(_HOLDER, {"key": job.unique_key})
         return rows[0].id if rows else None
 
-    def bring_back(self, job: Locked) -> UUID | str | None:
-        """Write the job anew; return who took its key in between, if somebody did."""
+    def bring_back(self, job: Locked, *, keeps_due: bool) -> UUID | str | None:
+        """Make the job wait again, or return the job that holds its unique key."""
+        if holder := self.holder(job):
+            return holder
         edges = self.edges.get(job.id, [])
         born = birth((edge.mode, self.states.get(edge.parent)) for edge in edges)
         executor = self.session.executor
-        row = {"job": job.id, "state": born.state.value, "pending": born.pending, "now": self.now}
+        due = released_due(job.due_at, now=self.now) if keeps_due else self.now
+        row = {"job": job.id, "state": born.state.value, "pending": born.pending, "due": due}
         if job.unique_key is None:
             self._jobs_left.append(row)
         else:
@@ -126,16 +150,12 @@ def requeue(
 ) -> tuple[ActionAnswer, ...]:
     """Bring terminal jobs back; see ``Store.requeue``."""
     with session.executor.transaction():
-        edges = edges_into(session, job_ids)
-        parents = {child: [edge.parent for edge in found] for child, found in edges.items()}
-        # Parents too: one that ends while we look would leave the job waiting for nobody.
-        concerned = {parent for found in parents.values() for parent in found} | set(job_ids)
-        jobs = lock_jobs(session, concerned)
-        order = parents_first(in_key_order(job_ids, jobs), parents=parents)
+        ids, edges, jobs = _lock_with_dependents(session, job_ids)
         comeback = Comeback(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
         audit = Audit(session, actor, now)
         more = {"from_beginning": True} if from_beginning else {}
-        answers = {job_id: _one(comeback, job_id, audit, more) for job_id in order}
+        order = _parents_first(in_key_order(ids, jobs), edges)
+        answers = _requeue_each(comeback, order, named=set(job_ids), audit=audit, more=more)
         comeback.write()
         if from_beginning:
             back = [job_id for job_id, a in answers.items() if a.result is ActionResult.DONE]
@@ -144,6 +164,86 @@ def requeue(
         due = (jobs[job_id] for job_id, a in answers.items() if a.state is JobState.SCHEDULED)
         announce(session, [(job.queue, -job.priority) for job in due])
     return answers_to(job_ids, answers)
+
+
+def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
+    """Return how many other jobs a requeue of these would take along now. Locks nothing."""
+    named, ids = set(job_ids), _with_dependents(session, job_ids)
+    if len(ids) == len(named):
+        return 0
+    edges = edges_into(session, ids)
+    states = read_states(session, _with_parents(ids, edges))
+    back: set[UUID] = set()
+    for job_id in _parents_first(ids, edges):
+        found = edges.get(job_id, [])
+        if job_id in named:
+            doomed = any(is_dead(edge.mode, states.get(edge.parent)) for edge in found)
+            comes_back = states.get(job_id) in REQUEUEABLE and not doomed
+        else:
+            comes_back = requeued_parent(found, states, requeued=back) is not None
+        if comes_back:
+            back.add(job_id)
+            states[job_id] = JobState.AWAITING
+    return len(back - named)
+
+
+def _with_dependents(session: Session, job_ids: Sequence[UUID]) -> list[UUID]:
+    """Return the jobs, then all below them that were cancelled because of a parent."""
+    rows = session.executor.fetch(CANCELLED_BELOW, {"jobs": list(job_ids), "trial": TRIAL_TYPE})
+    return list(dict.fromkeys([*job_ids, *(row.id for row in rows)]))
+
+
+def _with_parents(ids: Iterable[UUID], edges: Mapping[UUID, list[Edge]]) -> set[UUID]:
+    return {*ids, *(edge.parent for found in edges.values() for edge in found)}
+
+
+def _parents_first(ids: Sequence[UUID], edges: Mapping[UUID, list[Edge]]) -> tuple[UUID, ...]:
+    parents = {child: [edge.parent for edge in found] for child, found in edges.items()}
+    return parents_first(ids, parents=parents)
+
+
+def _lock_with_dependents(
+    session: Session, job_ids: Sequence[UUID]
+) -> tuple[list[UUID], dict[UUID, list[Edge]], dict[UUID, Locked]]:
+    """Return the jobs with their dependents, the edges into them, and the locked rows."""
+    ids = _with_dependents(session, job_ids)
+    while True:
+        edges = edges_into(session, ids)
+        # Parents too: one that ends while we look would leave the job waiting for nobody.
+        jobs = lock_jobs(session, _with_parents(ids, edges))
+        # A job that failed while we waited for its lock has cancelled more dependents.
+        before, ids = ids, _with_dependents(session, job_ids)
+        if set(ids) <= set(before):
+            return ids, edges, jobs
+
+
+def _requeue_each(
+    comeback: Comeback,
+    order: Sequence[UUID],
+    *,
+    named: set[UUID],
+    audit: Audit,
+    more: Mapping[str, object],
+) -> dict[UUID, ActionAnswer]:
+    """Return the answer for each named job, which contains those for its dependents."""
+    answers: dict[UUID, ActionAnswer] = {}
+    dependents: dict[UUID, list[ActionAnswer]] = {job_id: [] for job_id in named}
+    # For each job that is back: the named job that it came with.
+    roots: dict[UUID, UUID] = {}
+    for job_id in order:
+        edges = comeback.edges.get(job_id, [])
+        if job_id in named:
+            root = job_id
+            answer = answers[job_id] = _one(comeback, job_id, audit, more)
+        elif parent := requeued_parent(edges, comeback.states, requeued=roots):
+            root = roots[parent]
+            answer = _one(comeback, job_id, audit, {}, root=root)
+            dependents[root].append(answer)
+        else:
+            continue
+        if answer.result is ActionResult.DONE:
+            roots[job_id] = root
+    return {each: replace(answers[each], dependents=tuple(dependents[each])) for each in answers}
 
 
 def in_key_order(job_ids: Sequence[UUID], jobs: Mapping[UUID, Locked]) -> list[UUID]:
@@ -160,15 +260,22 @@ def edges_into(session: Session, job_ids: Sequence[UUID]) -> dict[UUID, list[Edg
 
 
 def _one(
-    comeback: Comeback, job_id: UUID, audit: Audit, more: Mapping[str, object]
+    comeback: Comeback,
+    job_id: UUID,
+    audit: Audit,
+    more: Mapping[str, object],
+    *,
+    root: UUID | None = None,
 ) -> ActionAnswer:
     target = ("job", str(job_id))
     if job_id not in comeback.jobs:
         audit.note("requeue", target, {}, {}, ActionResult.GONE)
         return gone(job_id)
     before = {"state": str(comeback.states[job_id])}
-    result, detail = comeback.requeue(job_id)
+    result, detail = comeback.requeue(job_id, keeps_due=root is not None)
     state = comeback.states[job_id]
     after = {"state": str(state), **(more if result is ActionResult.DONE else {})}
+    if root is not None:
+        after["with"] = str(root)
     audit.note("requeue", target, before, after, result)
     return ActionAnswer(job_id=job_id, result=result, state=state, detail=detail)

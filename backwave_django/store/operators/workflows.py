@@ -258,7 +258,7 @@ def _retry(action: _Action, scope: RetryScope) -> WorkflowAnswer:
     )
     parents = {child: [edge.parent for edge in found] for child, found in edges.items()}
     for job_id in parents_first(in_key_order(chosen, jobs), parents=parents):
-        holder = comeback.holder(jobs[job_id]) or comeback.bring_back(jobs[job_id])
+        holder = comeback.bring_back(jobs[job_id], keeps_due=jobs[job_id].cause is Cause.PARENT)
         if holder is not None:
             raise action.conflict(job_id, holder)
     comeback.write()
