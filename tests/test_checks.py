@@ -241,3 +241,13 @@ def test_sqlite_without_returning_is_an_error(monkeypatch):
     monkeypatch.setattr(database_checks, "OLDEST_SQLITE", (99, 0))
     assert ids(check_server(databases=["default"])) == ["backwave.E032"]
     assert check_server() == []
+
+
+@pytest.mark.parametrize("version", ["2.9.10 (dt dec pq3 ext lo64)", "3.1.20"])
+def test_driver_that_pumps_cannot_use_is_an_error(databases, monkeypatch, version):
+    databases(ENGINE="django.db.backends.postgresql")
+    assert check_databases() == []
+    monkeypatch.setattr("psycopg.__version__", version)
+    (message,) = check_databases()
+    assert message.id == "backwave.E060"
+    assert "backwave-django[postgres]" in message.hint

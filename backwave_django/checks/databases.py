@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from django.core import checks
 from django.db import connections
+from django.utils.version import get_version_tuple
 
 from backwave_django import conf
 from backwave_django.checks.settings import TAG
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 #: The first SQLite with RETURNING, and what psycopg_pool opens unless it is told.
 OLDEST_SQLITE = (3, 35)
 DEFAULT_POOL_SIZE = 4
+#: The first psycopg with raw cursors.
+OLDEST_PSYCOPG = (3, 2)
 
 
 @checks.register(TAG)
@@ -42,6 +45,7 @@ def check_databases(**_kwargs: object) -> list[checks.CheckMessage]:
     elif connection.vendor == "sqlite":
         found += _sqlite_warnings(config.database, connection.settings_dict)
     else:
+        found += _driver_errors(config.database, connection)
         found += _pooler_warnings(config, connection.settings_dict)
     for alias in connections:
         found += _pool_warnings(alias, connections[alias].settings_dict, config)
@@ -101,6 +105,17 @@ def _sqlite_warnings(alias: str, values: Mapping[str, Any]) -> Iterator[checks.C
             f'{where} is not set up for several threads, and can fail with "database is locked".',
             hint=f'Add this to its "OPTIONS": {json.dumps(missing)}',
             id="backwave.W002",
+        )
+
+
+def _driver_errors(alias: str, connection: Any) -> Iterator[checks.CheckMessage]:
+    version = get_version_tuple(connection.Database.__version__.split()[0])
+    if version < OLDEST_PSYCOPG:
+        yield checks.Error(
+            f'DATABASES["{alias}"] uses psycopg {".".join(map(str, version))}, but pumps need '
+            "psycopg 3.2 or newer.",
+            hint="Run: pip install 'backwave-django[postgres]'. Django then uses that version.",
+            id="backwave.E060",
         )
 
 

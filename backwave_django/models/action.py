@@ -24,7 +24,7 @@ class _NoneIfDeleted(ForwardManyToOneDescriptor):  # type: ignore[type-arg]  # g
             return None
 
 
-class _UserKey(models.ForeignKey):  # type: ignore[type-arg]  # as above
+class _UserKey(models.ForeignKey):
     """A key whose user reads as ``None`` once deleted. ``dumpdata`` follows it."""
 
     forward_related_accessor_class = _NoneIfDeleted

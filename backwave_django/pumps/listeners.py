@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import os
 import selectors
 import socket
@@ -14,11 +13,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from django.db import connections
-from django.db.utils import load_backend
 
 from backwave_django.jobs.ids import new_id
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.timeouts import TIMEOUTS
+from backwave_django.store.database.faults import database_errors
 from backwave_django.store.hints import CHANNEL, Hint, decode, is_probe, probe
 
 if TYPE_CHECKING:
@@ -65,8 +64,6 @@ class PostgresListener:
 
         Whatever was said meanwhile is lost: after a reconnection everybody looks once.
         """
-        import psycopg  # noqa: PLC0415 - only PostgreSQL needs it
-
         backoff, lost = FIRST_BACKOFF_SECONDS, False
         try:
             while not self._closed.is_set():
@@ -77,7 +74,7 @@ class PostgresListener:
                             tell(Hint(None))
                         backoff, lost = FIRST_BACKOFF_SECONDS, False
                         self._listen(connection, tell)
-                except psycopg.Error as error:
+                except database_errors() as error:
                     if not lost:
                         logger.warning(
                             "lost the connection for wake-up notifications, reconnecting: %s", error
@@ -133,19 +130,17 @@ class PostgresListener:
         # Here, because a project on SQLite has no psycopg.
         from backwave_django.store.database.postgresql import ENDS_WHEN_CUT  # noqa: PLC0415
 
-        connection = _connected(_parameters(self._direct))
+        connection = _connected(self._direct)
         settings = [f"SET {name} = {value}" for name, value in ENDS_WHEN_CUT.items()]
         connection.execute("; ".join([*settings, f'LISTEN "{CHANNEL}"']).encode())
         return connection
 
     def _sent_probe(self) -> bool:
         """Announce a word to this process, the way that all hints go; tell whether it is out."""
-        import psycopg  # noqa: PLC0415 - only PostgreSQL needs it
-
         try:
-            with _connected(_parameters(self._using)) as connection:
+            with _connected(self._using) as connection:
                 connection.execute("SELECT pg_notify(%s, %s)", [CHANNEL, probe(new_id().hex)])
-        except psycopg.Error:  # the pumps will complain of the same
+        except database_errors():  # the pumps will complain of the same
             return False
         return True
 
@@ -189,20 +184,10 @@ def _version(connection: sqlite3.Connection) -> int | None:
     return int(row[0])
 
 
-def _connected(parameters: dict[str, Any]) -> psycopg.Connection[Any]:
+def _connected(using: str) -> psycopg.Connection[Any]:
     # Here, because a project on SQLite has no psycopg.
     from backwave_django.store.database.postgresql import connect  # noqa: PLC0415
 
-    return connect(parameters)
-
-
-def _parameters(using: str) -> dict[str, Any]:
-    """Return what Django would connect with, less what is Django's own and the pool."""
     name = {"application_name": f"backwave:hints:{os.getpid()}"}
-    settings = copy.deepcopy(connections[using].settings_dict)
-    settings["OPTIONS"].pop("pool", None)
-    wrapper = load_backend(settings["ENGINE"]).DatabaseWrapper(settings, using)
-    parameters: dict[str, Any] = wrapper.get_connection_params()
-    for own in ("context", "cursor_factory", "prepare_threshold"):
-        parameters.pop(own, None)
-    return {**TIMEOUTS, **parameters, **_NOTICES_CUTS, **name}
+    options = connections[using].settings_dict["OPTIONS"]
+    return connect(using, {**TIMEOUTS, **options, **_NOTICES_CUTS, **name})

@@ -118,7 +118,7 @@ class Scopes:
         ``errands`` make their synchronous calls. Tasks that the job function has left behind end
         with it.
         """
-        errands.serve_task()
+        await errands.serve_task()
         services = Services(self._new_container)
         try:
             with error_reports.apart():

@@ -56,7 +56,7 @@ def test_each_kind_of_job_runs():
         of_celery.delay([1, 2])
         of_django.enqueue([1, 2])
         assert harness.run_until_idle() == 4
-        assert [handle.result() for handle in handles] == [3, 3]
+        assert [handle.refresh().output for handle in handles] == [3, 3]
 
 
 def test_form_knows_the_types_that_are_imported():

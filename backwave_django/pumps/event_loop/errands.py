@@ -20,6 +20,7 @@ from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.forks import end_if_forked
+from backwave_django.store.database.connecting import log_fallback
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -140,14 +141,19 @@ class Errands(Executor):
         self.has_thread = False
         self.is_replaced = False
 
-    def serve_task(self) -> None:
+    async def serve_task(self) -> None:
         """Have the calls of ``sync_to_async`` in the running task, and in its children, made here.
 
         asgiref looks executors up by a context, which it refers to weakly. The variable keeps it.
         """
         context = ThreadSensitiveContext()
-        SyncToAsync.context_to_thread_executor[context] = self
-        SyncToAsync.thread_sensitive_context.set(context)
+        try:
+            SyncToAsync.context_to_thread_executor[context] = self
+            SyncToAsync.thread_sensitive_context.set(context)
+        except AttributeError:
+            # Only recent releases have this argument. The context ends with the task.
+            log_fallback("asgiref's SyncToAsync", "async jobs use ThreadSensitiveContext(executor)")
+            await ThreadSensitiveContext(executor=self).__aenter__()  # type: ignore[no-untyped-call]  # asgiref's
 
     def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Make a call after those before it. Raises ``RuntimeError`` when the job has ended."""

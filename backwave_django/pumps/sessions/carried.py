@@ -13,7 +13,8 @@ from weakref import WeakSet
 
 from django.db import connections
 
-from backwave_django.pumps.sessions.connections import Loan, this_thread
+from backwave_django.pumps.sessions.connections import Loan, close_connections, this_thread
+from backwave_django.store.database.connecting import log_fallback
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
@@ -45,7 +46,7 @@ class CarriedConnections:
 
         It is not as long as a transaction or a cursor is open. Raises nothing.
         """
-        if any(loan.is_in_use() for loan in self._loans):
+        if not self._of_pump.is_watching or any(loan.is_in_use() for loan in self._loans):
             return False
         for loan in self._loans:
             loan.give_back()
@@ -62,6 +63,8 @@ class CarriedConnections:
             loan.end()
             with suppress(AttributeError):
                 del connections[loan.wrapper.alias]
+        if not self._of_pump.is_watching:
+            close_connections()
 
     def _lend(self, wrapper: BaseDatabaseWrapper) -> None:
         of_pump = self._of_pump
@@ -77,6 +80,9 @@ class _CarriedLoan(Loan):
         self._cursors: WeakSet[Any] = WeakSet()
         self._open_cursor = wrapper.chunked_cursor
         wrapper.chunked_cursor = self._chunked_cursor  # type: ignore[method-assign]  # of this one alone
+        if not hasattr(wrapper, "_thread_ident"):
+            log_fallback("Django's _thread_ident", "any thread may use an async job's connection")
+            wrapper.inc_thread_sharing()
 
     def arrive(self) -> None:
         """Let the calling thread use the connection, which Django allows one thread alone."""

@@ -6,7 +6,6 @@ reaches the next: no transaction, hook or query log, and no tenant that a job fu
 
 from __future__ import annotations
 
-import os
 import socket
 import threading
 from contextlib import suppress
@@ -15,10 +14,12 @@ from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
 from django.db import connections
+from django.db.utils import ConnectionHandler
 
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.sessions.crowding import lend_patiently
 from backwave_django.pumps.sessions.stacks import NewSessions
+from backwave_django.store.database.connecting import log_fallback
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,7 +46,7 @@ class AttemptConnections:
     def __init__(self, sessions: Sessions | None, *, slots: int = 1) -> None:
         self._sessions = sessions
         self.slots: Final = slots
-        _watch_connections()
+        self.is_watching: Final = _watch_connections()
 
     def serve(self) -> None:
         """Let each connection that the calling thread makes from now on belong to an attempt."""
@@ -60,6 +61,8 @@ class AttemptConnections:
             loan.end()
             with suppress(AttributeError):  # a job function may have deleted it
                 del connections[loan.wrapper.alias]
+        if not self.is_watching:
+            close_connections()
 
     def source_of(self, wrapper: BaseDatabaseWrapper) -> Source:
         """Return where one of Django's connections gets its sessions."""
@@ -156,7 +159,7 @@ def _end_session(wrapper: BaseDatabaseWrapper) -> None:
     """
     raw = wrapper.connection
     if raw is not None and wrapper.vendor == "postgresql" and not raw.closed:
-        with socket.socket(fileno=os.dup(raw.fileno())) as other_end:
+        with socket.socket(fileno=socket.dup(raw.fileno())) as other_end:
             # Closed here, because Django would give it back to its pool as it is.
             raw.close()
             other_end.settimeout(_GOODBYE_SECONDS)
@@ -166,13 +169,26 @@ def _end_session(wrapper: BaseDatabaseWrapper) -> None:
     wrapper.close()
 
 
+def close_connections() -> None:
+    """Close and forget the calling thread's connections. Raises nothing."""
+    for wrapper in connections.all(initialized_only=True):
+        with suppress(Exception):  # a broken connection is let go all the same
+            _end_session(wrapper)
+        del connections[wrapper.alias]
+
+
 @cache
-def _watch_connections() -> None:
-    """Hear of each connection that Django makes, once and for all threads.
+def _watch_connections() -> bool:
+    """Hear of each connection that Django makes, once and for all threads; tell whether we do.
 
     There is no signal for it, and to look through all aliases after each attempt would take as
     long as a small job function does.
     """
+    probe: Any = ConnectionHandler({"default": {}})
+    probe.create_connection = lambda _alias: probe
+    if probe["default"] is not probe:
+        log_fallback("Django's create_connection", "each attempt opens new connections")
+        return False
     create = connections.create_connection
 
     def create_connection(alias: str) -> BaseDatabaseWrapper:
@@ -182,3 +198,4 @@ def _watch_connections() -> None:
         return wrapper
 
     connections.create_connection = create_connection  # type: ignore[method-assign]  # as we say
+    return True

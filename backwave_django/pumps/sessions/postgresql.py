@@ -7,11 +7,11 @@ from copy import copy
 from typing import TYPE_CHECKING, Any, Final
 
 import psycopg
-from psycopg import generators
-from psycopg.errors import ConnectionTimeout, error_from_result
+from psycopg.errors import ConnectionTimeout
 from psycopg.pq import ExecStatus, PipelineStatus, TransactionStatus
 
 from backwave_django.pumps.sessions.session import Session, identity
+from backwave_django.store.database.connecting import log_fallback
 from backwave_django.store.database.postgresql import ENDS_WHEN_CUT, patient
 
 if TYPE_CHECKING:
@@ -30,6 +30,9 @@ _ALL_BUT_PREPARED: Final = (
 )
 #: What changes on psycopg's connection with any use of it.
 _CHANGING: Final = frozenset({"_autocommit", "_begin_statement"})
+#: What ``vars()`` must show of it. Otherwise, a change of an attempt could go unnoticed.
+_VISIBLE: Final = _CHANGING | {"row_factory", "cursor_factory", "_notice_handlers"}
+_NOT_KEPT: Final = "each attempt opens new connections"
 
 
 class PostgresSession(Session):
@@ -56,7 +59,7 @@ class PostgresSession(Session):
 
     def forget(self) -> bool:
         """Let the server discard all that an attempt can leave in a session."""
-        if not self._is_idle():
+        if not self._can_forget():
             return False
         prepares = self.raw.prepare_threshold is not None
         self.ask(_ALL_BUT_PREPARED if prepares else b"DISCARD ALL")
@@ -70,19 +73,20 @@ class PostgresSession(Session):
         server = self.raw.pgconn
         server.send_query(statement)
         try:
-            answers = self.raw.wait(patient(generators.execute(server), _PATIENCE_SECONDS))
+            answers = self.raw.wait(patient(psycopg.generators.execute(server), _PATIENCE_SECONDS))
         except psycopg.Error:
             server.finish()
             raise
         answer: PGresult = answers[-1]
         if answer.status == ExecStatus.FATAL_ERROR:
-            raise error_from_result(answer)
+            raise psycopg.DatabaseError(answer.error_message.decode(errors="replace"))
         return answer
 
-    def _is_idle(self) -> bool:
+    def _can_forget(self) -> bool:
         server = self.raw.pgconn
         return bool(
-            server.transaction_status == TransactionStatus.IDLE
+            _is_as_known(self.raw)
+            and server.transaction_status == TransactionStatus.IDLE
             and server.pipeline_status == PipelineStatus.OFF
         )
 
@@ -99,7 +103,7 @@ class _FirstSession(PostgresSession):
 
     def forget(self) -> bool:
         """Tell the server's record what later sessions are to be opened with."""
-        if self._is_idle():
+        if self._can_forget():
             pid = self.ask(b"SELECT pg_backend_pid()").get_value(0, 0)
             # A pooler that shares sessions has to make up the number that clients cancel by.
             is_own = pid == str(self.raw.pgconn.backend_pid).encode()
@@ -159,16 +163,31 @@ class PooledSessions:
     def take_back(self, wrapper: BaseDatabaseWrapper, session: Session) -> None:
         """Give a connection back. Django sets those of its pool up once, when they are opened."""
         session.raw.autocommit = True
-        wrapper._configure_connection(session.raw)  # type: ignore[attr-defined]  # noqa: SLF001 - as above
+        if configure := getattr(wrapper, "_configure_connection", None):
+            configure(session.raw)
+        else:
+            log_fallback("Django's _configure_connection", _NOT_KEPT)
+            session.raw.close()
         wrapper.connection = session.raw
         wrapper.close()
+
+
+def _is_as_known(raw: Any) -> bool:
+    """Tell whether psycopg has the private parts by which a session forgets."""
+    if not getattr(raw, "__dict__", {}).keys() >= _VISIBLE:
+        log_fallback("psycopg's vars(connection)", _NOT_KEPT)
+    elif not (hasattr(raw, "wait") and hasattr(getattr(psycopg, "generators", None), "execute")):
+        log_fallback("psycopg's generators.execute", _NOT_KEPT)
+    else:
+        return True
+    return False
 
 
 def _state(raw: Any) -> dict[str, Any]:
     """Return what Python knows of a connection: factories, handlers, and what was set on it."""
     state = {
         name: copy(value) if isinstance(value, list | deque) else value
-        for name, value in vars(raw).items()
+        for name, value in getattr(raw, "__dict__", {}).items()
         if name not in _CHANGING
     }
     return {**state, "prepares": (raw.prepare_threshold, raw.prepared_max)}

@@ -134,6 +134,9 @@ class Sessions:
 
 
 def _new_source(wrapper: Any) -> Source:
+    is_pooled = wrapper.settings_dict["OPTIONS"].get("pool")
+    if not is_pooled and not _is_opened_by_django(wrapper):
+        return NewSessions()
     if wrapper.vendor == "sqlite" and not wrapper.is_in_memory_db():
         from backwave_django.pumps.sessions.sqlite import open_sqlite  # noqa: PLC0415 - as below
 
@@ -146,8 +149,13 @@ def _new_source(wrapper: Any) -> Source:
         PostgresServer,
     )
 
-    return (
-        PooledSessions()
-        if wrapper.settings_dict["OPTIONS"].get("pool")
-        else Stack(PostgresServer().open)
-    )
+    return PooledSessions() if is_pooled else Stack(PostgresServer().open)
+
+
+def _is_opened_by_django(wrapper: BaseDatabaseWrapper) -> bool:
+    """Tell whether the engine leaves opening to Django.
+
+    An engine of another's may also set a session up there. A kept session would forget that.
+    """
+    owners = (kind for kind in type(wrapper).__mro__ if "get_new_connection" in vars(kind))
+    return all(kind.__module__.startswith("django.") for kind in owners)

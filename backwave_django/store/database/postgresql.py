@@ -11,7 +11,9 @@ from uuid import UUID
 import psycopg
 from django.db import connections
 from psycopg.pq import Format
+from psycopg.rows import tuple_row
 
+from backwave_django.store.database.connecting import connect_as_django, log_fallback
 from backwave_django.store.database.executor import OwnConnection
 from backwave_django.store.database.values import Values
 
@@ -47,7 +49,6 @@ ENDS_WHEN_CUT: Final = {
 _RELAX: Final = (
     "SELECT set_config(s.name, s.reset_val, true) FROM pg_settings s WHERE s.name = ANY($1)"
 )
-_DJANGO_ONLY: Final = ("context", "cursor_factory", "prepare_threshold", "pool")
 _MOST_STATEMENTS: Final = 400
 _SHORTEST_WAIT_MS: Final = 100
 _LONGEST_WAIT_MS: Final = 2**31 - 1
@@ -57,23 +58,51 @@ _SERVERS_SHARE: Final = 0.8
 
 
 def connect(
-    parameters: Mapping[str, Any], *, patience_seconds: float = 10.0
+    using: str, options: Mapping[str, Any], *, patience_seconds: float = 10.0
 ) -> psycopg.Connection[Any]:
     """Open a connection that raises ``OperationalError`` when the server is silent for too long.
 
     A server that hangs, or a host that a firewall cut off, acknowledges what is sent or says
     nothing at all: its own timeouts do not come, and those of TCP come late or never. What was
     sent may still be carried out. After the error, the connection can only be closed.
+
+    Nothing is prepared on it. ``options`` override the project's ``OPTIONS``.
     """
-    connection = psycopg.Connection.connect(**parameters, autocommit=True)
-    wait_for_ever = connection.wait
+    is_patient = False
 
-    def wait(gen: PQGen[Any], *args: Any, **kwargs: Any) -> Any:
-        return wait_for_ever(patient(gen, patience_seconds), *args, **kwargs)
+    def limit_waits(connection: Any) -> None:
+        def wait(gen: PQGen[Any], *args: Any, **kwargs: Any) -> Any:
+            nonlocal is_patient
+            is_patient = True
+            return wait_for_ever(patient(gen, patience_seconds), *args, **kwargs)
 
-    # Not in a subclass: after OpenTelemetry's uninstrument(), connect() ignores subclasses.
-    connection.wait = wait  # type: ignore[method-assign]  # as above
+        with suppress(AttributeError):
+            wait_for_ever = connection.wait
+            # Not in a subclass: after OpenTelemetry's uninstrument(), connect() ignores subclasses.
+            connection.wait = wait
+
+    options = {**options, "prepare_threshold": None}
+    connection: psycopg.Connection[Any] = connect_as_django(using, options, on_open=limit_waits)
+    # psycopg changes this in wait(), so it is also the probe.
+    connection.autocommit = True
+    if not is_patient:
+        log_fallback("psycopg's Connection.wait", "only TCP notices a server that hangs")
     return connection
+
+
+def _prepare_statements(connection: psycopg.Connection[Any]) -> None:
+    """Prepare all statements from now on, under names that no other connection has.
+
+    psycopg numbers them. Behind a transaction pooler that the settings do not mention, pumps share
+    sessions, and one could run another's statement by the same number.
+    """
+    prepared: Any = getattr(connection, "_prepared", None)
+    if not hasattr(prepared, "_prepared_idx"):
+        log_fallback("psycopg's _prepared._prepared_idx", "pumps do not prepare statements")
+        return
+    prepared._prepared_idx = randbits(63)  # noqa: SLF001 - there is no other way
+    connection.prepare_threshold = 0
+    connection.prepared_max = _MOST_STATEMENTS
 
 
 def patient(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
@@ -94,7 +123,7 @@ def patient(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
 
 
 class PostgresPump(OwnConnection):
-    """A pump's own connection, made with the parameters that Django would use.
+    """A pump's own connection, opened as Django opens its own.
 
     Prepared statements, binary values, and settings for the hot statements. ``pooler`` says that
     a transaction pooler sits in between: settings are then made in each transaction anew, and
@@ -215,26 +244,19 @@ class PostgresPump(OwnConnection):
         return self._cursor
 
     def _connected(self) -> psycopg.Connection[Any]:
-        wrapper = connections.create_connection(self.using)
-        parameters = wrapper.get_connection_params()
-        for name in _DJANGO_ONLY:
-            parameters.pop(name, None)
         seconds = max(self._patience_ms // 1000, 1)
-        parameters.update(
-            application_name=self._application_name,
-            connect_timeout=max(seconds, 2),  # libpq knows no shorter one
-            keepalives=1,
-            keepalives_idle=seconds,
-            keepalives_interval=max(seconds // 3, 1),
-            keepalives_count=3,
-            tcp_user_timeout=self._patience_ms,
-            prepare_threshold=None if self._pooler else 0,
-        )
-        connection = connect(parameters, patience_seconds=self._patience_ms / 1000)
-        connection.prepared_max = _MOST_STATEMENTS
-        # psycopg numbers prepared statements. Behind a transaction pooler that the settings do not
-        # mention, pumps share sessions, and one could run another's statement by the same number.
-        connection._prepared._prepared_idx = randbits(63)  # noqa: SLF001 - there is no other way
+        options = {
+            "application_name": self._application_name,
+            "connect_timeout": max(seconds, 2),  # libpq knows no shorter one
+            "keepalives": 1,
+            "keepalives_idle": seconds,
+            "keepalives_interval": max(seconds // 3, 1),
+            "keepalives_count": 3,
+            "tcp_user_timeout": self._patience_ms,
+        }
+        connection = connect(self.using, options, patience_seconds=self._patience_ms / 1000)
+        if not self._pooler:
+            _prepare_statements(connection)
         return connection
 
     def _make_settings(self, cursor: psycopg.Cursor[Any], *, local: bool) -> None:
@@ -254,7 +276,7 @@ class PostgresPump(OwnConnection):
         if not local:
             settings.update(ENDS_WHEN_CUT)
         role = connections[self.using].settings_dict["OPTIONS"].get("assume_role")
-        if role:
+        if role and local:  # Django has set it for the session
             settings["role"] = role
         calls = ", ".join(
             f"set_config(${3 * number + 1}, ${3 * number + 2}, ${3 * number + 3})"
@@ -282,6 +304,6 @@ def array(items: list[Any]) -> str:
 
 def _cursor(connection: psycopg.Connection[Any]) -> psycopg.Cursor[Any]:
     # Numbered parameters: psycopg would parse named ones anew in each long statement.
-    cursor = psycopg.RawCursor(connection)
+    cursor = psycopg.RawCursor(connection, row_factory=tuple_row)
     cursor.format = Format.BINARY
     return cursor

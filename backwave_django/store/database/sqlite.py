@@ -12,6 +12,7 @@ from uuid import UUID
 
 from django.db import connections
 
+from backwave_django.store.database.connecting import connect_as_django
 from backwave_django.store.database.executor import OwnConnection
 from backwave_django.store.database.values import Values
 
@@ -80,7 +81,7 @@ sqlite_values = cache(SqliteValues)
 
 
 class SqlitePump(OwnConnection):
-    """A pump's own connection, made with the parameters that Django would use."""
+    """A pump's own connection, opened as Django opens its own."""
 
     #: The write lock is taken at once: who began by reading could not wait for it later.
     begin = "BEGIN IMMEDIATE"
@@ -139,20 +140,15 @@ class SqlitePump(OwnConnection):
         return self._connection
 
     def _connected(self) -> sqlite3.Connection:
-        wrapper = connections.create_connection(self.using)
-        parameters = wrapper.get_connection_params()
-        # Transactions are begun by hand, values are read by hand, and nobody waits past a sixth
-        # of the lease, whatever patience the project's own requests have.
-        parameters.update(isolation_level=None, detect_types=0, timeout=self._patience)
-        connection: sqlite3.Connection = sqlite3.connect(**parameters)
-        try:
-            connection.execute("PRAGMA foreign_keys = ON")
-            connection.execute("PRAGMA journal_mode = WAL")
-            connection.execute("PRAGMA synchronous = NORMAL")
-            for command in getattr(wrapper, "init_commands", ()):
-                if command.strip():
-                    connection.execute(command)
-        except BaseException:
-            connection.close()
-            raise
+        commands = connections[self.using].settings_dict["OPTIONS"].get("init_command", "")
+        # Values are read by hand, and nobody waits past a sixth of the lease, whatever patience
+        # the project's own requests have. The project's commands come last, so that they hold.
+        options = {
+            "detect_types": 0,
+            "timeout": self._patience,
+            "init_command": f"PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {commands}",
+        }
+        connection: sqlite3.Connection = connect_as_django(self.using, options)
+        connection.execute(f"PRAGMA busy_timeout = {int(self._patience * 1000)}")
+        connection.row_factory = None
         return connection

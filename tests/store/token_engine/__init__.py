@@ -1,0 +1,1 @@
+"""A database engine that opens and sets up its sessions in its own way."""
