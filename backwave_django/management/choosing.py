@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from argparse import Action, ArgumentError
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -14,7 +15,7 @@ from backwave_django.core.states import CANCELLABLE, TERMINAL, JobState
 from backwave_django.management.speaking import act_on_jobs, actor_from, add_actor_arguments, job_id
 
 if TYPE_CHECKING:
-    from argparse import ArgumentParser
+    from argparse import ArgumentParser, Namespace
     from collections.abc import Iterable, Mapping
     from uuid import UUID
 
@@ -43,12 +44,23 @@ _HELP: Final = {
 }
 
 
+class _Once(Action):
+    """Refuses a repeated condition, because argparse would drop all but the last."""
+
+    def __call__(
+        self, _parser: ArgumentParser, namespace: Namespace, values: Any, _option: Any = None
+    ) -> None:
+        if getattr(namespace, self.dest) not in {None, values}:
+            raise ArgumentError(self, "was given twice: pass each condition once")
+        setattr(namespace, self.dest, values)
+
+
 def add_job_arguments(parser: ArgumentParser, *, reason_required: bool = False) -> None:
     """Let people choose jobs, and say who asks and why."""
     parser.add_argument("job", nargs="*", type=job_id, metavar="JOB_ID", help="The ID of a job.")
     group = parser.add_argument_group("conditions", "Act on all jobs that meet all of these.")
     for name, option in _OPTIONS.items():
-        group.add_argument(option, default="", help=_HELP[name])
+        group.add_argument(option, action=_Once, help=_HELP[name])
     group.add_argument(
         "--dry-run", action="store_true", help="Print which jobs match, and change nothing."
     )
@@ -60,7 +72,10 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
 
     ``how`` are the options of the operation.
     """
-    texts = {name: options[name] for name in _OPTIONS if options[name]}
+    texts = {name: options[name] for name in _OPTIONS if options[name] is not None}
+    for name, text in texts.items():
+        if not text.strip():
+            raise CommandError(f"{_OPTIONS[name]} is empty: pass a value, or leave the option out")
     if bool(texts) == bool(options["job"]) or (options["job"] and options["dry_run"]):
         raise CommandError(f"choose jobs either by id or by {', '.join(_OPTIONS.values())}")
     if options["job"]:

@@ -3,6 +3,7 @@
 import pytest
 from django.core.management.base import CommandError
 
+from backwave_django import monitor
 from backwave_django.models import Job, OperatorAction, Outcome
 from tests.commands.test_operator_commands import run
 from tests.factories import JobFactory, OutcomeFactory
@@ -75,4 +76,18 @@ def test_jobs_are_chosen_by_id_or_by_conditions_never_all(command):
             run(command, "--reason=x", *arguments)
     with pytest.raises(CommandError, match="--since=soon: use how long ago"):
         run(command, "--reason=x", "--since=soon")
+    assert not OperatorAction.objects.exists()
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_an_empty_or_repeated_condition_is_refused_and_not_dropped(command, dead):
+    JobFactory.create(wire_name="mail.send")
+    for name in monitor.CONDITIONS:
+        option = f"--{name.replace('_', '-')}"
+        other = "--queue=default" if name == "type" else "--type=mail.send"
+        for empty in ("", " \n"):
+            with pytest.raises(CommandError, match=f"{option}.* is empty"):
+                run(command, "--reason=x", other, option, empty)
+    with pytest.raises(CommandError, match="--tag: was given twice"):
+        run(command, "--reason=x", "--tag=tenant=acme", "--tag=plan=free")
     assert not OperatorAction.objects.exists()
