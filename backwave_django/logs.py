@@ -1,4 +1,4 @@
-"""Loggers that never raise."""
+"""Loggers that never raise, and whose values cannot forge a line."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import logging
 import traceback
 from contextlib import suppress
 from typing import Any
+
+from backwave_django.core.texts import printable
 
 
 class SafeLogger(logging.LoggerAdapter[logging.Logger]):
@@ -20,11 +22,27 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
         self._has_failed = False
 
     def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
-        """Log a line as ``Logger.log`` does."""
+        """Log a line as ``Logger.log`` does, with control characters in ``args`` spelled out.
+
+        A last value on a line of its own, such as a stack, keeps its line ends.
+        """
         try:
+            if args and self.logger.isEnabledFor(level):
+                last = _shown(args[-1], lines=str(msg).endswith("\n%s"))
+                args = (*map(_shown, args[:-1]), last)
             self.logger.log(level, msg, *args, stacklevel=2, **kwargs)
         except Exception:
             if not self._has_failed:
                 self._has_failed = True
                 with suppress(Exception):  # the standard error stream may be closed
                     traceback.print_exc()
+
+
+def _shown(value: object, *, lines: bool = False) -> object:
+    """Return a harmless value as it is, because handlers and formats may rely on its type."""
+    try:
+        text = str(value)
+    except Exception:  # the handlers report it
+        return value
+    shown = "\n".join(map(printable, text.split("\n"))) if lines else printable(text)
+    return value if shown == text else shown

@@ -12,6 +12,7 @@ from django.views.decorators.http import require_safe
 
 from backwave_django import monitor
 from backwave_django.core.errors import ConfigurationError, StoreError
+from backwave_django.core.texts import trimmed
 from backwave_django.monitor.metrics import metrics_text
 from backwave_django.monitor.openmetrics import CONTENT_TYPE
 from backwave_django.monitor.patience import TookTooLong, patience
@@ -48,7 +49,8 @@ def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
     ``None`` answers everybody: for sites that only your monitoring can reach. Raises
     ``ConfigurationError`` for an empty token.
     """
-    if token is not None and not token.strip():
+    token = token and trimmed(token)
+    if token == "":
         raise ConfigurationError(
             "The token of the metrics view is empty.",
             "Set one, or pass token=None if only your monitoring can reach the view.",
@@ -57,8 +59,10 @@ def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
     @require_safe
     @never_cache
     def view(request: HttpRequest) -> HttpResponse:
-        given = request.headers.get("Authorization", "")
-        if token is not None and not constant_time_compare(given, f"Bearer {token}"):
+        scheme, _blank, given = request.headers.get("Authorization", "").partition(" ")
+        if token is not None and not (
+            scheme.lower() == "bearer" and constant_time_compare(given.strip(), token)
+        ):
             headers = {"WWW-Authenticate": "Bearer"}
             return HttpResponse("wrong token\n", status=401, headers=headers, content_type=_PLAIN)
         try:

@@ -13,10 +13,10 @@ from backwave_django import monitor
 from backwave_django.admin import cells, sensitive
 from backwave_django.admin.about import subject_url
 from backwave_django.admin.chosen import Chosen
-from backwave_django.admin.filters import as_id
 from backwave_django.admin.rights import may, sees_sensitive
 from backwave_django.admin.timeline import timeline
 from backwave_django.core.limits import own_key
+from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.observers import MARK
 
 if TYPE_CHECKING:

@@ -11,6 +11,7 @@ from uuid import UUID
 
 from django.db.models import Q
 
+from backwave_django.core.texts import trimmed
 from backwave_django.jobs.registry import registry
 
 #: Fewer digits of an id name too many jobs to be a search.
@@ -20,17 +21,9 @@ _ID_DIGITS: Final = 32
 MOST_CHOICES: Final = 500
 
 
-def as_id(text: str) -> UUID | None:
-    """Return the id that ``text`` is, or ``None``."""
-    try:
-        return UUID(text.strip())
-    except ValueError:
-        return None
-
-
 def start_of_id(term: str) -> str:
     """Return the digits of a search term that is the beginning of an id; otherwise nothing."""
-    digits = term.strip().lower().replace("-", "")
+    digits = trimmed(term).lower().replace("-", "")
     fits = SHORTEST_ID <= len(digits) < _ID_DIGITS and set(digits) <= set("0123456789abcdef")
     return digits if fits else ""
 
@@ -44,8 +37,8 @@ def search(term: str) -> Q:
         first = UUID(hex=digits.ljust(_ID_DIGITS, "0"))
         last = UUID(hex=digits.ljust(_ID_DIGITS, "f"))
         return Q(pk__gte=first, pk__lte=last)
-    words = term.lower().split()
+    words = trimmed(term).lower().split()
     names = {name for name, _version in registry.known()}
     found = {name for name in names if all(word.strip("*") in name.lower() for word in words)}
-    exact = [Q(wire_name=name) for name in sorted(found | {term.strip()})]
+    exact = [Q(wire_name=name) for name in sorted(found | {trimmed(term)})]
     return reduce(or_, exact[:MOST_CHOICES])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -17,7 +18,8 @@ from backwave_django.monitor import selection
 from backwave_django.monitor.keyset import search_page
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
+    from datetime import datetime
 
     from django.db.models import QuerySet
     from django.http import HttpRequest
@@ -66,7 +68,7 @@ class JobChangeList(KeysetChangeList):
         rows: QuerySet[Job] = super().get_queryset(request, exclude_parameters)
         now = monitor.database_clock()
         try:
-            self.wanted = monitor.JobFilter(conditions(self.params), now)
+            self.wanted = job_filter(request, now=now)
         except InvalidOption as error:
             self.problem = f"{error.option}={error.value}: {error.hint}"
             self.wanted = monitor.JobFilter({}, now)
@@ -164,6 +166,14 @@ class JobChangeList(KeysetChangeList):
         return self.get_query_string({selection.STATE: state})
 
 
-def conditions(params: Mapping[str, str]) -> dict[str, str]:
-    """Return the conditions on jobs among the parameters of an address."""
-    return {name: params[name] for name in selection.CONDITIONS if params.get(name)}
+def job_filter(request: HttpRequest, *, now: datetime) -> monitor.JobFilter:
+    """Return the conditions in an address, with times in the zone that the admin shows.
+
+    The list's form also sends its empty fields, which are not conditions. Raises ``InvalidOption``.
+    """
+    texts: dict[str, str] = {}
+    for name in selection.CONDITIONS:
+        for text in filter(None, request.GET.getlist(name)):
+            if texts.setdefault(name, text) != text:
+                raise InvalidOption(name, text, _("use each condition once"))
+    return monitor.JobFilter(texts, now, timezone.get_current_timezone())

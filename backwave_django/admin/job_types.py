@@ -14,10 +14,10 @@ from backwave_django.admin import cells
 from backwave_django.admin.acting import ActingAdmin
 from backwave_django.admin.actions import About, Action, Told, unchanged
 from backwave_django.admin.charts import attempts_chart, clock_time, hours_chart
-from backwave_django.admin.filters import as_id
 from backwave_django.admin.pages import OnePageAdmin
 from backwave_django.admin.rights import may
 from backwave_django.admin.run_form import RunForm, call_of
+from backwave_django.jobs.ids import as_id
 from backwave_django.models import JobType
 
 if TYPE_CHECKING:

@@ -18,14 +18,15 @@ from backwave_django.admin.acting import ActingAdmin, newest_entry
 from backwave_django.admin.actions import About, unchanged
 from backwave_django.admin.chosen import MOST_AT_ONCE, MOST_LISTED, SEARCH, Chosen
 from backwave_django.admin.detail import JobPage
-from backwave_django.admin.filters import as_id, search
+from backwave_django.admin.filters import search
 from backwave_django.admin.job_actions import ACTIONS
-from backwave_django.admin.job_list import JobChangeList, conditions
+from backwave_django.admin.job_list import JobChangeList, job_filter
 from backwave_django.admin.rights import may, sees_sensitive
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.errors import UsageError
 from backwave_django.core.states import JobState
+from backwave_django.jobs.ids import as_id
 from backwave_django.models import Job
 from backwave_django.monitor.patience import TookTooLong, patience
 
@@ -112,6 +113,8 @@ class JobAdmin(ActingAdmin):
         if request.method == "POST":
             return self._act_on_chosen(request)
         job_id = as_id(request.GET.get("q", ""))
+        if not self.has_view_permission(request):
+            raise PermissionDenied
         if job_id is not None and self.get_queryset(request).filter(pk=job_id).exists():
             return HttpResponseRedirect(self.row_url(job_id))
         return super().changelist_view(request, {"horizon": _horizon(), **(extra_context or {})})
@@ -153,11 +156,11 @@ class JobAdmin(ActingAdmin):
         """
         text = request.POST.get(AS_OF, "")
         as_of = min(now, monitor.read_instant(text, option=AS_OF, now=now)) if text else now
-        by = conditions(request.GET)
+        wanted = job_filter(request, now=as_of)
+        by = dict(wanted.texts)
         rows = self.get_queryset(request)
         if term := request.GET.get("q", "").strip():
             rows, by[SEARCH] = rows.filter(search(term)), term
-        wanted = monitor.JobFilter(conditions(request.GET), as_of)
         states = operations.states_meant(name, wanted.state)
         found = monitor.Selection(wanted, states=states, jobs=rows)
         with patience():

@@ -12,8 +12,8 @@ from backwave_django import monitor, operations
 from backwave_django.admin import cells
 from backwave_django.admin.acting import ActingAdmin
 from backwave_django.admin.actions import About, Action, Told, unchanged
-from backwave_django.admin.filters import as_id
 from backwave_django.admin.pages import OnePageAdmin, RowlessAdmin
+from backwave_django.jobs.ids import as_id
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -89,7 +89,9 @@ class WindowForm(ActionForm):
 def _pause(queue: QueueView, values: Mapping[str, Any], *, actor: Actor, now: datetime) -> Told:
     length = values["length"]
     until = now + SPANS[length] if length in SPANS else None
-    if length == UNTIL_TIME:
+    if until is not None and values["until"] is not None:
+        raise InvalidOption("until", until, _("choose a length or enter a time, not both"))
+    if length == UNTIL_TIME or values["until"] is not None:
         until = values["until"]
         if until is None:
             raise InvalidOption("until", until, _("enter a date and a time"))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from itertools import zip_longest
 from types import NoneType, SimpleNamespace, UnionType
 from typing import TYPE_CHECKING, Any, Final, Literal, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
@@ -14,7 +15,10 @@ from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
 from backwave_django.admin.actions import ActionForm
-from backwave_django.core.errors import UnserializableValue
+from backwave_django.core.durations import as_duration
+from backwave_django.core.errors import InvalidOption, UnserializableValue
+from backwave_django.core.kinds import flag
+from backwave_django.jobs.documents import read_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -24,6 +28,35 @@ if TYPE_CHECKING:
     from backwave_django.monitor import TypeView
 
 Parameter = inspect.Parameter
+
+#: What a field returns for JSON's ``null``, because ``None`` stands for an empty field.
+_NULL: Final = object()
+
+
+class JsonField(forms.CharField):
+    """A field for JSON. Unlike in Django's, ``[]``, ``{}`` and ``null`` are values."""
+
+    def clean(self, value: Any) -> Any:
+        """Return the value of the JSON, or ``None`` for an empty field."""
+        text = super().clean(value)
+        try:
+            found = read_json(text, option="") if text else None
+        except InvalidOption as error:
+            raise forms.ValidationError(
+                _("This is %(problem)s.") % {"problem": error.hint}
+            ) from None
+        return _NULL if text and found is None else found
+
+
+class _DurationField(forms.DurationField):
+    """Takes the durations of the other forms, such as 30m, besides those that Django prints."""
+
+    def to_python(self, value: Any) -> timedelta | None:
+        try:
+            return as_duration(value, option="")
+        except InvalidOption:
+            return super().to_python(value)
+
 
 #: Sets the fields of arguments apart from that of the reason.
 _PREFIX: Final = "argument-"
@@ -38,7 +71,7 @@ _FIELDS: Final[Mapping[object, Callable[..., forms.Field]]] = {
     date: forms.DateField,
     datetime: forms.DateTimeField,
     time: forms.TimeField,
-    timedelta: forms.DurationField,
+    timedelta: _DurationField,
 }
 _EXAMPLES: Final[Mapping[object, str]] = {
     date: "2027-03-01",
@@ -57,9 +90,21 @@ class RunForm(ActionForm):
     def __init__(self, data: Any, *, target: TypeView, **about: Any) -> None:
         super().__init__(data, target=target, **about)
         if target.runnable is not None:
+            self._job_type = target.runnable
             reason = self.fields.pop("reason")
             self.fields |= {_PREFIX + name: each for name, each in _fields(target.runnable).items()}
             self.fields["reason"] = reason
+
+    def clean(self) -> None:
+        """Check JSON against the types of the parameters."""
+        for name, field in self.fields.items():
+            value = self.cleaned_data.get(name)
+            if isinstance(field, JsonField) and value is not None and value is not _NULL:
+                key = name.removeprefix(_PREFIX)
+                try:
+                    self.cleaned_data[name] = typed_arguments(self._job_type, {key: value})[key]
+                except forms.ValidationError as error:
+                    self.add_error(name, error)
 
     def field_of(self, error: UsageError) -> str:
         """Return the field of the argument that cannot be stored."""
@@ -73,13 +118,57 @@ def call_of(job_type: JobType[..., Any], values: Mapping[str, Any]) -> inspect.B
     """Return the call that the values of a form make."""
     signature = job_type.parameters.signature
     given = {
-        name: value
+        name: None if value is _NULL else value
         for name, parameter in signature.parameters.items()
         if parameter.kind not in _UNNAMED
         for value in [values[_PREFIX + name]]
         if value is not None or parameter.default is Parameter.empty
     }
     return inspect.BoundArguments(signature, given)
+
+
+def typed_arguments(job_type: JobType[..., Any], arguments: Any) -> Any:
+    """Return a JSON list or object of arguments with the types that the job function declares.
+
+    Raises ``ValidationError`` for a value that is not of its type. Whether the function takes these
+    arguments at all is checked later.
+    """
+    names = getattr(inspect.unwrap(job_type), "__globals__", {})
+    parameters = job_type.parameters.signature.parameters
+
+    def typed(name: str, value: object) -> object:
+        parameter = parameters.get(name)
+        if parameter is None or parameter.kind in _UNNAMED or value is parameter.default:
+            return value
+        kind, may_be_none = _kind_of(parameter, names)
+        try:
+            return None if value is None and may_be_none else _typed(value, kind)
+        except (forms.ValidationError, InvalidOption):
+            message = _("The argument %(name)s must be of type %(kind)s.")
+            words = {"name": name, "kind": inspect.formatannotation(kind)}
+            raise forms.ValidationError(message, params=words) from None
+
+    if isinstance(arguments, list):
+        named = zip_longest(job_type.parameters.ordered[: len(arguments)], arguments, fillvalue="")
+        return [typed(name, value) for name, value in named]
+    if isinstance(arguments, dict):
+        return {name: typed(name, value) for name, value in arguments.items()}
+    return arguments
+
+
+def _typed(value: Any, kind: Any) -> object:
+    origin, inner = get_origin(kind) or kind, get_args(kind)
+    if origin is bool:
+        return flag(str(value), "")
+    if origin is list and isinstance(value, list):
+        return [_typed(item, inner[0]) for item in value] if inner else value
+    if type(value) is origin or (origin is Literal and value in inner):
+        return value
+    if origin in _FIELDS and isinstance(value, str | int | float):
+        return _FIELDS[origin]().clean(str(value))
+    if origin in {*_FIELDS, list, dict, Literal}:
+        raise forms.ValidationError("")
+    return value  # JSON has no form for the other types, so only the job function can judge
 
 
 def _fields(job_type: JobType[..., Any]) -> dict[str, forms.Field]:
@@ -128,4 +217,4 @@ def _field(parameter: Parameter, kind: object, may_be_none: bool) -> forms.Field
         return _FIELDS[kind](**options)
     options["help_text"] = _('JSON: "text", 42, [1, 2] or {"name": "value"}')
     widget = forms.Textarea(attrs={"rows": 3, "cols": 60})
-    return forms.JSONField(widget=widget, **{**options, "initial": None})
+    return JsonField(widget=widget, **{**options, "initial": None})

@@ -10,11 +10,14 @@ from django.conf import settings
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from backwave_django import monitor
 from backwave_django.admin.actions import ActionForm
 from backwave_django.admin.rights import sees_sensitive
+from backwave_django.admin.run_form import JsonField, typed_arguments
 from backwave_django.core import bounds
 from backwave_django.core.cron import MAX_EXPRESSION_CHARS
 from backwave_django.core.errors import UnknownJobType
+from backwave_django.core.texts import same_word
 from backwave_django.jobs.payload import decode_call
 from backwave_django.jobs.registry import registry
 
@@ -37,7 +40,7 @@ class ScheduleForm(ActionForm):
         label=gettext_lazy("Job type"),
         help_text=gettext_lazy("Your code declares these job types with schedulable=True."),
     )
-    arguments = forms.CharField(
+    arguments = JsonField(
         label=gettext_lazy("Arguments"),
         widget=forms.Textarea(attrs={"rows": 4, "cols": 60}),
         initial="{}",
@@ -131,13 +134,21 @@ class ScheduleForm(ActionForm):
         return _FIELDS.get(option, option)
 
     def clean_arguments(self) -> object:
-        """Return what the JSON holds."""
-        try:
-            return json.loads(self.cleaned_data["arguments"])
-        except (ValueError, RecursionError):
-            raise forms.ValidationError(
-                _('This is not valid JSON. Enter {"days": 30}, for example.')
-            ) from None
+        """Return the arguments with the types that the job function declares."""
+        job_type = registry.find(self.cleaned_data.get("wire_name", ""))
+        arguments = self.cleaned_data["arguments"]
+        return arguments if job_type is None else typed_arguments(job_type, arguments)
+
+    def clean_queue(self) -> str:
+        """Refuse a queue that nothing uses, unless the schedule has it already."""
+        text: str = self.cleaned_data["queue"]
+        if text in {"", self.initial.get("queue")}:
+            return text
+        in_use = monitor.queues_in_use()
+        if found := same_word(text, in_use):
+            return found
+        message = _("No group serves this queue. Use one of: %(queues)s.")
+        raise forms.ValidationError(message, params={"queues": ", ".join(sorted(in_use)[:20])})
 
 
 def open_types() -> list[str]:

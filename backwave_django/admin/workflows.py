@@ -12,12 +12,12 @@ from backwave_django import monitor
 from backwave_django.admin import cells
 from backwave_django.admin.acting import ActingAdmin
 from backwave_django.admin.actions import About
-from backwave_django.admin.filters import as_id
 from backwave_django.admin.graph import draw
 from backwave_django.admin.lists import KeysetChangeList
 from backwave_django.admin.rights import may, sees_sensitive
 from backwave_django.admin.workflow_actions import ACTIONS, LIVE
 from backwave_django.core.workflows import status_of
+from backwave_django.jobs.ids import as_id
 from backwave_django.models import Workflow
 from backwave_django.models.choices import STATE_CHOICES
 

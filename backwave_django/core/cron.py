@@ -16,13 +16,15 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import cache
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from cronsim import CronSim, CronSimError
 
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.texts import same_word, trimmed
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
@@ -50,6 +52,12 @@ _MACROS = {
     "@midnight": "0 0 * * *",
     "@hourly": "0 * * * *",
 }
+WEEKDAYS = ("SUNDAY", "MONDAY", "TUESDAY", "WEDNESDAY", "THURSDAY", "FRIDAY", "SATURDAY")
+_MONTHS = (
+    *("JANUARY", "FEBRUARY", "MARCH", "APRIL", "MAY", "JUNE", "JULY"),
+    *("AUGUST", "SEPTEMBER", "OCTOBER", "NOVEMBER", "DECEMBER"),
+)
+_SHORT_NAME = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +68,32 @@ class _Field:
     hint: str
     count: int
     special: str = "(?!)"
+    first: int = 0
+    names: tuple[str, ...] = ()
+
+    def respelled(self, text: str) -> str:
+        """Return the field with short names, and without ranges that pass its end."""
+        if text == "?" and self in {_MONTH_DAY, _WEEK_DAY}:
+            return "*"
+        short = re.sub("[A-Z]+", lambda word: short_name(word[0], self.names), text)
+        return ",".join(map(self._unwrapped, short.split(",")))
+
+    def _unwrapped(self, item: str) -> str:
+        found = re.fullmatch(r"(\w+)-(\w+)(?:/([1-9][0-9]?))?", item)
+        if found is None:
+            return item
+        values = range(self.first, self.first + self.count)
+        known = {text: n for n in values for text in (str(n), f"{n:02}")}
+        known |= {name[:_SHORT_NAME]: n for n, name in enumerate(self.names, self.first)}
+        begin, end = known.get(found[1], 0), known.get(found[2], self.count)
+        # Months differ in length, so nobody can say where a step past the end of one lands.
+        if begin <= end or (found[3] and self is _MONTH_DAY):
+            return item
+        if not found[3]:
+            ranges = ((begin, values[-1]), (self.first, end))
+            return ",".join(f"{low}-{high}" if low < high else str(low) for low, high in ranges)
+        around = [*range(begin, values.stop), *range(self.first, end + 1)]
+        return ",".join(map(str, around[:: int(found[3])]))
 
     def wrong(self, text: str) -> str | None:
         """Say what is wrong with the field's text, as far as its form shows it."""
@@ -85,14 +119,17 @@ _MONTH_DAY = _Field(
     "use 1-31 within the months named, lists, ranges or steps of them, L, LW, or *",
     31,
     special="LW?",
+    first=1,
 )
-_MONTH = _Field("month", "use 1-12 or JAN-DEC, lists, ranges or steps of them, or *", 12)
+_MONTH = _Field(
+    "month", "use 1-12 or JAN-DEC, lists, ranges or steps of them, or *", 12, first=1, names=_MONTHS
+)
 _WEEK_DAY = _Field(
     "day-of-week",
-    "use 0-7 (0 and 7 are Sunday) or SUN-SAT, lists or steps of them, ranges that do not pass "
-    "the end of the week (sat,sun instead of sat-sun), MON#2, 5L, or *",
+    "use 0-7 (0 and 7 are Sunday) or SUN-SAT, lists, ranges or steps of them, MON#2, 5L, or *",
     7,
     special="[0-7]L|([0-7]|[A-Z]{3})#[1-5]",
+    names=WEEKDAYS,
 )
 _FIELDS = (_MINUTE, _HOUR, _MONTH_DAY, _MONTH, _WEEK_DAY)
 
@@ -175,6 +212,44 @@ class Cron:
         return None
 
 
+def read_cron(text: str) -> str:
+    """Return an expression in the form that ``Cron`` takes; one in that form does not change.
+
+    People also write ``@daily``, ``monday``, ``22-2`` and ``1, 15``. Only the plain form is stored,
+    because pumps of every release can read it. Raises ``InvalidOption``.
+    """
+    typed = trimmed(text)
+    words = re.sub(" ?, ?", ",", " ".join(_MACROS.get(typed.lower(), typed).upper().split()))
+    fields = words.split()
+    if len(fields) == len(_FIELDS):
+        fields = [kind.respelled(each) for kind, each in zip(_FIELDS, fields, strict=True)]
+    plain = text if fields == text.upper().split() else " ".join(fields)
+    try:
+        _fields(plain)
+    except InvalidOption as error:
+        raise InvalidOption("cron", text, error.hint) from None
+    return plain
+
+
+def short_name(word: str, names: tuple[str, ...]) -> str:
+    """Return the first three letters of a word that begins one of ``names``; others whole."""
+    return word[:_SHORT_NAME] if any(name.startswith(word) for name in names) else word
+
+
+def read_zone(text: str) -> str:
+    """Return the IANA name of a time zone, in any letter case. Raises ``InvalidOption``."""
+    name = same_word(text, ["UTC"]) or trimmed(text)
+    try:
+        zone_of(name)
+    except InvalidOption:
+        name = same_word(name.replace(" ", "_"), _zone_names()) or text
+        zone_of(name)
+    return name
+
+
+_zone_names = cache(available_timezones)
+
+
 def zone_of(name: str) -> tzinfo:
     """Return the IANA time zone. Raises ``InvalidOption`` when there is none of that name."""
     if name == "UTC":
@@ -194,12 +269,12 @@ def zone_of(name: str) -> tzinfo:
 
 def _fields(expression: str) -> list[str]:
     """Return the five fields, in capitals. Raises ``InvalidOption`` that names the wrong one."""
-    if expression.strip().startswith("@"):
-        instead = _MACROS.get(expression.strip().lower(), "0 0 * * *")
-        raise InvalidOption("cron", expression, f'{_SHAPE}, like "{instead}"')
     texts = expression.upper().split()
-    if len(texts) != len(_FIELDS) or len(expression) > MAX_EXPRESSION_CHARS:
+    if len(texts) != len(_FIELDS):
         raise InvalidOption("cron", expression, f"{_SHAPE}; this has {len(texts)}")
+    if len(expression) > MAX_EXPRESSION_CHARS:
+        hint = f"must have at most {MAX_EXPRESSION_CHARS} characters when it is written out"
+        raise InvalidOption("cron", expression, hint)
     for kind, text in zip(_FIELDS, texts, strict=True):
         problem = kind.wrong(text)
         if problem is not None:

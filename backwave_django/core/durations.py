@@ -1,17 +1,19 @@
-"""Durations as people write them: a timedelta, or a number of seconds.
+"""Durations as people write them: a timedelta, a number of seconds, or a text like ``5 min``.
 
-Settings, options and signals all read them here, so the same values work everywhere.
+Settings, options, commands and forms all read them here, so the same values work everywhere.
 """
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
 from typing import Final, TypeAlias
 
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.texts import trimmed
 
 #: What callers may pass; an ``int`` counts as a ``float`` for type checkers.
-Duration: TypeAlias = timedelta | float
+Duration: TypeAlias = timedelta | float | str
 
 ZERO: Final = timedelta(0)
 #: The least of a duration that must take some time.
@@ -24,20 +26,42 @@ _UNITS: Final = (
     (timedelta(hours=1), "h", "h"),
     (timedelta(minutes=1), "min", "min"),
 )
+#: Digits, perhaps in groups as we print them: 10,000.
+DIGITS: Final = r"(?:[1-9]\d{0,2}(?:,\d{3}){1,5}|\d{1,18})"
+_PART: Final = re.compile(rf"({DIGITS}(?:\.\d+)?|\.\d+)\s*([a-zA-Z]*)\s*")
+_SPELLINGS: Final = {
+    word: length
+    for length, words in (
+        (timedelta(milliseconds=1), "ms msec millisecond milliseconds"),
+        (timedelta(seconds=1), "s sec secs second seconds"),
+        (timedelta(minutes=1), "m min mins minute minutes"),
+        (timedelta(hours=1), "h hr hrs hour hours"),
+        (timedelta(days=1), "d day days"),
+        (timedelta(weeks=1), "w wk week weeks"),
+    )
+    for word in words.split()
+}
 
 
 def as_duration(
     value: object, *, option: str, least: timedelta = ZERO, most: timedelta = MAX_DURATION
 ) -> timedelta:
-    """Return ``value``, a timedelta or a number of seconds, as a timedelta.
+    """Return ``value``, a timedelta, a number of seconds or a text, as a timedelta.
 
-    Raises ``InvalidOption`` that names ``option`` when ``value`` is neither, is not finite, or is
+    Raises ``InvalidOption`` that names ``option`` when ``value`` is none of these, is not finite, or is
     not from ``least`` to ``most``.
     """
     found = _converted(value)
+    if found is None and isinstance(value, str):
+        raise InvalidOption(option, value, _advice(value))
     if found is None or not least <= found <= most:
         raise InvalidOption(option, value, f"must be {valid_durations(least=least, most=most)}")
     return found
+
+
+def unit_of(word: str) -> timedelta | None:
+    """Return the length of a unit of time. ``M`` has none, because it may mean months."""
+    return None if word == "M" else _SPELLINGS.get(word.lower())
 
 
 def stored_duration(seconds: float) -> timedelta:
@@ -63,9 +87,29 @@ def in_words(duration: timedelta) -> str:
 def _converted(value: object) -> timedelta | None:
     if isinstance(value, timedelta):
         return value
-    if isinstance(value, bool) or not isinstance(value, int | float):
-        return None
     try:
-        return timedelta(seconds=value)
+        if isinstance(value, str):
+            return _parsed(trimmed(value))
+        if isinstance(value, int | float) and not isinstance(value, bool):
+            return timedelta(seconds=value)
     except (OverflowError, ValueError):  # ValueError: not a number
-        return None
+        pass
+    return None
+
+
+def _parsed(text: str) -> timedelta | None:
+    """Return the sum of parts such as ``1h 30m``. Only a number on its own needs no unit."""
+    total, start = ZERO, 0
+    while found := _PART.match(text, start):
+        unit = unit_of(found[2] or ("s" if found[0] == text else ""))
+        if unit is None:
+            return None
+        total += float(found[1].replace(",", "")) * unit
+        start = found.end()
+    return total if text and start == len(text) else None
+
+
+def _advice(text: str) -> str:
+    if re.search(r"\d\s*(M\b|(?i:mo|y))", text):
+        return "use days for months and years, whose lengths vary, and min for minutes"
+    return "use 90 (seconds), 30m, 4h or 1d"

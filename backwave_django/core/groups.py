@@ -30,6 +30,8 @@ _WEIGHT: Final = whole()
 
 
 def _queues(value: object, name: str) -> QueueOrder:
+    if isinstance(value, str):
+        value = value.split(",")
     if not isinstance(value, Mapping | list | tuple) or not value:
         raise refusal(name, value, 'a list of queues, such as ["default"], or {queue: weight}')
     names = tuple(_QUEUE(queue, f"A queue in {name}") for queue in value)
@@ -37,8 +39,8 @@ def _queues(value: object, name: str) -> QueueOrder:
         raise refusal(name, value, "a list that names each queue once")
     if not isinstance(value, Mapping):
         return names
-    weights = {queue: _WEIGHT(weight, f'{name}["{queue}"]') for queue, weight in value.items()}
-    return MappingProxyType(weights)
+    weights = (_WEIGHT(weight, f'{name}["{queue}"]') for queue, weight in value.items())
+    return MappingProxyType(dict(zip(names, weights, strict=True)))
 
 
 def _slows_down(group: GroupSettings) -> str:

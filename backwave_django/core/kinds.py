@@ -1,26 +1,33 @@
 """The kinds of values that settings take.
 
 A reader takes a value and the name under which it was given. It returns the value as the code uses
-it, which it takes as well, or raises ``InvalidOption`` that says what is valid.
+it, which it takes as well, or raises ``InvalidOption`` that says what is valid. Environment
+variables are texts, so a reader also takes a text that has one meaning: ``"20"``, ``"true"``.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from math import isfinite
 from types import MappingProxyType
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
-from backwave_django.core.durations import ZERO, as_duration
+from backwave_django.core.durations import DIGITS, ZERO, as_duration
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.texts import same_word, trimmed
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
 T = TypeVar("T")
 Reader: TypeAlias = Callable[[object, str], T]
+
+_NUMBER: Final = re.compile(rf"[-+]?{DIGITS}(\.\d+)?")
+_TRUE: Final = ("true", "yes", "on", "1")
+_FALSE: Final = ("false", "no", "off", "0")
 
 
 class DottedPath(str):
@@ -34,8 +41,9 @@ def whole(*, least: int = 1, most: int | None = None) -> Reader[int]:
     bounds = f", {least:,} or more" if most is None else f" from {least:,} to {most:,}"
 
     def read(value: object, name: str) -> int:
-        if type(value) is int and least <= value <= (value if most is None else most):
-            return value
+        found = _as_number(value)
+        if type(found) is int and least <= found <= (found if most is None else most):
+            return found
         raise refusal(name, value, f"a whole number{bounds}")
 
     return read
@@ -46,9 +54,10 @@ def number(*, least: float, most: float | None = None) -> Reader[float]:
     bounds = f", {least:g} or more" if most is None else f" from {least:g} to {most:g}"
 
     def read(value: object, name: str) -> float:
-        if isinstance(value, int | float) and not isinstance(value, bool):
+        given = _as_number(value)
+        if isinstance(given, int | float) and not isinstance(given, bool):
             with suppress(OverflowError):  # a whole number that no float holds
-                found = float(value)
+                found = float(given)
                 if isfinite(found) and least <= found <= (found if most is None else most):
                     return found
         raise refusal(name, value, f"a number{bounds}")
@@ -56,8 +65,16 @@ def number(*, least: float, most: float | None = None) -> Reader[float]:
     return read
 
 
+def _as_number(value: object) -> object:
+    """Return the number that a text is; any other value as it is."""
+    found = _NUMBER.fullmatch(trimmed(value)) if isinstance(value, str) else None
+    if found is None:
+        return value
+    return (float if found[1] else int)(found[0].replace(",", ""))
+
+
 def duration(*, least: timedelta = ZERO) -> Reader[timedelta]:
-    """A timedelta or a number of seconds; see ``as_duration``."""
+    """A timedelta, a number of seconds or a text; see ``as_duration``."""
     return lambda value, name: as_duration(value, option=name, least=least)
 
 
@@ -65,6 +82,8 @@ def flag(value: object, name: str) -> bool:
     """``True`` or ``False``."""
     if isinstance(value, bool):
         return value
+    if isinstance(value, str) and (word := same_word(value, _TRUE + _FALSE)):
+        return word in _TRUE
     raise refusal(name, value, "True or False")
 
 
@@ -72,19 +91,19 @@ def one_of(*words: str) -> Reader[str]:
     """One of a few words."""
 
     def read(value: object, name: str) -> str:
-        if isinstance(value, str) and value in words:
-            return value
+        if isinstance(value, str) and (word := same_word(value, words)) is not None:
+            return word
         raise refusal(name, value, listed(words))
 
     return read
 
 
 def text(*, most: int) -> Reader[str]:
-    """A name: at least one character, and no blanks around it."""
+    """A name: at least one character, without the blanks around it."""
 
     def read(value: object, name: str) -> str:
-        if isinstance(value, str) and value == value.strip() and 1 <= len(value) <= most:
-            return value
+        if isinstance(value, str) and 1 <= len(trimmed(value)) <= most:
+            return trimmed(value)
         raise refusal(name, value, f"a text of 1 to {most} characters")
 
     return read
@@ -92,8 +111,8 @@ def text(*, most: int) -> Reader[str]:
 
 def dotted_path(value: object, name: str) -> DottedPath:
     """Where a function can be imported from."""
-    if isinstance(value, str) and value.strip():
-        return DottedPath(value)
+    if isinstance(value, str) and trimmed(value):
+        return DottedPath(trimmed(value))
     raise refusal(name, value, 'a dotted path, such as "shop.services.register"')
 
 
@@ -113,6 +132,8 @@ def optional(read: Reader[T]) -> Reader[T | None]:
         try:
             return read(value, name)
         except InvalidOption as error:
+            if isinstance(value, str) and same_word(value, ["none"]):
+                return None
             raise InvalidOption(name, value, f"{error.hint}, or None") from None
 
     return read_optional
@@ -124,13 +145,19 @@ def by_name(read: Reader[T], *, named: Reader[str], example: str) -> Reader[Mapp
     def read_all(value: object, name: str) -> Mapping[str, T]:
         if not isinstance(value, Mapping):
             raise refusal(name, value, f"a dict, such as {example}")
-        found = {
-            named(key, f"A name in {name}"): read(each, f'{name}["{key}"]')
-            for key, each in value.items()
-        }
-        return MappingProxyType(found)
+        found = (read(each, f'{name}["{key}"]') for key, each in value.items())
+        keys = names(value, named=named, within=name)
+        return MappingProxyType(dict(zip(keys, found, strict=True)))
 
     return read_all
+
+
+def names(given: Mapping[object, object], *, named: Reader[str], within: str) -> list[str]:
+    """Return the keys of a dict as ``named`` reads them. Two keys may not be the same name."""
+    found = [named(key, f"A name in {within}") for key in given]
+    if len(set(found)) < len(found):
+        raise refusal(within, list(given), "a dict that has each name once")
+    return found
 
 
 def refusal(name: str, value: object, valid: str) -> InvalidOption:

@@ -19,7 +19,9 @@ from backwave_django.core.bounds import (
     MAX_RATE_SKEW,
     UNREADABLE_FOR,
 )
+from backwave_django.core.durations import DIGITS, unit_of
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.texts import trimmed
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -30,9 +32,8 @@ _UNITS: Final = {
     "hour": timedelta(hours=1),
     "day": timedelta(days=1),
 }
-_SHAPE: Final = re.compile(
-    rf"\s*(\d{{1,9}})\s*/\s*(?:(\d{{1,9}})\s*)?({'|'.join(_UNITS)})s?\s*", re.ASCII
-)
+_NAMES: Final = {length: name for name, length in _UNITS.items()}
+_SHAPE: Final = re.compile(rf"({DIGITS})\s*(?:/|per\b)\s*(?:({DIGITS})\s*)?([a-z]+)", re.I)
 _HINT: Final = 'use starts and a period: "10/second", "100/minute", "500/hour" or "1/30 seconds"'
 _TICK: Final = timedelta(microseconds=1)
 _ZERO: Final = timedelta(0)
@@ -60,10 +61,14 @@ class Rate:
     @classmethod
     def parse(cls, text: object) -> Rate:
         """Return what ``text`` says. Raises ``InvalidOption`` that says what to write."""
-        found = _SHAPE.fullmatch(text) if isinstance(text, str) else None
-        if found is None:
+        found = _SHAPE.fullmatch(trimmed(text)) if isinstance(text, str) else None
+        unit = None if found is None else unit_of(found[3])
+        if found is None or unit is None or unit < _UNITS["second"]:
             raise InvalidOption("rate", text, _HINT)
-        return cls(int(found[1]), int(found[2] or 1), found[3])
+        number, count = (int(digits.replace(",", "")) for digits in (found[1], found[2] or "1"))
+        if unit not in _NAMES:
+            return cls(number, count * unit.days, "day")
+        return cls(number, count, _NAMES[unit])
 
     def __str__(self) -> str:
         """Return the text that ``parse`` reads, in one spelling."""

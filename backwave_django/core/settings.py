@@ -15,7 +15,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Self, TypeVar
 
 from backwave_django.core.durations import in_words
-from backwave_django.core.kinds import refusal
+from backwave_django.core.kinds import names, refusal
 
 if TYPE_CHECKING:
     from backwave_django.core.kinds import Reader
@@ -150,9 +150,8 @@ class NestedByName(Generic[S]):
         """Return ``value`` if it is a dict of sections, or of what they are to be read from."""
         if not isinstance(value, Mapping) or not value:
             raise refusal(name, value, self.valid)
-        for key in value:
-            self.named(key, f"A name in {name}")
-        return MappingProxyType(dict(value))
+        keys = names(value, named=self.named, within=name)
+        return MappingProxyType(dict(zip(keys, value.values(), strict=True)))
 
 
 def settings_of(section: type[Section]) -> tuple[Setting, ...]:

@@ -1,4 +1,4 @@
-"""Which texts every database keeps: those without NUL and without lone surrogates.
+"""Texts on their way in and out: what people type, what databases keep, what terminals show.
 
 PostgreSQL refuses a NUL, and half of a surrogate pair is no text in any encoding.
 """
@@ -6,10 +6,47 @@ PostgreSQL refuses a NUL, and half of a surrogate pair is no text in any encodin
 from __future__ import annotations
 
 import re
-from typing import Final
+import shlex
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 _NUL: Final = "\0"
 _REFUSED: Final = re.compile("[\0\ud800-\udfff]")
+#: Characters that move the cursor, end the line, or change the direction of the text after them.
+_CONTROLS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+
+
+def trimmed(text: str) -> str:
+    """Return ``text`` without the blanks, line ends and invisible marks that copying adds."""
+    return text.strip().strip("\ufeff\u200b").strip()
+
+
+def same_word(text: str, words: Iterable[str]) -> str | None:
+    """Return the only one of ``words`` that ``text`` is, apart from blanks and letter case."""
+    known, word = set(words), trimmed(text)
+    if word in known:
+        return word
+    alike = [each for each in known if each.lower() == word.lower()]
+    return alike[0] if len(alike) == 1 else None
+
+
+def printable(text: str) -> str:
+    r"""Return ``text`` for one line of a terminal or log, with controls spelled out: ``\x1b``."""
+    return _CONTROLS.sub(lambda found: ascii(found[0])[1:-1], text)
+
+
+def shell_word(text: str) -> str:
+    """Return ``text`` as one word of a command that people copy, without control characters."""
+    if printable(text) == text:
+        return shlex.quote(text)
+    quoted = text.replace("\\", "\\\\").replace("'", "\\'")
+    spelled = _CONTROLS.sub(
+        lambda found: "".join(f"\\x{byte:02x}" for byte in found[0].encode(errors="replace")),
+        quoted,
+    )
+    return f"$'{spelled}'"
 
 
 def flaw(text: str) -> str | None:

@@ -19,8 +19,9 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_WINDOW_CHARS, UNREADABLE_FOR
-from backwave_django.core.cron import first_shown, zone_of
+from backwave_django.core.cron import WEEKDAYS, first_shown, read_zone, short_name, zone_of
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.texts import trimmed
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -30,7 +31,7 @@ ALWAYS: Final = "always"
 _DAYS: Final = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 _EXAMPLE: Final = '"20:00-06:00 Europe/Zurich" or "Mon-Fri 08:00-18:00; Sat 09:00-12:00 UTC"'
 _SPAN: Final = re.compile(
-    r"(?:(?P<days>[A-Za-z,-]+)\s+)?(?P<begins>\d{1,2}:\d\d)\s*-\s*(?P<ends>\d{1,2}:\d\d)", re.ASCII
+    r"(?:(?P<days>[A-Za-z,-]+)\s+)?(?P<begins>\d{1,2}:\d\d)-(?P<ends>\d{1,2}:\d\d)", re.ASCII
 )
 _DAY: Final = timedelta(days=1)
 _MIDNIGHT: Final = 24 * 60
@@ -152,14 +153,15 @@ def _parsed(text: str) -> Window:
 
 
 def _read(text: str) -> Window:
-    if text.strip().lower() == ALWAYS:
+    plain = re.sub(" ?([,-]) ?", r"\1", " ".join(trimmed(text).replace("\N{EN DASH}", "-").split()))
+    if plain.lower() == ALWAYS:
         return Window((), "UTC")
-    written, _, zone = text.strip().rpartition(" ")
+    written, _, zone = plain.rpartition(" ")
     if not written or ":" in zone or ";" in zone:
         raise InvalidOption("window", text, f"end with a time zone: {_EXAMPLE}")
     spans = tuple(_span(part.strip(), text) for part in written.split(";"))
     try:
-        return Window(spans, zone)
+        return Window(spans, read_zone(zone))
     except InvalidOption as error:
         raise InvalidOption("window", text, f"time zone {zone!r}: {error.hint}") from None
 
@@ -187,7 +189,9 @@ def _minutes(clock: str, text: str) -> int:
 def _days(words: str, text: str) -> frozenset[int]:
     days: set[int] = set()
     for word in words.split(","):
-        first, dash, last = word.title().partition("-")
+        first, dash, last = (
+            short_name(part, WEEKDAYS).title() for part in word.upper().partition("-")
+        )
         if first not in _DAYS or (dash and last not in _DAYS):
             hint = f"{word!r} is not a day: use Mon, Tue, Wed, Thu, Fri, Sat, Sun, or Mon-Fri"
             raise InvalidOption("window", text, hint)

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeAlias
 
+from django.apps import apps
+from django.core.exceptions import ValidationError
 from django.db.models import Model
 
 from backwave_django.core.bounds import MAX_ABOUT_CHARS
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.texts import same_word, trimmed
 from backwave_django.jobs.names import check_key
 
 if TYPE_CHECKING:
@@ -37,3 +40,15 @@ def about_text(subject: object) -> str:
         hint = "must be a model instance, such as Order(pk=42), or a text"
         raise InvalidOption("about", subject, hint)
     return check_key("about", subject, cap=MAX_ABOUT_CHARS)
+
+
+def read_about(text: str) -> str:
+    """Return a typed subject as jobs store it: ``shop.order:42`` for ``Shop.Order: 42``."""
+    label, _colon, key = map(trimmed, text.partition(":"))
+    app, _dot, name = label.partition(".")
+    labels = (config.label for config in apps.get_app_configs())
+    try:
+        model = apps.get_model(same_word(app, labels) or app, name)
+        return about_text(model(pk=key)) if key else trimmed(text)
+    except (LookupError, ValidationError, ValueError, TypeError):  # any text may be a subject
+        return trimmed(text)

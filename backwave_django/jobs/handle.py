@@ -16,6 +16,7 @@ from backwave_django.core.errors import InsideTransaction, JobGone, WaitTimeout
 from backwave_django.core.states import TERMINAL, Cause, JobState
 from backwave_django.jobs import ports
 from backwave_django.jobs.actors import actor_of
+from backwave_django.jobs.ids import read_id
 from backwave_django.jobs.payload import decode
 
 if TYPE_CHECKING:
@@ -77,7 +78,7 @@ class JobHandle(Generic[R_co]):
     def __init__(
         self, job_id: UUID | str, *, state: JobState | None = None, created: bool = False
     ) -> None:
-        self.id = job_id if isinstance(job_id, UUID) else UUID(job_id)
+        self.id = read_id(job_id, option="job_id")
         self.created = created
         self._state = state
         self._created_at: datetime | None = None

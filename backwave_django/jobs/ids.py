@@ -12,6 +12,9 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.texts import trimmed
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -66,6 +69,24 @@ class IdSource:
 def _assemble(milliseconds: int, counter: int) -> UUID:
     high, low = counter >> 62, counter & 0x3FFF_FFFF_FFFF_FFFF
     return UUID(int=milliseconds << 80 | 0x7 << 76 | high << 64 | 0x2 << 62 | low)
+
+
+def as_id(value: object) -> UUID | None:
+    """Return the ID that a UUID or a text is, or ``None``."""
+    if isinstance(value, UUID):
+        return value
+    try:
+        return UUID(trimmed(value)) if isinstance(value, str) else None
+    except ValueError:
+        return None
+
+
+def read_id(value: object, *, option: str) -> UUID:
+    """Return the ID that a UUID or a text is. Raises ``InvalidOption``."""
+    found = as_id(value)
+    if found is None:
+        raise InvalidOption(option, value, "use all 36 characters, as in the admin or a log line")
+    return found
 
 
 def first_id_at(at: datetime) -> UUID:

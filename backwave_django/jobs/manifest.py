@@ -10,7 +10,9 @@ import inspect
 import json
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.errors import ConfigurationError, InvalidOption
+from backwave_django.core.kinds import refusal, whole
+from backwave_django.jobs.documents import read_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Set
@@ -47,18 +49,31 @@ def render(manifest: Mapping[str, Entry]) -> str:
     return "{\n" + ",\n".join(lines) + "\n}\n" if lines else "{}\n"
 
 
-def parse(text: str) -> dict[str, Entry]:
+def parse(text: str | bytes) -> dict[str, Entry]:
     """Return what ``render`` wrote. Raises ``ConfigurationError`` for anything else."""
+    again = "Create it again with `backwave_manifest`."
     try:
-        found = json.loads(text)
-    except ValueError as error:
-        raise ConfigurationError(f"The job manifest is not valid JSON: {error}.") from None
+        found = read_json(text, option="manifest")
+    except InvalidOption as error:
+        raise ConfigurationError(f"The job manifest is {error.hint}.") from None
     if not isinstance(found, dict) or not all(isinstance(each, dict) for each in found.values()):
-        raise ConfigurationError(
-            "The job manifest is not an object of objects.",
-            "Create it again with `backwave_manifest`.",
-        )
-    return found
+        raise ConfigurationError("The job manifest is not an object of objects.", again)
+    try:
+        return {
+            name: {key: _field(key, value, f"{key} of {name}") for key, value in entry.items()}
+            for name, entry in found.items()
+        }
+    except InvalidOption as error:
+        raise ConfigurationError(f"The job manifest has {error}.", again) from None
+
+
+def _field(key: str, value: object, place: str) -> object:
+    if key == "version":
+        return whole()(value, place)
+    is_texts = isinstance(value, list) and all(isinstance(each, str) for each in value)
+    if key in {"aliases", "parameters"} and not is_texts:
+        raise refusal(place, value, "a list of texts")
+    return value
 
 
 def changes(committed: Mapping[str, Entry], now: Mapping[str, Entry]) -> tuple[Change, ...]:

@@ -11,7 +11,7 @@ from django.apps import apps
 
 from backwave_django.core.bounds import MAX_QUEUE_CHARS, MAX_WIRE_NAME_CHARS
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
-from backwave_django.core.texts import is_storable
+from backwave_django.core.texts import is_storable, trimmed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -56,8 +56,9 @@ def as_name(option: str, value: object, *, hint: str) -> str | None:
 
 
 def _checked(what: str, name: object, *, cap: int, example: str) -> str:
-    if isinstance(name, str) and len(name) <= cap and _NAME.fullmatch(name):
-        return str(name)
+    text = trimmed(name) if isinstance(name, str) else ""
+    if len(text) <= cap and _NAME.fullmatch(text):
+        return text
     raise InvalidOption(what, name, f"must be at most {cap} {_LETTERS}, such as {example!r}")
 
 

@@ -13,8 +13,10 @@ from backwave_django.core.bounds import MAX_PRIORITY, MAX_UNIQUE_KEY_CHARS, MIN_
 from backwave_django.core.durations import ABOVE_ZERO, as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.jobs import EdgeMode, IfDuplicate
+from backwave_django.core.kinds import whole
 from backwave_django.jobs.about import about_text
 from backwave_django.jobs.handle import JobHandle
+from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.names import check_key, check_queue
 from backwave_django.jobs.policies import check_attempts, check_retry
 from backwave_django.jobs.tags import checked_tags
@@ -131,15 +133,12 @@ class Options:
 
 
 NO_OPTIONS: Final = Options()
+_PRIORITY: Final = whole(least=MIN_PRIORITY, most=MAX_PRIORITY)
 
 
 def check_priority(value: object) -> int:
     """Return ``value`` if it can be a priority; else raise ``InvalidOption``."""
-    if type(value) is int and MIN_PRIORITY <= value <= MAX_PRIORITY:
-        return value
-    raise InvalidOption(
-        "priority", value, f"must be a whole number from {MIN_PRIORITY} to {MAX_PRIORITY}"
-    )
+    return _PRIORITY(value, "priority")
 
 
 def _delay(value: object) -> timedelta:
@@ -193,10 +192,10 @@ def _unique(value: object) -> str:
 
 def checked_after(value: object) -> tuple[UUID, ...]:
     """Return the ids of the jobs to wait for, each once. Raises ``InvalidOption``."""
-    listed = [value] if isinstance(value, JobHandle | UUID) else value
-    if isinstance(listed, Sequence) and all(isinstance(x, JobHandle | UUID) for x in listed):
-        ids = (parent.id if isinstance(parent, JobHandle) else parent for parent in listed)
-        return tuple(dict.fromkeys(ids))
+    listed = value if isinstance(value, Sequence) and not isinstance(value, str) else [value]
+    ids = [parent.id if isinstance(parent, JobHandle) else as_id(parent) for parent in listed]
+    if None not in ids:
+        return tuple(dict.fromkeys(filter(None, ids)))
     raise InvalidOption("after", value, "must be a list of job handles or job IDs (UUID)")
 
 

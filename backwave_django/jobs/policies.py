@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.kinds import whole
 from backwave_django.core.retries import MOST_ATTEMPTS, Retry
 
 
@@ -15,11 +16,7 @@ def check_retry(value: object) -> Retry:
 
 def check_attempts(value: object) -> int:
     """Return ``value`` if it can be a number of attempts; else raise ``InvalidOption``."""
-    if type(value) is int and 1 <= value <= MOST_ATTEMPTS:
-        return value
-    raise InvalidOption(
-        "max_attempts", value, f"must be a whole number from 1 to {MOST_ATTEMPTS:,}"
-    )
+    return whole(most=MOST_ATTEMPTS)(value, "max_attempts")
 
 
 def check_exceptions(option: str, value: object) -> tuple[type[BaseException], ...]:

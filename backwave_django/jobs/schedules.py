@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from django.conf import settings
 
 from backwave_django.core.bounds import MAX_SCHEDULE_CHARS
+from backwave_django.core.cron import read_cron, read_zone
 from backwave_django.core.durations import as_duration
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.core.schedules import CatchUp, ScheduleSpec
@@ -45,7 +46,7 @@ class Declared:
 
     def spec(self) -> ScheduleSpec:
         """Return the schedule to store. Raises ``UsageError`` if the job refuses the arguments."""
-        zone = self.timezone or settings.TIME_ZONE
+        zone = self.rule.timezone if self.timezone else settings.TIME_ZONE
         rule = Rule(cron=self.rule.cron, every_seconds=self.rule.every_seconds, timezone=zone)
         rule.timetable(anchor=_ANY_INSTANT)
         return self.call.schedule_spec(
@@ -107,7 +108,7 @@ def schedule(
     ``add_schedule``. ``migrate`` puts schedules into effect.
 
     * ``cron`` has five fields, such as ``"0 2 * * *"``.
-    * ``every`` is an interval of at least one second: a ``timedelta`` or a number of seconds. The
+    * ``every`` is an interval of at least one second: a ``timedelta``, seconds or ``"5 min"``. The
       first interval begins when the schedule is stored.
     * ``timezone`` is the time zone of the cron expression. The default is ``TIME_ZONE``.
     * ``name`` is the name of the schedule. The default is the wire name of the job type.
@@ -243,7 +244,11 @@ def _rule(cron: object, every: object, timezone: str | None) -> Rule:
     if every is not None:
         interval = as_duration(every, option="every")
         seconds = interval.total_seconds()
-    rule = Rule(cron=cron, every_seconds=seconds, timezone=timezone or "UTC")
+    rule = Rule(
+        cron=None if cron is None else read_cron(cron),
+        every_seconds=seconds,
+        timezone=read_zone(timezone or "UTC"),
+    )
     rule.timetable(anchor=_ANY_INSTANT)
     return rule
 

@@ -12,6 +12,7 @@ from backwave_django.core.workflows import RetryScope, status_of
 from backwave_django.jobs import ports
 from backwave_django.jobs.actors import actor_of
 from backwave_django.jobs.handle import JobHandle
+from backwave_django.jobs.ids import read_id
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -29,7 +30,7 @@ class WorkflowHandle:
     __slots__ = ("_record", "id")
 
     def __init__(self, workflow_id: UUID | str) -> None:
-        self.id = workflow_id if isinstance(workflow_id, UUID) else UUID(workflow_id)
+        self.id = read_id(workflow_id, option="workflow_id")
         self._record: WorkflowRecord | None = None
 
     def __repr__(self) -> str:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
+from django.conf import settings
 from django.db import connections
+from django.utils import timezone
 
 from backwave_django.core.errors import InvalidOption
+from backwave_django.jobs.documents import read_json
 from backwave_django.jobs.registry import registry
 from backwave_django.jobs.schedules import spec_of
 from backwave_django.jobs.signatures import Signature
@@ -31,9 +33,7 @@ _READ: Final = """
     ORDER BY p.name
 """
 _IGNORED: Final = (
-    "expires",
     "expire_seconds",
-    "start_time",
     "exchange",
     "routing_key",
     "priority",
@@ -62,17 +62,31 @@ class BeatSchedule:
         """The columns that are set, and that schedules of ours do not have."""
         return tuple(name for name in _IGNORED if self.row[name] not in {None, "", "{}"})
 
-    def spec(self) -> ScheduleSpec:
+    def spec(self, *, now: datetime) -> ScheduleSpec:
         """Return the same schedule as ours. Raises ``UsageError`` if there is none."""
         if self.row["one_off"]:
             raise InvalidOption("schedule", "one-off", "enqueue the job with options(due_at=...)")
+        self._check_dates(now)
         job_type = registry.get(self.row["task"])
-        args, kwargs = json.loads(self.row["args"] or "[]"), json.loads(self.row["kwargs"] or "{}")
+        args = read_json(self.row["args"] or "[]", option="args")
+        kwargs = read_json(self.row["kwargs"] or "{}", option="kwargs")
+        if not (isinstance(args, list) and isinstance(kwargs, dict)):
+            raise InvalidOption("args, kwargs", (args, kwargs), "must be a list and an object")
         return spec_of(
             Signature(job_type.options(queue=self.row["queue"] or None), tuple(args), kwargs),
             name=self.name,
             **self._rule(),
         )
+
+    def _check_dates(self, now: datetime) -> None:
+        """Refuse a row that runs only for a time, because our schedules have no start or end."""
+        start, end = (_aware(self.row[name]) for name in ("start_time", "expires"))
+        if end is not None:
+            hint = "it has ended" if end <= now else "schedules have no end: clear it in beat first"
+            raise InvalidOption("expires", end.isoformat(), hint)
+        if start is not None and start > now:
+            hint = "schedules start immediately: import it when that time has come"
+            raise InvalidOption("start_time", start.isoformat(), hint)
 
     def _rule(self) -> dict[str, Any]:
         row = self.row
@@ -80,13 +94,20 @@ class BeatSchedule:
             return {"every": timedelta(**{row["period"]: row["every"]})}
         if row["minute"] is None:
             raise InvalidOption("schedule", "solar or clocked", "only cron and intervals exist")
-        days = row["day_of_month"], row["day_of_week"]
+        days = row["day_of_month"].strip(), row["day_of_week"].strip()
         if not any(day.startswith("*") for day in days):
             hint = "Celery runs it if both days match, cron if one does: check the day in the job"
             raise InvalidOption("day_of_month, day_of_week", days, hint)
         texts = (row["minute"], row["hour"], days[0], row["month_of_year"], days[1])
-        cron = " ".join(text.replace(" ", "").upper() for text in texts)
+        cron = " ".join("".join(text.split()).upper() for text in texts)
         return {"cron": cron, "timezone": row["timezone"]}
+
+
+def _aware(at: datetime | None) -> datetime | None:
+    """SQLite has no time zones: Django stores UTC there, or local time without ``USE_TZ``."""
+    if at is None or timezone.is_aware(at):
+        return at
+    return timezone.make_aware(at, UTC if settings.USE_TZ else None)
 
 
 def read_schedules(*, using: str) -> list[BeatSchedule] | None:

@@ -12,7 +12,13 @@ from django.core.management.base import CommandError
 from backwave_django import monitor, operations
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.states import CANCELLABLE, TERMINAL, JobState
-from backwave_django.management.speaking import act_on_jobs, actor_from, add_actor_arguments, job_id
+from backwave_django.management.speaking import (
+    act_on_jobs,
+    actor_from,
+    add_actor_arguments,
+    assume_utc,
+    job_id,
+)
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser, Namespace
@@ -39,7 +45,7 @@ _HELP: Final = {
     "pump": "The host on which an attempt ran, or one process of it: web-1 or web-1:310",
     "limit_key": "The limit key of the jobs.",
     "since": "When the jobs ended, or were enqueued if they have not: 30m, 2h, 1d ago, or a "
-    "date and time, 2027-03-01T14:30.",
+    "date and time, 2027-03-01T14:30, in UTC unless you add an offset or a zone.",
     "until": "The latest time at which the jobs ended or were enqueued. Same format as --since.",
 }
 
@@ -73,20 +79,12 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
     ``how`` are the options of the operation.
     """
     texts = {name: options[name] for name in _OPTIONS if options[name] is not None}
-    for name, text in texts.items():
-        if not text.strip():
-            raise CommandError(f"{_OPTIONS[name]} is empty: pass a value, or leave the option out")
     if bool(texts) == bool(options["job"]) or (options["job"] and options["dry_run"]):
         raise CommandError(f"choose jobs either by id or by {', '.join(_OPTIONS.values())}")
     if options["job"]:
         act_on_jobs(command, partial(_answers, action, **how), options["job"], options)
         return
-    now = monitor.database_clock()
-    try:
-        wanted = monitor.JobFilter(texts, now)
-    except InvalidOption as error:
-        option = _OPTIONS[error.option]
-        raise CommandError(f"{option}={error.value}: {error.hint}") from None
+    wanted = _filter(command, texts)
     selection = monitor.Selection(wanted, states=operations.states_meant(action, wanted.state))
     if options["dry_run"]:
         _kinds, jobs = selection.survey(count=MOST_NAMED, samples=MOST_NAMED)
@@ -98,12 +96,28 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
         wanted = _prepared(wanted, selection, options)
         selection = monitor.Selection(wanted, states=operations.states_meant(action, wanted.state))
     answers = operations.on_jobs(
-        action, selection.ids(), chosen=texts, actor=actor_from(options), now=wanted.now, **how
+        action,
+        selection.ids(),
+        chosen=wanted.texts,
+        actor=actor_from(options),
+        now=wanted.now,
+        **how,
     )
     counts = operations.tally(answers)
     if action == "delete":
         _tell_unended(command, monitor.Selection(wanted, states=frozenset(JobState) - TERMINAL))
     _tell(command, counts)
+
+
+def _filter(command: BaseCommand, texts: dict[str, str]) -> monitor.JobFilter:
+    try:
+        wanted = monitor.JobFilter(texts, monitor.database_clock())
+    except InvalidOption as error:
+        raise CommandError(f"{_OPTIONS[error.option]}={error.value}: {error.hint}") from None
+    for name in ("since", "until"):
+        if at := monitor.read_time(texts.get(name, ""), option=name):
+            assume_utc(command, _OPTIONS[name], at)
+    return wanted
 
 
 def _answers(action: str, ids: Iterable[UUID], **by: Any) -> tuple[ActionAnswer, ...]:

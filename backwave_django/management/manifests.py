@@ -23,13 +23,13 @@ FILE: Final = "backwave_manifest.json"
 def committed(path: Path) -> dict[str, Entry] | None:
     """Return the manifest in a file, or ``None`` if there is no such file."""
     try:
-        text = path.read_text(encoding="utf-8")
+        data = path.read_bytes()
     except FileNotFoundError:
         return None
     except OSError as error:
         raise CommandError(f"{path} cannot be read: {error}") from error
     try:
-        return manifest.parse(text)
+        return manifest.parse(data)
     except ConfigurationError as error:
         raise CommandError(f"{path}: {error}") from error
 

@@ -5,26 +5,30 @@ from __future__ import annotations
 import getpass
 from argparse import ArgumentTypeError
 from datetime import UTC, datetime
+from difflib import get_close_matches
 from typing import TYPE_CHECKING, Any
-from uuid import UUID
 
 from django.core.management.base import BaseCommand, CommandError
-from django.utils.dateparse import parse_datetime
+from django.utils import timezone
 
 from backwave_django import monitor, operations
 from backwave_django.core.bounds import MAX_ACTOR_CHARS
 from backwave_django.core.contract import ActionAnswer, Actor
-from backwave_django.core.durations import as_duration
 from backwave_django.core.errors import InvalidOption, StoreError
+from backwave_django.core.texts import printable, same_word, trimmed
+from backwave_django.jobs.ids import read_id
+from backwave_django.management.terminal import TerminalCommand
+from backwave_django.monitor.patience import TookTooLong
 from backwave_django.store.database.faults import guarded
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
     from collections.abc import Callable, Sequence
     from datetime import timedelta
+    from uuid import UUID
 
 
-class DatabaseCommand(BaseCommand):
+class DatabaseCommand(TerminalCommand):
     """A command that reports a database error or a refused value in one line."""
 
     #: The exit code after a database error.
@@ -35,9 +39,9 @@ class DatabaseCommand(BaseCommand):
         try:
             return guarded(super().execute)(*args, **options)
         except StoreError as error:
-            text = f"Cannot use the database: {error}"
+            text = f"Cannot use the database: {printable(' '.join(str(error).split()))}"
             raise CommandError(text, returncode=self.outage_code) from error
-        except InvalidOption as error:
+        except (InvalidOption, TookTooLong) as error:
             raise CommandError(str(error)) from error
         except UnicodeEncodeError as error:
             raise CommandError(f"{error.object!a} is not valid {error.encoding}") from error
@@ -60,7 +64,7 @@ def add_actor_arguments(parser: ArgumentParser, *, reason_required: bool = False
 
 def actor_from(options: dict[str, Any]) -> Actor:
     """Return the actor that the options name."""
-    name = options["actor"] or _user()
+    name = trimmed(options["actor"]) or _user()
     return Actor(name=name[:MAX_ACTOR_CHARS], source="command", reason=options["reason"].strip())
 
 
@@ -74,32 +78,73 @@ def _user() -> str:
 def job_id(text: str) -> UUID:
     """Return ``text`` as the id of a job, for argparse."""
     try:
-        return UUID(text.strip())
-    except ValueError:
-        raise ArgumentTypeError(
-            f"{text!r} is not a job ID: use all 36 characters, as in the admin or a log line"
-        ) from None
+        return read_id(text, option="job")
+    except InvalidOption as error:
+        raise ArgumentTypeError(f"{text!r} is not a job ID: {error.hint}") from None
 
 
 def span(text: str) -> timedelta:
     """Return a span such as ``30m``, ``4h``, ``1d`` or a number of seconds, for argparse."""
     try:
-        return as_duration(monitor.read_span(text, option="span"), option="span")
+        return monitor.read_span(text, option="span")
     except InvalidOption as error:
         raise ArgumentTypeError(f"{text!r} is not a duration: {error.hint}") from None
 
 
 def instant(text: str) -> datetime:
-    """Return an ISO 8601 instant, for argparse; without an offset it is UTC."""
+    """Return a date and time, for argparse. It is naive unless it names its zone."""
+    hint = "use 2027-03-01T14:30, or add an offset: +02:00"
     try:
-        found = parse_datetime(text)
-    except ValueError:
-        found = None
-    if found is None:
-        raise ArgumentTypeError(
-            f"{text!r} is not a date and time: use 2027-03-01T14:30, or add an offset: +02:00"
+        if found := monitor.read_time(text, option="time"):
+            return found
+    except InvalidOption as error:
+        hint = error.hint
+    raise ArgumentTypeError(f"{text!r} is not a date and time: {hint}")
+
+
+def assume_utc(command: BaseCommand, option: str, at: datetime) -> datetime:
+    """Return a naive time as UTC, and say so if the project's clocks show another time."""
+    if at.tzinfo is not None:
+        return at
+    at = at.replace(tzinfo=UTC)
+    if (there := monitor.local(at)).utcoffset():
+        command.stderr.write(
+            f"{option} was read as UTC, which is {there:%Y-%m-%d %H:%M} in {there.tzinfo}. "
+            f"For local time, add the zone: '{at:%Y-%m-%d %H:%M} {timezone.get_current_timezone()}'."
         )
-    return found if found.tzinfo is not None else found.replace(tzinfo=UTC)
+    return at
+
+
+def add_queue_check(parser: ArgumentParser) -> None:
+    """Add the option that skips the check of a queue's name."""
+    parser.add_argument(
+        "--new-queue",
+        action="store_true",
+        help="The queue is not in use yet. Accept its name even if it looks like a typing error.",
+    )
+
+
+def queue_from(command: BaseCommand, options: dict[str, Any], *, undo: bool = False) -> str:
+    """Return the queue that the options name. Refuses a likely typing error.
+
+    To ``undo`` a pause, limit or window, a name counts as it was stored, however wrong it is.
+    """
+    text = options["queue"]
+    name = trimmed(text)
+    view = monitor.queue_view(text, clock=monitor.database_clock()) if undo else None
+    if view is not None and (view.paused or "operator" in view.sources.values()):
+        return str(text)
+    if options.get("new_queue") or not name:
+        return name
+    in_use = monitor.queues_in_use()
+    if found := same_word(name, in_use):
+        return found
+    problem = f"No group, job type or waiting job has the queue {name!r}."
+    for near in get_close_matches(name, in_use, n=1, cutoff=0.8):
+        otherwise = "" if undo else " If not, pass --new-queue."
+        raise CommandError(f"{problem} Did you mean {near!r}?{otherwise}")
+    command.stderr.write(problem)
+    return name
 
 
 def act_on_jobs(

@@ -17,6 +17,7 @@ from backwave_django.monitor.clock import (
     moment,
     read_instant,
     read_span,
+    read_time,
     span,
 )
 from backwave_django.monitor.counts import CAP, Capped, LaneCounts, job_counts, lane_counts
@@ -43,6 +44,7 @@ from backwave_django.monitor.limits import (
     limit_notes,
     limit_views,
     rate_text,
+    read_limit_key,
     set_by,
 )
 from backwave_django.monitor.overview import Overview, overview
@@ -55,6 +57,7 @@ from backwave_django.monitor.queues import (
     known_wire_names,
     queue_view,
     queue_views,
+    queues_in_use,
     worst_first,
 )
 from backwave_django.monitor.runs import Run
@@ -152,10 +155,13 @@ __all__ = [
     "pump_views",
     "queue_view",
     "queue_views",
+    "queues_in_use",
     "rate_text",
     "read_instant",
     "read_job",
+    "read_limit_key",
     "read_span",
+    "read_time",
     "read_workflow",
     "schedule_view",
     "schedule_views",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
 from django.db import connections
@@ -14,12 +14,15 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django.conf import get_config
+from backwave_django.core.cron import read_zone, zone_of
+from backwave_django.core.durations import ABOVE_ZERO, as_duration
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.texts import trimmed
 from backwave_django.store import default_store
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from datetime import datetime
+    from datetime import tzinfo
 
     from django.db.backends.base.base import BaseDatabaseWrapper
     from django_stubs_ext import StrPromise
@@ -27,8 +30,8 @@ if TYPE_CHECKING:
 MINUTE = 60
 HOUR = 60 * MINUTE
 DAY = 24 * HOUR
-_SPAN: Final = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([smhd]?)\s*", re.ASCII)
-_SECONDS: Final = {"": 1, "s": 1, "m": MINUTE, "h": HOUR, "d": DAY}
+#: A date and time, and then the name of a time zone.
+_ZONED: Final = re.compile(r"(.*\d) ([a-z][\w/+-]{2,})", re.IGNORECASE)
 #: From here on tenths of a second are noise.
 WHOLE_FROM = 10
 
@@ -55,31 +58,61 @@ def database_clock() -> datetime:
 
 
 def read_span(text: str, *, option: str) -> timedelta:
-    """Return a span as people write it: 90 (seconds), 30m, 4h or 1.5d.
+    """Return a duration above zero, such as 90 (seconds) or 4h. Raises ``InvalidOption``."""
+    return as_duration(text, option=option, least=ABOVE_ZERO)
 
-    Raises ``InvalidOption`` for anything else, and for what is not above zero.
+
+def read_time(text: str, *, option: str) -> datetime | None:
+    """Return the date and time that a text is, or ``None``. It is naive unless it names its zone.
+
+    Raises ``InvalidOption`` for a time zone that does not exist.
     """
-    found = _SPAN.fullmatch(text)
+    plain = " ".join(trimmed(text).split())
+    zoned = _ZONED.fullmatch(plain)
     try:
-        length = timedelta(seconds=float(found[1]) * _SECONDS[found[2]]) if found else None
-    except OverflowError:
-        length = None
-    if not length:
-        raise InvalidOption(option, text, "use 90 (seconds), 30m, 4h or 1d, above zero")
-    return length
+        found = parse_datetime((zoned[1] if zoned else plain).upper())
+    except ValueError:
+        return None
+    if found is None or zoned is None or found.tzinfo is not None:
+        return found
+    # The admin shows the short name of its own zone, such as JST.
+    for fold in (0, 1):
+        shown = found.replace(tzinfo=timezone.get_current_timezone(), fold=fold)
+        if shown.tzname() == zoned[2].upper():
+            return shown.replace(tzinfo=timezone.get_fixed_timezone(shown.utcoffset() or 0))
+    try:
+        zone = zone_of(read_zone(zoned[2]))
+    except InvalidOption:
+        hint = f"{zoned[2]} is not a time zone: use Europe/Zurich, or an offset, +02:00"
+        raise InvalidOption(option, text, hint) from None
+    return _in_zone(found, zone, option=option)
 
 
-def read_instant(text: str, *, option: str, now: datetime) -> datetime:
-    """Return an instant as people write it: a date and a time, or a span back from ``now``.
+def read_instant(text: str, *, option: str, now: datetime, zone: tzinfo = UTC) -> datetime:
+    """Return an instant as people write it: a date and a time in ``zone``, or how long ago.
 
     Raises ``InvalidOption`` for anything else, and for an instant outside the calendar.
     """
+    found = read_time(text, option=option)
+    if found is not None:
+        return _in_zone(found, found.tzinfo or zone, option=option)
     try:
-        found = parse_datetime(text) or now - read_span(text, option=option)
-        return found if found.tzinfo is not None else found.replace(tzinfo=UTC)
-    except (ValueError, OverflowError):
+        return now - read_span(re.sub(r"(?i)\sago$", "", trimmed(text)), option=option)
+    except (InvalidOption, OverflowError):
         hint = "use how long ago, 30m, 4h or 1d, or a date and time, 2027-03-01T14:30"
         raise InvalidOption(option, text, hint) from None
+
+
+def _in_zone(wall: datetime, zone: tzinfo, *, option: str) -> datetime:
+    first, second = (wall.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
+    if first.utcoffset() != second.utcoffset():
+        hint = f"clocks in {zone} skip or repeat this time: add an offset, {first.isoformat()}"
+        raise InvalidOption(option, wall.isoformat(), hint)
+    try:
+        first.astimezone(UTC)
+    except OverflowError:
+        raise InvalidOption(option, wall.isoformat(), "must be from year 1 to 9999") from None
+    return first
 
 
 def local(at: datetime) -> datetime:

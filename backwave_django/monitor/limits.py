@@ -23,10 +23,12 @@ from backwave_django.core.limits import (
     queue_of,
 )
 from backwave_django.core.rates import UnreadableRate, stored_rate
+from backwave_django.core.texts import shell_word, trimmed
 from backwave_django.core.windows import UnreadableWindow, stored_window
 from backwave_django.jobs.declared import declared
-from backwave_django.models import Bucket, Lease, Limit, Queue
+from backwave_django.models import Bucket, Job, Lease, Limit, Queue
 from backwave_django.monitor.clock import moment
+from backwave_django.monitor.patience import patience
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -98,6 +100,22 @@ def known_limits(beginning: str = "", *, clock: datetime) -> Sequence[LimitView]
     }
     views = limit_views(sorted(found, key=_place), clock=clock).values()
     return [view for view in views if view.cap != UNLIMITED][:MOST_SHOWN]
+
+
+def read_limit_key(text: str, *, undo: bool = False) -> str:
+    """Return a typed limit key without the blanks around it, unless they belong to the key.
+
+    They do if code declares the key so, or a scheduled job has it. To ``undo`` a limit, they also
+    do if an operator set it so.
+    """
+    alias = get_config().database
+    if trimmed(text) == text or text in declared().limits.caps:
+        return text
+    if undo and Limit.objects.using(alias).filter(pk=text).exists():
+        return text
+    with patience():
+        jobs = Job.objects.using(alias).filter(state="scheduled", limit_key=text)
+        return text if jobs.exists() else trimmed(text)
 
 
 def limited_queues() -> set[str]:
@@ -234,7 +252,7 @@ def unreadable() -> Iterator[tuple[str, str]]:
         rate = stored_rate(text)
         if isinstance(rate, UnreadableRate):
             queue = queue_of(key)
-            target = f"--key '{key}'" if queue is None else f"--queue '{queue}'"
+            target = f"--key {shell_word(key)}" if queue is None else f"--queue {shell_word(queue)}"
             yield unreadable_rate_text(key, rate), f"backwave_limit {target} --rate RATE"
     windows = Queue.objects.using(alias).filter(window__isnull=False)
     for queue, text in windows.values_list("name", "window")[:MOST_LIMITS]:
@@ -242,4 +260,4 @@ def unreadable() -> Iterator[tuple[str, str]]:
         if isinstance(window, UnreadableWindow):
             words = {"queue": queue, "window": window.text, "hint": window.problem}
             found = _("Queue %(queue)s is closed. The window “%(window)s” is not valid: %(hint)s.")
-            yield found % words, f"backwave_window '{queue}' WINDOW"
+            yield found % words, f"backwave_window {shell_word(queue)} WINDOW"

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from backwave_django.core.texts import printable
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
 CONTENT_TYPE: Final = "application/openmetrics-text; version=1.0.0; charset=utf-8"
-_ESCAPED: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
+_ESCAPED: Final = str.maketrans({"\\": r"\\", '"': r"\""})
 
 
 class Sample(NamedTuple):
@@ -46,12 +48,15 @@ def written(metrics: Iterable[Metric]) -> str:
     return "\n".join([*_lines(metrics), "# EOF", ""])
 
 
+def _escaped(text: str) -> str:
+    """The format has an escape for the line feed, but for no other control character."""
+    return r"\n".join(printable(line).translate(_ESCAPED) for line in text.split("\n"))
+
+
 def _lines(metrics: Iterable[Metric]) -> Iterator[str]:
     for metric in metrics:
         yield f"# TYPE {metric.name} {metric.kind}"
-        yield f"# HELP {metric.name} {metric.meaning.translate(_ESCAPED)}"
+        yield f"# HELP {metric.name} {_escaped(metric.meaning)}"
         for labels, value, suffix in metric.samples:
-            pairs = ",".join(
-                f'{name}="{text.translate(_ESCAPED)}"' for name, text in labels.items()
-            )
+            pairs = ",".join(f'{name}="{_escaped(text)}"' for name, text in labels.items())
             yield f"{metric.name}{suffix}{{{pairs}}} {value}"

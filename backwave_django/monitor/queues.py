@@ -9,7 +9,7 @@ from backwave_django.core.limits import OPERATOR, queue_key
 from backwave_django.jobs.declared import declared
 from backwave_django.jobs.registry import registry
 from backwave_django.models import Queue
-from backwave_django.monitor.clock import connection
+from backwave_django.monitor.clock import connection, database_clock
 from backwave_django.monitor.counts import NOTHING, LaneCounts, lane_counts
 from backwave_django.monitor.limits import (
     SETTINGS,
@@ -169,6 +169,11 @@ def known_queues(pumps: Iterable[PumpView]) -> set[str]:
     """Return the queues that the settings, the job types and ``pumps`` speak of."""
     named = {queue for pump in pumps for queue in pump.pump.queues}
     return named | get_config().queues | {job_type.queue for job_type in registry.all()}
+
+
+def queues_in_use() -> set[str]:
+    """Return the queues of groups, job types, running pumps and scheduled jobs."""
+    return known_queues(pump_views(clock=database_clock(), gone=False)) | _queues_with_jobs()
 
 
 def known_wire_names(pumps: Iterable[PumpView]) -> set[str]:

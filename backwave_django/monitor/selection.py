@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
-from uuid import UUID
 
 from django.db.models import OuterRef, Q, Subquery, TextField
 from django.db.models.fields.json import KeyTextTransform
@@ -21,16 +20,21 @@ from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.states import TERMINAL, JobState
-from backwave_django.jobs.ids import first_id_at
+from backwave_django.core.texts import same_word, trimmed
+from backwave_django.jobs.about import read_about
+from backwave_django.jobs.ids import first_id_at, read_id
+from backwave_django.jobs.registry import registry
 from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, Pump
 from backwave_django.models.choices import STATE_CHOICES
-from backwave_django.monitor.clock import read_instant
+from backwave_django.monitor.clock import read_instant, read_time
 from backwave_django.monitor.keyset import Segment, walk
+from backwave_django.monitor.patience import TookTooLong, patience
 from backwave_django.monitor.terminal import HAS_ENDED, MAY_FAIL
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-    from datetime import datetime
+    from datetime import datetime, tzinfo
+    from uuid import UUID
 
     from django.db.models import QuerySet
 
@@ -104,13 +108,6 @@ def _tag(text: str) -> Q:
     return Q(Exact(Cast(KeyTextTransform(name, "tags"), TextField()), value))
 
 
-def _workflow(text: str) -> Q:
-    try:
-        return Q(workflow=UUID(text))
-    except ValueError:
-        raise InvalidOption("workflow", text, "must be the ID of a workflow") from None
-
-
 STATE: Final = "state"
 SINCE: Final = "since"
 UNTIL: Final = "until"
@@ -122,7 +119,7 @@ _READERS: Final[dict[str, Callable[[str], Q]]] = {
     "about": lambda text: Q(about=text),
     "tag": _tag,
     "schedule": lambda text: Q(schedule=text),
-    "workflow": _workflow,
+    "workflow": lambda text: Q(workflow=read_id(text, option="workflow")),
     "pump": _pump,
     "limit_key": lambda text: Q(limit_key=text),
 }
@@ -130,34 +127,72 @@ _READERS: Final[dict[str, Callable[[str], Q]]] = {
 CONDITIONS: Final = (STATE, *_READERS, SINCE, UNTIL)
 
 
+#: The clean form of a condition, if it is more than the text without the blanks around it.
+_CLEANERS: Final[dict[str, Callable[[str], str]]] = {
+    "type": lambda text: same_word(text, dict(registry.known())) or text,
+    "queue": lambda text: same_word(text, get_config().queues | registry.queues()) or text,
+    "fingerprint": str.lower,
+    "about": read_about,
+    "tag": lambda text: "".join(map(trimmed, text.partition("="))),
+}
+#: Jobs may have any text here, so the typed form can be another value than the clean form.
+_FREE: Final = frozenset({"type", "queue", "about", "tag", "schedule", "limit_key"})
+
+
+def _cleaned(name: str, text: str) -> str:
+    """Return the clean form of a condition, unless jobs have the value exactly as it was typed."""
+    if not trimmed(text):
+        raise InvalidOption(name, text, "is empty: pass a value, or leave the condition out")
+    clean = _CLEANERS.get(name, str)(trimmed(text))
+    if clean == text or name not in _FREE:
+        return clean
+    try:
+        with patience():
+            jobs = Job.objects.using(get_config().database).filter(_READERS[name](text))
+            return text if jobs.exists() else clean
+    except TookTooLong:
+        raise InvalidOption(name, text, f"use {clean!r}") from None
+
+
 def state_of(text: str) -> JobState:
     """Return the state that a text names, as it is stored or as people read it.
 
     Raises ``InvalidOption`` that lists the states.
     """
-    names = {
-        word.replace("_", "-"): state
-        for state, label in STATE_CHOICES
-        for word in (state, str(label))
-    }
-    state = names.get(text.replace("_", "-"))
+    names = {_dashed(word): state for state, label in STATE_CHOICES for word in (state, str(label))}
+    state = names.get(_dashed(text))
     if state is None:
         known = ", ".join(str(label) for _state, label in STATE_CHOICES)
         raise InvalidOption(STATE, text, f"must be one of {known}")
     return JobState(state)
 
 
+def _dashed(text: str) -> str:
+    return "-".join(text.lower().replace("_", " ").split())
+
+
 @dataclass(frozen=True, slots=True)
 class JobFilter:
     """Jobs by conditions as people write them. ``since`` and ``until`` count back from ``now``.
 
-    Raises ``InvalidOption`` for a condition that cannot be read.
+    A time without an offset is in ``zone``. Afterwards, ``texts`` has the clean forms, which select
+    the same jobs in any zone. Raises ``InvalidOption`` for a condition that is empty, unknown or
+    cannot be read.
     """
 
     texts: Mapping[str, str]
     now: datetime
+    zone: tzinfo = UTC
 
     def __post_init__(self) -> None:
+        for name in self.texts.keys() - set(CONDITIONS):
+            raise InvalidOption(name, self.texts[name], f"use one of {', '.join(CONDITIONS)}")
+        texts = {name: _cleaned(name, text) for name, text in self.texts.items()}
+        for name in texts.keys() & {SINCE, UNTIL}:
+            at = read_instant(texts[name], option=name, now=self.now, zone=self.zone)
+            if at.utcoffset() and read_time(texts[name], option=name):
+                texts[name] = at.isoformat()
+        object.__setattr__(self, "texts", texts)
         self.narrow_to(self.state)  # reads each condition once
 
     @property

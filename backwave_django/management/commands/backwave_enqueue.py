@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from argparse import ArgumentTypeError
 from typing import TYPE_CHECKING, Any
 
 from django.core.management.base import CommandError
 
-from backwave_django.core.errors import UsageError
+from backwave_django.core.errors import InvalidOption, UsageError
+from backwave_django.core.texts import trimmed
+from backwave_django.jobs.documents import read_json
 from backwave_django.jobs.registry import registry
 from backwave_django.management.speaking import DatabaseCommand, span
 
@@ -21,9 +22,9 @@ _VALID = "use '[42]' or '{\"order_id\": 42}'"
 def arguments(text: str) -> tuple[list[Any], dict[str, Any]]:
     """Return a JSON list or object as the arguments of a call, for argparse."""
     try:
-        value = json.loads(text)
-    except (ValueError, RecursionError) as error:
-        raise ArgumentTypeError(f"{text!r} is not JSON ({error}): {_VALID}") from None
+        value = read_json(text, option="--args")
+    except InvalidOption as error:
+        raise ArgumentTypeError(f"{error.value!r} is {error.hint}: {_VALID}") from None
     if isinstance(value, list):
         return value, {}
     if isinstance(value, dict):
@@ -71,7 +72,7 @@ class Command(DatabaseCommand):
         names = ("queue", "priority", "unique", "delay")
         given = {name: options[name] for name in names if options[name] is not None}
         try:
-            job_type = registry.get(options["wire_name"])
+            job_type = registry.get(trimmed(options["wire_name"]))
             handle = job_type.options(**given).enqueue(*positional, **named)
         except UsageError as error:
             raise CommandError(str(error)) from error

@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from django.core.management.base import CommandError
-from django.db import transaction
+from django.db import connections, transaction
 
 from backwave_django import monitor, operations
 from backwave_django.conf import get_config
 from backwave_django.core.contract import ActionResult
 from backwave_django.core.errors import UsageError
+from backwave_django.core.kinds import one_of
 from backwave_django.management.beat import read_schedules
 from backwave_django.management.speaking import DatabaseCommand, actor_from, add_actor_arguments
 
@@ -48,7 +49,7 @@ class Command(DatabaseCommand):
         """Import each row that can be imported, and say why the others cannot."""
         if options["enable"] and not options["write"]:
             raise CommandError("--enable needs --write")
-        rows = read_schedules(using=options["database"])
+        rows = read_schedules(using=one_of(*connections)(options["database"], "--database"))
         if rows is None:
             raise CommandError(
                 f"database {options['database']!r} has no tables of django-celery-beat: "
@@ -58,7 +59,7 @@ class Command(DatabaseCommand):
         actor, refused = actor_from(options), 0
         for row in rows:
             try:
-                spec = row.spec()
+                spec = row.spec(now=monitor.database_clock())
                 if options["write"]:
                     _save(spec, runs=options["enable"] and row.enabled, actor=actor)
             except (UsageError, ValueError) as error:

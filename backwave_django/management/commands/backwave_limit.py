@@ -9,9 +9,17 @@ from django.core.management.base import CommandError
 
 from backwave_django import monitor, operations
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.kinds import optional, whole
 from backwave_django.core.limits import queue_key
 from backwave_django.core.rates import Rate
-from backwave_django.management.speaking import DatabaseCommand, actor_from, add_actor_arguments
+from backwave_django.core.texts import same_word
+from backwave_django.management.speaking import (
+    DatabaseCommand,
+    actor_from,
+    add_actor_arguments,
+    add_queue_check,
+    queue_from,
+)
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
@@ -24,11 +32,9 @@ KEEP: Final = object()
 
 def limit(text: str) -> int | None:
     """Return a whole number, or ``None`` for the word ``none``, for argparse."""
-    if text == "none":
-        return None
     try:
-        return int(text)
-    except ValueError:
+        return optional(whole(least=0))(text, "limit")
+    except InvalidOption:
         raise ArgumentTypeError(
             f"{text!r} is not a limit: use a whole number from 0, or none"
         ) from None
@@ -37,7 +43,7 @@ def limit(text: str) -> int | None:
 def rate(text: str) -> Rate | None:
     """Return a rate, or ``None`` for the word ``none``, for argparse."""
     try:
-        return None if text == "none" else Rate.parse(text)
+        return None if same_word(text, ["none"]) else Rate.parse(text)
     except InvalidOption as error:
         raise ArgumentTypeError(f"{text!r} is not a rate: {error.hint}, or none") from None
 
@@ -77,6 +83,7 @@ class Command(DatabaseCommand):
             help="How many jobs start in a period, retries included: 10/second, 100/5 minutes, or "
             "none.",
         )
+        add_queue_check(parser)
         add_actor_arguments(parser, reason_required=True)
 
     def handle(self, *args: Any, **options: Any) -> None:
@@ -87,13 +94,13 @@ class Command(DatabaseCommand):
         }
         if not change:
             raise CommandError("Pass a LIMIT, a --rate, or both.")
-        queue, key = options["queue"], options["key"]
-        key = queue_key(queue) if key is None else key
+        undo = all(each is None for each in change.values())
+        queue = queue_from(self, options, undo=undo) if options["key"] is None else None
+        key = (
+            monitor.read_limit_key(options["key"], undo=undo) if queue is None else queue_key(queue)
+        )
         now = monitor.database_clock()
-        try:
-            operations.set_limit(key, actor=actor_from(options), now=now, **change)
-        except InvalidOption as error:
-            raise CommandError(str(error)) from error
+        operations.set_limit(key, actor=actor_from(options), now=now, **change)
         view = monitor.limit_views([key], clock=now)[key]
         subject = f"key {key}" if queue is None else f"queue {queue}"
         notes = " ".join(monitor.limit_notes(view)) or "No limit applies."

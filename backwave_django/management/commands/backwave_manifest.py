@@ -6,17 +6,18 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from django.core.management.base import BaseCommand
+from django.core.management.base import CommandError
 
 from backwave_django.jobs import manifest
 from backwave_django.jobs.registry import registry
 from backwave_django.management.manifests import FILE, committed, tell_changes
+from backwave_django.management.terminal import TerminalCommand
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
 
 
-class Command(BaseCommand):
+class Command(TerminalCommand):
     """Write the job manifest, which lists what waiting jobs rely on."""
 
     help = (
@@ -50,5 +51,8 @@ class Command(BaseCommand):
                 "waiting, pass --accept."
             )
             sys.exit(1)
-        path.write_text(manifest.render(now), encoding="utf-8")
+        try:
+            path.write_text(manifest.render(now), encoding="utf-8")
+        except OSError as error:
+            raise CommandError(f"{path} cannot be written: {error.strerror}") from error
         self.stdout.write(f"Wrote {path}. Job types: {len(now)}. Changes: {len(changes)}.")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from backwave_django.management.speaking import DatabaseCommand
+from backwave_django.management.terminal import Verbatim
 from backwave_django.monitor.metrics import metrics_text
 
 
@@ -15,4 +16,4 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Print them."""
-        self.stdout.write(metrics_text(), ending="")
+        self.stdout.write(Verbatim(metrics_text()), ending="")

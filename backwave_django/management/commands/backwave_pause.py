@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from django.core.management.base import CommandError
-
 from backwave_django import monitor, operations
-from backwave_django.core.errors import InvalidOption
 from backwave_django.management.speaking import (
     DatabaseCommand,
     actor_from,
     add_actor_arguments,
+    add_queue_check,
+    assume_utc,
     instant,
+    queue_from,
     span,
 )
 
@@ -40,21 +40,21 @@ class Command(DatabaseCommand):
             "--until",
             type=instant,
             metavar="TIME",
-            help="End of the pause: 2027-03-01T14:30, in UTC unless you add an offset.",
+            help="End of the pause: 2027-03-01T14:30, in UTC unless you add an offset or a zone.",
         )
+        add_queue_check(parser)
         add_actor_arguments(parser, reason_required=True)
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Pause."""
         now = monitor.database_clock()
-        until = now + options["length"] if options["length"] else options["until"]
-        try:
-            operations.pause(options["queue"], until=until, actor=actor_from(options), now=now)
-        except InvalidOption as error:
-            raise CommandError(str(error)) from error
+        queue = queue_from(self, options)
+        until = options["until"] and assume_utc(self, "--until", options["until"])
+        until = now + options["length"] if options["length"] else until
+        operations.pause(queue, until=until, actor=actor_from(options), now=now)
         end = (
             f"The pause ends {monitor.moment(until, now=now)}."
             if until
             else "Jobs start again when you resume it."
         )
-        self.stdout.write(f"Paused queue {options['queue']}. {end}")
+        self.stdout.write(f"Paused queue {queue}. {end}")

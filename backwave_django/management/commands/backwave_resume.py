@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from django.core.management.base import CommandError
-
 from backwave_django import monitor, operations
-from backwave_django.core.errors import InvalidOption
-from backwave_django.management.speaking import DatabaseCommand, actor_from, add_actor_arguments
+from backwave_django.management.speaking import (
+    DatabaseCommand,
+    actor_from,
+    add_actor_arguments,
+    queue_from,
+)
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
@@ -27,8 +29,6 @@ class Command(DatabaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         """Resume."""
         now = monitor.database_clock()
-        try:
-            operations.resume(options["queue"], actor=actor_from(options), now=now)
-        except InvalidOption as error:
-            raise CommandError(str(error)) from error
-        self.stdout.write(f"Resumed queue {options['queue']}.")
+        queue = queue_from(self, options, undo=True)
+        operations.resume(queue, actor=actor_from(options), now=now)
+        self.stdout.write(f"Resumed queue {queue}.")

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from backwave_django import monitor
 from backwave_django.management.speaking import DatabaseCommand, tell_alerts
+from backwave_django.management.terminal import Verbatim
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
@@ -99,7 +100,7 @@ class Command(DatabaseCommand):
             "attempts_last_hour": monitor.attempts_since(clock - HOUR),
             "jobs": {state: count._asdict() for state, count in monitor.job_counts().items()},
         }
-        self.stdout.write(json.dumps(status, indent=2))
+        self.stdout.write(Verbatim(json.dumps(status, indent=2)))
 
 
 def _marks(view: monitor.QueueView) -> Iterator[str]:

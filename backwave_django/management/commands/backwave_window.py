@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from django.core.management.base import CommandError
-
 from backwave_django import monitor, operations
-from backwave_django.core.errors import InvalidOption
-from backwave_django.management.speaking import DatabaseCommand, actor_from, add_actor_arguments
+from backwave_django.management.speaking import (
+    DatabaseCommand,
+    actor_from,
+    add_actor_arguments,
+    add_queue_check,
+    queue_from,
+)
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
@@ -38,16 +41,15 @@ class Command(DatabaseCommand):
             action="store_true",
             help="Remove an operator's window. The window in BACKWAVE, if any, applies again.",
         )
+        add_queue_check(parser)
         add_actor_arguments(parser, reason_required=True)
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Set the window."""
         now = monitor.database_clock()
-        queue, window = options["queue"], None if options["clear"] else options["window"]
-        try:
-            operations.open_queue(queue, window, actor=actor_from(options), now=now)
-        except InvalidOption as error:
-            raise CommandError(str(error)) from error
+        queue = queue_from(self, options, undo=options["clear"])
+        window = None if options["clear"] else options["window"]
+        operations.open_queue(queue, window, actor=actor_from(options), now=now)
         view = monitor.queue_view(queue, clock=now)
         opens_at = view.opens_at
         state = "is open" if opens_at is None else f"opens {monitor.moment(opens_at, now=now)}"

@@ -17,8 +17,10 @@ from django.db.utils import Error as DatabaseError
 
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.conf.reference import listing
-from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.groups import StopRule
+from backwave_django.core.kinds import whole
+from backwave_django.core.texts import same_word, trimmed
 from backwave_django.monitor.migrations import unapplied
 from backwave_django.pumps import error_reports
 from backwave_django.pumps.children import CHILD_OPTION, ParentProcess
@@ -257,8 +259,11 @@ def _plan(config: Config, options: dict[str, Any]) -> NodePlan:
     queues = options["queues"]
     return plan_node(
         config,
-        groups=options["group"] or _default_group(config),
-        queues=None if queues is None else [name for name in queues.split(",") if name],
+        groups=[
+            same_word(name, config.groups) or name
+            for name in options["group"] or _default_group(config)
+        ],
+        queues=None if queues is None else [*filter(None, map(trimmed, queues.split(",")))],
         stop=StopRule(
             when_idle=options["drain"], once=options["once"], max_jobs=options["max_jobs"]
         ),
@@ -327,14 +332,16 @@ def _queues(queues: Iterable[str], weights: Any) -> str:
 
 
 def _address(text: str) -> tuple[str, int]:
-    host, _colon, port = text.rpartition(":")
+    host, _colon, port = trimmed(text).rpartition(":")
     if not host or not port.isdecimal() or int(port) >= 2**16:
         raise argparse.ArgumentTypeError(f"{text!r} is not valid: use HOST:PORT, 127.0.0.1:9100")
     return host.strip("[]"), int(port)
 
 
 def _count(text: str) -> int:
-    number = int(text) if text.isdecimal() else 0
-    if number < 1:
-        raise argparse.ArgumentTypeError(f"{text!r} is not valid: use a whole number, 1 or more")
-    return number
+    try:
+        return whole()(text, "count")
+    except InvalidOption as error:
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not valid: use a whole number, 1 or more"
+        ) from error

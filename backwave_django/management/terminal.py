@@ -1,0 +1,52 @@
+"""What commands print: stored texts can neither move the cursor nor forge a line."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from django.core.management.base import BaseCommand, CommandError, OutputWrapper, SystemCheckError
+
+from backwave_django.core.texts import printable
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class Verbatim(str):
+    """Output that is escaped already, such as JSON or a line in colour."""
+
+    __slots__ = ()
+
+
+class _Output(OutputWrapper):
+    def write(self, msg: str = "", *args: Any, **kwargs: Any) -> None:  # type: ignore[override]  # Django's own signature
+        super().write(msg if isinstance(msg, Verbatim) else printable(msg), *args, **kwargs)
+
+
+class _Style:
+    """Escapes a text before it adds the colour, whose own control characters must stay."""
+
+    def __init__(self, style: object) -> None:
+        self._style = style
+
+    def __getattr__(self, role: str) -> Callable[[str], Verbatim]:
+        paint = getattr(self._style, role)
+        return lambda text: Verbatim(paint(printable(text)))
+
+
+class TerminalCommand(BaseCommand):
+    """A command that prints one line for each ``write``, and spells out control characters."""
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        # Django sets these attributes in several places, depending on the options.
+        wrap = {"stdout": _Output, "style": _Style}.get(name)
+        super().__setattr__(name, value if wrap is None else wrap(value))
+
+    def execute(self, *args: Any, **options: Any) -> Any:
+        """Run the checks and the command."""
+        try:
+            return super().execute(*args, **options)
+        except CommandError as error:
+            if not isinstance(error, SystemCheckError):
+                error.args = (printable(str(error)),)
+            raise
