@@ -22,12 +22,13 @@ from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.contract import ActionAnswer, ActionResult, Actor, ScheduleAnswer
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits import queue_of
+from backwave_django.core.limits import queue_key, queue_of
 from backwave_django.core.states import CANCELLABLE, REQUEUEABLE, TERMINAL, JobState
+from backwave_django.core.texts import trimmed
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.options import checked_instant
+from backwave_django.jobs.options import check_priority, checked_instant
 from backwave_django.jobs.registry import registry
-from backwave_django.models import FailureGroup, OperatorAction
+from backwave_django.models import FailureGroup, Limit, OperatorAction, Queue
 from backwave_django.store import default_store
 from backwave_django.store.database.pauses import give_way
 
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
 
     from django.contrib.auth.base_user import AbstractBaseUser
     from django.contrib.auth.models import AnonymousUser
+    from django.db.models import QuerySet
 
     from backwave_django.core.contract import WorkflowAnswer
     from backwave_django.core.limits import CapChange
@@ -126,7 +128,7 @@ def on_jobs(
     """
     _check_reason(actor, required=action == "delete")
     if action == "move":
-        _check_move(**options)
+        options = _read_move(**options)
     store = default_store()
     act: Callable[..., tuple[ActionAnswer, ...]] = getattr(store, action)
     if action == "requeue":
@@ -188,7 +190,7 @@ def _entry_of(
 
 def pause(queue: str, *, until: datetime | None = None, actor: Actor, now: datetime) -> None:
     """Pause ``queue`` until then, or until it is resumed. Needs a reason."""
-    _check_queue(queue)
+    queue = _read_queue(queue)
     _check_reason(actor, required=True)
     until = None if until is None else checked_instant("until", until)
     if until is not None and until <= now:
@@ -198,7 +200,7 @@ def pause(queue: str, *, until: datetime | None = None, actor: Actor, now: datet
 
 def resume(queue: str, *, actor: Actor, now: datetime) -> None:
     """Resume a paused queue. Needs a reason."""
-    _check_queue(queue)
+    queue = _read_queue(queue, stored=Queue.objects.filter(pk=queue, paused=True))
     _check_reason(actor, required=True)
     default_store().resume(queue, actor=actor, now=now)
 
@@ -210,7 +212,7 @@ def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChan
     value that is not given does not change. ``None`` removes the operators' limit: the declared
     one applies again, if any. Needs a reason.
     """
-    _check_key(key)
+    key = _read_key(key, undo=all(value is None for value in change.values()))
     _check_reason(actor, required=True)
     default_store().set_limit(key, actor=actor, now=now, **change)
 
@@ -220,7 +222,8 @@ def open_queue(queue: str, window: str | None, *, actor: Actor, now: datetime) -
 
     ``None`` removes the operators' window: the settings apply again. Running jobs continue.
     """
-    _check_queue(queue)
+    own = Queue.objects.filter(pk=queue, window__isnull=False)
+    queue = _read_queue(queue, stored=own if window is None else None)
     _check_reason(actor, required=True)
     default_store().set_window(queue, window, actor=actor, now=now)
 
@@ -375,29 +378,35 @@ def _batches(job_ids: Iterable[UUID]) -> Iterator[Sequence[UUID]]:
         yield batch
 
 
-def _check_move(*, queue: str | None = None, priority: int | None = None) -> None:
+def _read_move(*, queue: str | None = None, priority: int | None = None) -> dict[str, Any]:
     if queue is None and priority is None:
         raise InvalidOption("queue", queue, "choose a queue, a priority or both")
-    if queue is not None:
-        _check_queue(queue)
-    if priority is not None and not bounds.MIN_PRIORITY <= priority <= bounds.MAX_PRIORITY:
-        hint = f"must be a whole number from {bounds.MIN_PRIORITY} to {bounds.MAX_PRIORITY}"
-        raise InvalidOption("priority", priority, hint)
+    return {
+        "queue": None if queue is None else _read_queue(queue),
+        "priority": None if priority is None else check_priority(priority),
+    }
 
 
-def _check_queue(queue: str) -> None:
-    if not queue or len(queue) > bounds.MAX_QUEUE_CHARS:
-        raise InvalidOption("queue", queue, f"must have 1 to {bounds.MAX_QUEUE_CHARS} characters")
+def _read_queue(text: str, *, stored: QuerySet[Any] | None = None) -> str:
+    """Return a name without blanks around it, unless an action undoes what is ``stored`` so."""
+    name = trimmed(text)
+    if name != text and stored is not None and stored.using(get_config().database).exists():
+        return text
+    if not name or len(name) > bounds.MAX_QUEUE_CHARS:
+        raise InvalidOption("queue", text, f"must have 1 to {bounds.MAX_QUEUE_CHARS} characters")
+    return name
 
 
-def _check_key(key: str) -> None:
+def _read_key(key: str, *, undo: bool) -> str:
     queue = queue_of(key)
     if queue is not None:
-        _check_queue(queue)
+        queue = _read_queue(queue, stored=Limit.objects.filter(pk=key) if undo else None)
         if queue.endswith("*"):
             raise InvalidOption("queue", queue, "must name one queue: * matches limit keys only")
-    elif not key or len(key) > bounds.MAX_LIMIT_KEY_CHARS:
+        return queue_key(queue)
+    if not key or len(key) > bounds.MAX_LIMIT_KEY_CHARS:
         raise InvalidOption("key", key, f"must have 1 to {bounds.MAX_LIMIT_KEY_CHARS} characters")
+    return key
 
 
 def _check_reason(actor: Actor, *, required: bool) -> None:

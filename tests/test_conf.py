@@ -53,6 +53,29 @@ def test_durations_are_timedeltas_or_seconds():
     assert group(POLL_INTERVAL=0.25).poll_interval == SECOND / 4
 
 
+def test_texts_from_the_environment_mean_the_same_as_the_values():
+    clean = {
+        "TIMEOUT": None,
+        "HINTS": False,
+        "RETRY": {"MULTIPLIER": 1.5},
+        "LIMITS": {"a": 20},
+        "GROUPS": {"a": {"QUEUES": ["a", "b"], "LEASE_DURATION": 300}, "b": {"QUEUES": {"c": 2}}},
+    }
+    typed = {
+        "DATABASE": "Default",
+        "TIMEOUT": "none",
+        "HINTS": "False",
+        "RETRY": {"MULTIPLIER": "1.5"},
+        "LIMITS": {"a\n": " 20"},
+        "GROUPS": {
+            "a ": {"QUEUES": "a, b", "LEASE_DURATION": "5 min"},
+            "b": {"QUEUES": {" c": "2"}},
+        },
+    }
+    assert read(typed) == read(clean)
+    assert read({"HINTS": "1"}).hints is True
+
+
 def test_none_means_as_derived():
     derived = {"MAX_CLAIM_BATCH": None, "MAX_OUTCOME_BATCH": None, "HEARTBEAT_INTERVAL": None}
     found = group(POOL_SIZE=7, LEASE_DURATION=9, **derived)
@@ -135,11 +158,12 @@ def test_unknown_group_is_answered_with_the_groups_there_are():
         ({"GROUPS": []}, "E004", 'at least one name, such as {"default": {}}'),
         ({"GROUPS": {7: {}}}, "E004", 'A name in BACKWAVE["GROUPS"] is 7. Set a text of 1 to 100'),
         ({"GROUPS": {"": {}}}, "E004", "Set a text of 1 to 100"),
+        ({"GROUPS": {"a": {}, "a ": {}}}, "E004", "a dict that has each name once"),
         ({"GROUPS": {"a": []}}, "E004", '["a"] is []. Set a dict.'),
         ({"RETRY": {"JITTER": 2}}, "E017", '["JITTER"] is 2. Set a number from 0 to 1.'),
         ({"RETRY": {"INITIAL": 10, "MAXIMUM": 5}}, "E017", '["MAXIMUM"] is 5 s. Set the initial'),
         ({"RETRY": {"MAX_ATTEMPTS": 0}}, "E017", '["MAX_ATTEMPTS"] is 0. Set a whole number'),
-        ({"RETRY": {"MULTIPLIER": "3"}}, "E017", "Set a number, 1 or more."),
+        ({"RETRY": {"MULTIPLIER": "1,5"}}, "E017", "Set a number, 1 or more."),
         ({"RETRY": {"ATTEMPTS": 3}}, "E017", "no setting 'ATTEMPTS'. Valid settings: INITIAL"),
         ({"RETRY": 3}, "E017", "Set a dict."),
         ({"RETENTION": {"FAILED": 1}}, "E020", "no setting 'FAILED'"),
@@ -180,7 +204,7 @@ def test_every_wrong_value_is_named_with_what_is_valid(values, check, words):
     [
         ("QUEUE", ["a"], "E004"),
         ("QUEUES", [], "E006"),
-        ("QUEUES", "default", "E006"),
+        ("QUEUES", "", "E006"),
         ("QUEUES", ["a", "a"], "E006"),
         ("QUEUES", [""], "E006"),
         ("QUEUES", ["q" * 101], "E006"),
@@ -193,7 +217,7 @@ def test_every_wrong_value_is_named_with_what_is_valid(values, check, words):
         ("MAX_OUTCOME_BATCH", 0, "E010"),
         ("POLL_INTERVAL", 0, "E011"),
         ("POLL_INTERVAL", float("nan"), "E011"),
-        ("POLL_INTERVAL", "1s", "E011"),
+        ("POLL_INTERVAL", "", "E011"),
         ("MAX_POLL_INTERVAL", 0.5, "E012"),
         ("MAINTENANCE_INTERVAL", timedelta(0), "E013"),
         ("LEASE_DURATION", 0.5, "E014"),
@@ -201,7 +225,7 @@ def test_every_wrong_value_is_named_with_what_is_valid(values, check, words):
         ("HEARTBEAT_INTERVAL", 60, "E015"),
         ("SHUTDOWN_TIMEOUT", -1, "E016"),
         ("RETRY", [], "E017"),
-        ("TIMEOUT", "1m", "E018"),
+        ("TIMEOUT", "1M", "E018"),
         ("CONNECTIONS", "pool", "E019"),
         ("RETENTION", {"OPERATOR_ACTIONS": 1}, "E020"),
     ],
@@ -210,7 +234,7 @@ def test_every_setting_of_a_group_has_a_check_and_is_named(key, value, check):
     _, (problem,) = conf.read({"GROUPS": {"default": {key: value}}})
     assert problem.check == check
     assert key in problem.text
-    assert problem.hint.startswith(("Set ", "Valid settings: "))
+    assert problem.hint.startswith(("Set ", "Use ", "Valid settings: "))
 
 
 def test_all_that_is_wrong_is_told_at_once():

@@ -105,7 +105,7 @@ def test_state_is_named_as_it_is_stored_or_as_people_read_it():
         ({"since": "999999999d"}, "use how long ago"),
         ({"since": "2027-02-31T10:00"}, "use how long ago"),
         ({"tag": "acme"}, "use a name and a value"),
-        ({"workflow": "checkout"}, "must be the ID of a workflow"),
+        ({"workflow": "checkout"}, "use all 36 characters"),
     ],
 )
 def test_condition_that_cannot_be_read_is_refused(texts, hint):

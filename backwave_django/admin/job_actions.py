@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from itertools import chain
-from shlex import quote
 from typing import TYPE_CHECKING, Any, Final
 
 from django import forms
@@ -15,6 +14,7 @@ from backwave_django.admin.actions import Action, ActionForm, Told, unchanged
 from backwave_django.admin.chosen import MOST_AT_ONCE, MOST_LISTED, SEARCH, Chosen
 from backwave_django.core.contract import ActionResult
 from backwave_django.core.states import TERMINAL, JobState
+from backwave_django.core.texts import shell_word
 from backwave_django.monitor.patience import TookTooLong, patience
 
 if TYPE_CHECKING:
@@ -202,7 +202,9 @@ def _command(name: str, chosen: Chosen, *more: str) -> str:
     ids = [str(job.pk) for job in chosen.jobs] if chosen.selection is None else []
     if len(ids) > MOST_LISTED or SEARCH in chosen.by or not (ids or chosen.by):
         return ""
-    options = (f"--{option.replace('_', '-')}={quote(text)}" for option, text in chosen.by.items())
+    options = (
+        f"--{option.replace('_', '-')}={shell_word(text)}" for option, text in chosen.by.items()
+    )
     return " ".join([name, *ids, *options, *more])
 
 

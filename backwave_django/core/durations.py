@@ -48,8 +48,8 @@ def as_duration(
 ) -> timedelta:
     """Return ``value``, a timedelta, a number of seconds or a text, as a timedelta.
 
-    Raises ``InvalidOption`` that names ``option`` when ``value`` is none of these, is not finite, or is
-    not from ``least`` to ``most``.
+    Raises ``InvalidOption`` that names ``option`` when ``value`` is none of these, is not finite,
+    or is not from ``least`` to ``most``.
     """
     found = _converted(value)
     if found is None and isinstance(value, str):

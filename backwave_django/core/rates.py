@@ -33,7 +33,7 @@ _UNITS: Final = {
     "day": timedelta(days=1),
 }
 _NAMES: Final = {length: name for name, length in _UNITS.items()}
-_SHAPE: Final = re.compile(rf"({DIGITS})\s*(?:/|per\b)\s*(?:({DIGITS})\s*)?([a-z]+)", re.I)
+_SHAPE: Final = re.compile(rf"({DIGITS})\s*(?:/|per\b)\s*(?:({DIGITS})\s*)?([a-z]+)", re.I | re.A)
 _HINT: Final = 'use starts and a period: "10/second", "100/minute", "500/hour" or "1/30 seconds"'
 _TICK: Final = timedelta(microseconds=1)
 _ZERO: Final = timedelta(0)

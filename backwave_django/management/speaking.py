@@ -9,7 +9,6 @@ from difflib import get_close_matches
 from typing import TYPE_CHECKING, Any
 
 from django.core.management.base import BaseCommand, CommandError
-from django.utils import timezone
 
 from backwave_django import monitor, operations
 from backwave_django.core.bounds import MAX_ACTOR_CHARS
@@ -110,7 +109,7 @@ def assume_utc(command: BaseCommand, option: str, at: datetime) -> datetime:
     if (there := monitor.local(at)).utcoffset():
         command.stderr.write(
             f"{option} was read as UTC, which is {there:%Y-%m-%d %H:%M} in {there.tzinfo}. "
-            f"For local time, add the zone: '{at:%Y-%m-%d %H:%M} {timezone.get_current_timezone()}'."
+            f"For local time, add the zone: '{at:%Y-%m-%d %H:%M} {there.tzinfo}'."
         )
     return at
 
@@ -134,7 +133,7 @@ def queue_from(command: BaseCommand, options: dict[str, Any], *, undo: bool = Fa
     view = monitor.queue_view(text, clock=monitor.database_clock()) if undo else None
     if view is not None and (view.paused or "operator" in view.sources.values()):
         return str(text)
-    if options.get("new_queue") or not name:
+    if options.get("new_queue") or not name or name.endswith("*"):
         return name
     in_use = monitor.queues_in_use()
     if found := same_word(name, in_use):

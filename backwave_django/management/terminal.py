@@ -19,7 +19,7 @@ class Verbatim(str):
 
 
 class _Output(OutputWrapper):
-    def write(self, msg: str = "", *args: Any, **kwargs: Any) -> None:  # type: ignore[override]  # Django's own signature
+    def write(self, msg: str = "", *args: Any, **kwargs: Any) -> None:
         super().write(msg if isinstance(msg, Verbatim) else printable(msg), *args, **kwargs)
 
 

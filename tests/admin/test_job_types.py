@@ -186,8 +186,8 @@ def test_empty_fields_leave_their_arguments_to_the_function(person):
         ("order", "", "This field is required."),
         ("day", "soon", "Enter a valid date."),
         ("kind", "exe", "not one of the available choices"),
-        ("options", "{copies", "Enter a valid JSON."),
-        ("extra", '{"a": NaN}', "pass None, or a finite number."),
+        ("options", "{copies", "This is not valid JSON (Expecting property name"),
+        ("extra", '{"a": NaN}', "NaN is not a finite number"),
     ],
 )
 def test_what_is_wrong_stands_beside_its_field(person, argument, value, words):

@@ -356,7 +356,7 @@ def test_an_interval_is_written_as_people_write_it(person):
         ({"cron": "", "every": "9" * 30}, "Use 90 (seconds), 30m, 4h or 1d"),
         ({"timezone": "Mars/Olympus"}, "Not found: use an IANA name"),
         ({"priority": "500"}, "whole number from -100 to 100"),
-        ({"queue": "no such/queue!"}, "letters, digits"),
+        ({"queue": "nosuch"}, "No group serves this queue. Use one of: "),
         ({"catch_up": "all"}, "Select a valid choice"),
         ({"name": "taken"}, "A schedule with this name exists"),
         ({"name": ""}, "This field is required"),

@@ -1,5 +1,6 @@
 """The schedules of django-celery-beat, from tables as that package makes them."""
 
+import re
 from io import StringIO
 
 import pytest
@@ -89,6 +90,27 @@ def test_written_schedules_are_paused_until_they_are_enabled(beat_tables):
     assert list(Schedule.objects.filter(enabled=True).values_list("name", flat=True)) == ["nightly"]
 
 
+@pytest.mark.parametrize(
+    ("change", "line"),
+    [
+        ("periodictask SET expires = '2020-01-01 00:00'", "refused   nightly: .*it has ended"),
+        ("periodictask SET expires = '2999-01-01 00:00'", "refused   nightly: .*have no end"),
+        ("periodictask SET start_time = '2999-01-01 00:00'", "refused   nightly: start_time="),
+        ("periodictask SET start_time = '2020-01-01 00:00'", "ok        nightly"),
+        ("""periodictask SET args = '{"days": 7}'""", "refused   nightly: .*must be a list"),
+        ("periodictask SET args = '[None]'", "refused   nightly: args=.*not valid JSON"),
+        ("crontabschedule SET hour = '22-2'", r"nightly: beat.report, 0 22-23,0-2 \* \* MON"),
+        ("crontabschedule SET day_of_week = 'sat-sun'", r"nightly: beat.report, 0 2 \* \* 6,0"),
+        ("crontabschedule SET day_of_week = 'monday, tues'", r"nightly: .* \* MON,TUE,"),
+    ],
+)
+def test_a_row_keeps_its_meaning_or_is_refused(beat_tables, change, line):
+    with connection.cursor() as cursor:
+        cursor.execute(f"UPDATE django_celery_beat_{change}")
+    assert re.search(line, run())
+
+
 def test_a_database_without_beat_is_named():
     assert "database 'default' has no tables of django-celery-beat" in run()
+    assert "--database='old': must be" in run("--database=old")
     assert "--enable needs --write" in run("--enable")

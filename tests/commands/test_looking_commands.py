@@ -183,7 +183,7 @@ def test_paused_queue_with_due_jobs_is_told_but_not_severe(clock, live_pump):
 
 def test_status_shows_limits_rates_and_windows(live_pump, clock, settings):
     opens = clock + timedelta(hours=3)
-    window = f"{opens:%H}:00-{opens + timedelta(hours=1):%H}:00 UTC"
+    window = f"{opens:%H}:00-{opens.hour + 1:02}:00 UTC"
     later = clock + timedelta(minutes=1)
     settings.BACKWAVE = {
         "LIMITS": {"a": {"LIMIT": 9, "RATE": "1/minute"}, "b": 4},

@@ -94,7 +94,7 @@ def test_pause_lasts_for_a_span_until_a_time_or_until_resumed():
         (["backwave_window", "mail", "--reason=x"], "WINDOW --clear is required"),
         (["backwave_window", "mail", "always"], "--reason"),
         (["backwave_window", "mail", "at night", "--reason=x"], "'at' is not a window"),
-        (["backwave_enqueue", "shop.send_receipt", "--args=[1"], "--args: .* is not JSON"),
+        (["backwave_enqueue", "shop.send_receipt", "--args=[1"], "--args: .* is not valid JSON"),
         (["backwave_enqueue", "shop.send_receipt", "--args=7"], "--args: '7' is neither"),
     ],
 )

@@ -12,7 +12,10 @@ from django.db import connection, transaction
     [
         (["backwave_why", "123"], "'123' is not a job ID: use all 36 characters"),
         (["backwave_cancel", "x"], "'x' is not a job ID"),
-        (["backwave_enqueue", "a.b", "--args", "[1"], r"'\[1' is not JSON .*: use '\[42\]' or"),
+        (
+            ["backwave_enqueue", "a.b", "--args", "[1"],
+            r"'\[1' is not valid JSON .*: use '\[42\]' or",
+        ),
         (["backwave_enqueue", "a.b", "--args", "5"], "'5' is neither a list nor an object: use"),
         (["backwave_enqueue", "a.b", "--delay", "soon"], "'soon' is not a duration: use 90"),
         (["backwave_pause", "q", "--reason", "r", "--for", "-5m"], "not a duration|expected one"),
@@ -25,7 +28,7 @@ from django.db import connection, transaction
         (["backwave_pause", "q", "--reason", "r", "--for", "9999999d"], "is not a duration"),
         (["backwave_pause", "\udcff", "--reason", "r"], "is not valid utf-8"),
         (["backwave_cancel", "--type", "a.b", "--reason", "r" * 5_000], "must have at most"),
-        (["backwave_enqueue", "a.b", "--args", "[" * 5_000], "is not JSON"),
+        (["backwave_enqueue", "a.b", "--args", "[" * 5_000], "nested too deeply"),
     ],
 )
 def test_a_wrong_argument_says_what_to_write(arguments, told):

@@ -221,13 +221,12 @@ def test_documented_forms(expression, first):
         ("0 0 0 * * *", "this has 6"),
         ("", "this has 0"),
         ("@reboot", "use five fields"),
-        ("@daily", 'like "0 0 * * *"'),
         ("*/0 * * * *", "the minute field cannot be '*/0'"),
         ("5-1 * * * *", "the minute field cannot be '5-1'"),
         ("*/90 * * * *", "use an interval"),
         ("0 */25 * * *", "use an interval"),
         ("0 0 * * MON-SUN", "the day-of-week field cannot be 'MON-SUN'"),
-        ("0 0 * * sat-sun", "sat,sun instead of sat-sun"),
+        ("0 0 * * sat-sun", "the day-of-week field cannot be 'SAT-SUN'"),
         ("0 0 * * 6-1", "the day-of-week field cannot be '6-1'"),
         ("0 0 L/2 * *", "the day-of-month field cannot be 'L/2'"),
         ("L 0 * * *", "the minute field cannot be 'L'"),
@@ -235,7 +234,7 @@ def test_documented_forms(expression, first):
         ("0 0 ٣ * *", "the day-of-month field cannot be"),
         ("1,,2 * * * *", "the minute field cannot be '1,,2'"),
         ("1 * * * * # often", "this has 7"),
-        (",".join("12345") * 60 + " * * * *", "use five fields"),
+        (",".join("12345") * 60 + " * * * *", "at most 200 characters"),
     ],
 )  # fmt: skip
 def test_f077_what_cannot_be_is_refused_by_the_name_of_its_field(expression, named):

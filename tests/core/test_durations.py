@@ -31,7 +31,20 @@ def test_timedeltas_and_numbers_of_seconds_are_durations(value, duration):
 
 @pytest.mark.parametrize(
     "value",
-    [True, "90", None, nan, inf, -inf, 10**400, -1, 3.2e8, timedelta.max, timedelta.min, [1]],
+    [
+        True,
+        "9999 days",
+        None,
+        nan,
+        inf,
+        -inf,
+        10**400,
+        -1,
+        3.2e8,
+        timedelta.max,
+        timedelta.min,
+        [1],
+    ],
 )
 def test_other_values_and_extremes_are_refused(value):
     with pytest.raises(InvalidOption) as caught:

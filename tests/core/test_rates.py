@@ -34,7 +34,7 @@ def test_rate_is_read_and_written_in_one_spelling(text, written, interval):
     ("text", "hint"),
     [
         ("10", "use starts and a period"),
-        ("10/week", "use starts and a period"),
+        ("10/month", "use starts and a period"),
         ("-1/second", "use starts and a period"),
         ("1.5/second", "use starts and a period"),
         ("\N{ARABIC-INDIC DIGIT ONE}/second", "use starts and a period"),

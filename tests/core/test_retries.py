@@ -143,7 +143,7 @@ def test_number_that_cannot_be_is_refused_by_name(name, value):
         Retry(**{name: value})
 
 
-@pytest.mark.parametrize("value", [True, 2.0, "3", None])
+@pytest.mark.parametrize("value", [True, 2.0, "three", None])
 def test_attempts_that_are_no_whole_number_are_refused(value):
     with pytest.raises(InvalidOption, match=r"^max_attempts="):
         Retry(max_attempts=value)

@@ -26,7 +26,7 @@ def test_a_signal_says_how_the_attempt_ends(signal, said):
 @pytest.mark.parametrize("signal", [signals.RetryAfter, signals.Snooze])
 def test_the_delay_of_a_signal_is_a_duration(signal):
     assert signal(60).delay == signal(MINUTE).delay == MINUTE
-    with pytest.raises(InvalidOption, match="delay='soon': must be a timedelta or a number"):
+    with pytest.raises(InvalidOption, match="delay='soon': use 90"):
         signal("soon")
 
 

@@ -54,7 +54,7 @@ def test_it_can_be_made_of_an_id():
         assert hash(handle) == hash(first)
         assert handle.state is JobState.SCHEDULED
         assert (handle.record.priority, handle.record.tags) == (5, {"tenant": "acme"})
-    with pytest.raises(ValueError, match="badly formed"):
+    with pytest.raises(ValueError, match="job_id='42': use all 36 characters"):
         backwave.JobHandle("42")
 
 

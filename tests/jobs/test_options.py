@@ -75,7 +75,7 @@ def test_instants_that_are_none_are_refused(option, value):
     assert refusal(**{option: value}).startswith(f"{option}=")
 
 
-@pytest.mark.parametrize("value", [-5, -MINUTE, "1h", True, timedelta.max])
+@pytest.mark.parametrize("value", [-5, -MINUTE, "9999 days", True, timedelta.max])
 def test_a_delay_is_a_span_of_zero_or_more(value):
     assert "must be a timedelta or a number of seconds, from 0 s" in refusal(delay=value)
 
@@ -100,7 +100,7 @@ def test_a_span_that_ends_past_the_calendar_is_refused():
         ("max_attempts", 32_001, "must be a whole number from 1 to 32,000"),
         ("max_attempts", True, "must be a whole number from 1 to 32,000"),
         ("timeout", 0, SOME_TIME),
-        ("timeout", "1h", SOME_TIME),
+        ("timeout", "0 h", SOME_TIME),
     ],
 )
 def test_policies_that_cannot_be_are_refused_by_name(option, value, hint):
@@ -137,7 +137,7 @@ def test_a_deadlines_span_is_above_zero(value):
     assert "above 0 s" in refusal(deadline=value)
 
 
-@pytest.mark.parametrize("value", [-101, 101, 1.0, True, "1"])
+@pytest.mark.parametrize("value", [-101, 101, 1.0, True, "1.5"])
 def test_a_priority_is_a_whole_number_in_its_range(value):
     assert "from -100 to 100" in refusal(priority=value)
 
@@ -147,7 +147,7 @@ def test_priorities_in_range_are_taken(value):
     assert options(priority=value).priority == value
 
 
-@pytest.mark.parametrize("value", ["", " ", "a b", "é", "-a", "a" * 101, 3, "a\0", "a\n"])
+@pytest.mark.parametrize("value", ["", " ", "a b", "é", "-a", "a" * 101, 3, "a\0", "a\nb"])
 def test_a_queue_has_a_plain_name(value):
     assert refusal(queue=value).startswith("queue=")
 

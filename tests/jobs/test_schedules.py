@@ -133,7 +133,7 @@ def test_a_module_that_is_loaded_anew_replaces_its_schedules():
         ({"cron": 5}, "cron", "pass a cron expression"),
         ({}, "every", "pass a cron expression"),
         ({"cron": "* * * * *", "every": QUARTER}, "cron", "not both"),
-        ({"every": "15 min"}, "every", "must be a timedelta or a number of seconds"),
+        ({"every": "1 month"}, "every", "use days for months"),
         ({"every": timedelta(milliseconds=10)}, "every", "must be from one second to ten years"),
         ({"every": timedelta(days=9999)}, "every", "a number of seconds, from 0 s to 3,660 days"),
         ({"every": QUARTER, "timezone": "Mars/Olympus"}, "timezone", "not found: use an IANA name"),

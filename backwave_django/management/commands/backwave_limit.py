@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from django.core.management.base import CommandError
 
 from backwave_django import monitor, operations
+from backwave_django.core.bounds import MAX_CAP
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.kinds import optional, whole
 from backwave_django.core.limits import queue_key
@@ -33,11 +34,9 @@ KEEP: Final = object()
 def limit(text: str) -> int | None:
     """Return a whole number, or ``None`` for the word ``none``, for argparse."""
     try:
-        return optional(whole(least=0))(text, "limit")
-    except InvalidOption:
-        raise ArgumentTypeError(
-            f"{text!r} is not a limit: use a whole number from 0, or none"
-        ) from None
+        return optional(whole(least=0, most=MAX_CAP))(text, "limit")
+    except InvalidOption as error:
+        raise ArgumentTypeError(f"{text!r} is not a limit: {error.hint}") from None
 
 
 def rate(text: str) -> Rate | None:
