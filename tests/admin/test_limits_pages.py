@@ -179,7 +179,7 @@ def test_window_is_set_and_forgotten(person):
         (LIMIT, {"number": "-1", "reason": "x"}, "greater than or equal to 0"),
         (LIMIT, {"rate": "fast", "reason": "x"}, "se starts and a period"),
         (WINDOW, {"window": "20:00-06:00", "reason": "x"}, "nd with a time zone"),
-        (ADD, {"key": "a", "rate": "1/week", "reason": "x"}, "se starts and a period"),
+        (ADD, {"key": "a", "rate": "1/month", "reason": "x"}, "se starts and a period"),
         (ADD, {"key": "", "number": "1", "reason": "x"}, "This field is required."),
         (ADD, {"key": "a", "reason": "x"}, "Enter a concurrency limit, a rate limit or both."),
         (ADD, {"key": "gateway", "number": "1", "reason": "x"}, "This key has a limit."),
