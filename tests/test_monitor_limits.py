@@ -75,14 +75,14 @@ def test_window_that_cannot_be_read_is_named_wherever_people_look():
     ],
 )
 def test_rate_that_cannot_be_read_is_named_wherever_people_look(key, name, option):
-    LimitFactory.create(key=key, limit=None, rate="10/week")
+    LimitFactory.create(key=key, limit=None, rate="10/month")
     ((code, text),) = reasons(JobFactory.create(limit_key="a"))
     assert code == "rate"
-    assert text.startswith(f"No job starts {name}. The rate “10/week” is not valid: ")
+    assert text.startswith(f"No job starts {name}. The rate “10/month” is not valid: ")
     (alert,) = [found for found in monitor.alerts(clock=T0) if found.code == "unreadable"]
     assert text.startswith(alert.text)
     assert f"backwave_limit {option} --rate RATE" in alert.remedy
-    assert "10/week" in monitor.limit_notes(monitor.limit_views([key], clock=T0)[key])[0]
+    assert "10/month" in monitor.limit_notes(monitor.limit_views([key], clock=T0)[key])[0]
 
 
 def test_job_under_a_used_up_rate_says_when_the_next_may_start():

@@ -200,7 +200,7 @@ def test_claim_that_has_not_ended_withholds_the_tokens_of_its_queue_alone(store:
 def test_rate_that_cannot_be_read_stops_its_own_queue_or_key(
     store: Store, key: str, starts: tuple[int, ...]
 ) -> None:
-    models.Limit.objects.create(key=key, rate="10/week", source="operator")
+    models.Limit.objects.create(key=key, rate="10/month", source="operator")
     store.enqueue([new_job(1), *jobs(2, 3, limit_key="a"), *jobs(4, 5, queue="mail")])
     answer = store.claim(claim_request("default", "mail"), now=T0)
     assert (numbers(answer.jobs), answer.next_due) == (starts, T0 + MINUTE)
