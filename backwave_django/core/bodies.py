@@ -36,6 +36,11 @@ class Bodies:
         self._suspicion = Suspicion(config.own_process, on_loop=config.on_loop)
         self.look_at: datetime | None = None
 
+    def configure(self, config: DriverConfig) -> None:
+        """Use the job types of ``config`` from now on."""
+        self._config = config
+        self._suspicion.configure(config.own_process, on_loop=config.on_loop)
+
     def begin(self, jobs: tuple[LeasedJob, ...], *, now: datetime) -> tuple[c.Execute, ...]:
         """Give each job to a slot, and some of them a process of their own."""
         if not jobs:

@@ -39,6 +39,12 @@ class Claiming:
             self._hinted[(hint.queue, hint.priority)] = None
         return bool(served)
 
+    def take_back(self, config: DriverConfig, *, reopen: bool) -> None:
+        """Claim by ``config`` from now on. The job that was claimed without it does not count."""
+        self._config = config
+        self._begun -= 1
+        self.open = reopen
+
     def size(self, free: int) -> int:
         """Return how many of ``free`` slots the next claims may fill."""
         size = min(free, self._config.max_claim_batch) if self.open else 0
@@ -66,9 +72,18 @@ class Claiming:
             for share in self._dispatcher.shares(size)
         )
 
+    def move_cursors(self, asked: ClaimRequest, answer: ClaimAnswer) -> None:
+        """Follow the cursors that a claim has moved.
+
+        Queues with weights get a claim each. One that served nothing must not undo another's turn.
+        """
+        if answer.key_cursor != asked.key_cursor:
+            self._key_cursor = answer.key_cursor
+        if answer.share_cursor != asked.share_cursor:
+            self._share_cursor = answer.share_cursor
+
     def answered(self, answer: ClaimAnswer, *, idle: bool, now: datetime) -> None:
         """Take in an answer; ``idle`` says that the pump holds nothing."""
-        self._key_cursor, self._share_cursor = answer.key_cursor, answer.share_cursor
         self._begun += len(answer.jobs)
         stop = self._config.stop
         nothing_due = answer.next_due is None or answer.next_due > now

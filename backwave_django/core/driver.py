@@ -71,6 +71,11 @@ class Driver:
         self._over = False
 
     @property
+    def config(self) -> DriverConfig:
+        """The settings and job types by which the next jobs are claimed and run."""
+        return self._config
+
+    @property
     def over(self) -> bool:
         """Whether ``Exit`` or ``Halt`` was issued."""
         return self._over
@@ -169,6 +174,7 @@ class Driver:
         # What the dead pumps of this host held is on its way back: it counts as due.
         disposing = self._in_flight.holds(c.Dispose) or self._upkeep.disposes()
         idle = self._held.empty() and not disposing
+        self._claiming.move_cursors(asked, answer)
         self._claiming.answered(answer, idle=idle, now=self._now)
         return self._bodies.begin(answer.jobs, now=self._now)
 
@@ -227,6 +233,8 @@ class Driver:
                 self._bodies.began(lease_id, now=self._now)
             case e.ProgressSaved(lease_id=lease_id, setbacks=setbacks):
                 self._bodies.recount(lease_id, setbacks=setbacks)
+            case e.JobTypeLoaded(config=config):
+                self._on_job_type_loaded(config)
             case e.DueHinted() | e.LanesHinted():
                 if self._claiming.hinted(event):
                     self._pacing.hinted(now=self._now)
@@ -234,6 +242,11 @@ class Driver:
                 self._contact.hinted(now=self._now)
             case _:
                 self._upkeep.first(c.Dispose(pumps=event.pumps))
+
+    def _on_job_type_loaded(self, config: DriverConfig) -> None:
+        self._config = config
+        self._bodies.configure(config)
+        self._claiming.take_back(config, reopen=not self.draining)
 
     def _drain(self) -> tuple[c.Command, ...]:
         if self.draining:

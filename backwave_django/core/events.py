@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from backwave_django.core.checkpoints import Setbacks
     from backwave_django.core.commands import Command
     from backwave_django.core.contract import ClaimAnswer, ReportAnswer, SweepAnswer
+    from backwave_django.core.groups import DriverConfig
     from backwave_django.core.leases import BeatAnswer
     from backwave_django.core.outcomes import Failure, Unroutable
     from backwave_django.core.schedule_answers import MintAnswer, SchedulesAnswer
@@ -194,6 +195,16 @@ class ProgressSaved:
     setbacks: Setbacks
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobTypeLoaded:
+    """A worker imported the type of a claimed job. ``config`` includes its options.
+
+    The job was claimed without them, so its ``AttemptReleased`` follows.
+    """
+
+    config: DriverConfig
+
+
 @dataclass(frozen=True, slots=True)
 class AttemptsEnded:
     """Several bodies have ended, in this order, before the driver was told of the first."""
@@ -301,7 +312,13 @@ AttemptReported: TypeAlias = (
 AttemptEnded: TypeAlias = AttemptReported | AttemptCommitted
 #: What a driver hears of from others than the store and the bodies' ends.
 News: TypeAlias = (
-    AttemptBegan | ProgressSaved | DueHinted | LanesHinted | CancelHinted | DeadPumpsFound
+    AttemptBegan
+    | ProgressSaved
+    | JobTypeLoaded
+    | DueHinted
+    | LanesHinted
+    | CancelHinted
+    | DeadPumpsFound
 )
 
 StoreAnswer: TypeAlias = (
@@ -344,7 +361,8 @@ def together(events: Iterable[Event]) -> list[Event]:
 
     All ends are one event, and so are all hints: what is to be done about each depends on the
     others, and an end must not wait while one hint after the other is followed. Progress comes
-    before the ends, because it decides what a failure means.
+    before the ends, because it decides what a failure means. A loaded job type does too, because
+    the next claim needs its options.
     """
     progress: list[Event] = []
     ends: list[AttemptEnded] = []
@@ -355,7 +373,7 @@ def together(events: Iterable[Event]) -> list[Event]:
             hints[event] = None
         elif isinstance(event, AttemptEnded):
             ends.append(event)
-        elif isinstance(event, ProgressSaved):
+        elif isinstance(event, ProgressSaved | JobTypeLoaded):
             progress.append(event)
         elif event not in rest:
             rest.append(event)

@@ -80,9 +80,13 @@ class Suspicion:
     """
 
     def __init__(self, declared: frozenset[str], *, on_loop: frozenset[str]) -> None:
+        self._types: dict[str, datetime] = {}
+        self.configure(declared, on_loop=on_loop)
+
+    def configure(self, declared: frozenset[str], *, on_loop: frozenset[str]) -> None:
+        """Use these job types from now on."""
         self._declared = declared
         self._on_loop = on_loop
-        self._types: dict[str, datetime] = {}
 
     def falls_on(self, wire_name: str, *, now: datetime) -> None:
         """Note that a job of this type crashed, or ignored its timeout."""

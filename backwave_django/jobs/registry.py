@@ -50,6 +50,11 @@ class Registry:
             else:
                 self._unnamed.append(job_type)
 
+    def add_alias(self, name: str, job_type: AnyJobType) -> None:
+        """Register a job type under one more name, such as a dotted path that leads to it."""
+        with self._lock:
+            self._by_name = {name: job_type, **self._by_name}
+
     def find(self, wire_name: str) -> AnyJobType | None:
         """Return the job type with this wire name or alias, or ``None``.
 

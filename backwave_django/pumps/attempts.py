@@ -7,7 +7,7 @@ exception.
 from __future__ import annotations
 
 from contextvars import Context
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING
@@ -28,6 +28,7 @@ from backwave_django.pumps.checkpoints import LeasedShelf
 from backwave_django.pumps.execution import Execution, failed, wrapped
 from backwave_django.pumps.failures import describe
 from backwave_django.pumps.joblog import JobLog, current_log
+from backwave_django.pumps.plans import config_with
 from backwave_django.pumps.retrying import decide, is_last
 from backwave_django.pumps.sessions.crowding import current_signals
 
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.checkpoints import Setbacks
+    from backwave_django.core.groups import DriverConfig
     from backwave_django.core.jobs import LeasedJob
     from backwave_django.jobs.registry import AnyJobType
     from backwave_django.pumps.activity import AttemptObserver
@@ -51,7 +53,7 @@ if TYPE_CHECKING:
 logger = SafeLogger("backwave.job")
 
 
-def _nobody(_event: e.ProgressSaved) -> None:
+def _nobody(_event: e.News) -> None:
     """Stand for a pump that does not count attempts."""
 
 
@@ -81,7 +83,14 @@ class Assignment:
     is_task: bool = False
     #: Makes the synchronous calls of one that does, once it has begun.
     errands: Errands | None = None
-    tell: Callable[[e.ProgressSaved], object] = _nobody
+    tell: Callable[[e.News], object] = _nobody
+    #: That of the pump when it claimed the job.
+    config: DriverConfig | None = None
+
+    @property
+    def has_unknown_type(self) -> bool:
+        """Whether the pump claimed the job without knowing the options of its type."""
+        return self.config is not None and self.job.wire_name not in (self.config.mints or ())
 
     def saved(self, setbacks: Setbacks | None) -> None:
         """Note that the body is about to commit a checkpoint.
@@ -142,6 +151,8 @@ class Attempts:
 
     def run(self, assignment: Assignment) -> e.AttemptEnded:
         """Run the body; return how it ended, and tell the observers. Raises nothing."""
+        if assignment.has_unknown_type and (ended := self._load_job_type(assignment)):
+            return ended
         event = None if assignment.began is None else self._run_apart(assignment, assignment.began)
         observers = self._observers
         if event is None:
@@ -150,6 +161,24 @@ class Attempts:
             observers = observers[1:]  # the process of the attempt has logged it
         self._tell_end(observers, assignment, event)
         return event
+
+    def _load_job_type(self, assignment: Assignment) -> e.AttemptEnded | None:
+        """Import the job's type. If the claim needed its options, release the job for a new one."""
+        job, known = assignment.job, assignment.config
+        assert known is not None, "see has_unknown_type"
+        started_at = self._clock.now()
+        try:
+            config = self._scopes.run(lambda _services: config_with(job.wire_name, known))
+        except BaseException as error:  # the module is the author's code
+            failure = self._failed(job, error, started_at=started_at)
+            self._tell_end(self._observers, assignment, failure)
+            return failure
+        if config is None:
+            return None
+        if self._new_errands is None:
+            config = replace(config, on_loop=frozenset())
+        assignment.tell(e.JobTypeLoaded(config=config))
+        return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
 
     def are_tasks(self, job: LeasedJob) -> bool:
         """Tell whether attempts of this job type run on the event loop, by ``arun``."""

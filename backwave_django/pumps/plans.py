@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.errors import ConfigurationError, JobTimedOut
 from backwave_django.core.groups import DriverConfig, StopRule
 from backwave_django.jobs.declared import declared
 from backwave_django.jobs.registry import registry
@@ -62,16 +62,39 @@ def driver_config(
         **group.values(),
         name=group.name,
         pump_id=pump_id,
-        retries=registry.retry_table(group.retry),
-        declared=declared(),
-        timeouts=registry.timeouts(),
-        final_timeouts=registry.final_timeouts(),
-        own_process=registry.own_process(),
-        on_loop=registry.on_loop(),
-        mints=dict(registry.known()),
         purges=purges,
         stop=stop,
+        **_job_type_tables(group),
     )
+
+
+def config_with(wire_name: str, config: DriverConfig) -> DriverConfig | None:
+    """Return a config with the options of a job type that ``config`` lacks, or ``None``.
+
+    A pump imports a task when it meets the first job of it. Raises what the module raises.
+    """
+    job_type = registry.find(wire_name)
+    if job_type is None or job_type.wire_name in registry.built_in:
+        return None
+    options = (job_type.retry, job_type.timeout, job_type.limit)
+    flags = (job_type.at_most_once, job_type.own_process, job_type.is_async)
+    if options == (None, None, None) and not any(flags) and job_type.retries(JobTimedOut):
+        return None  # The worker applies all other options itself.
+    registry.add_alias(wire_name, job_type)
+    return replace(config, **_job_type_tables(config))
+
+
+def _job_type_tables(group: GroupSettings) -> dict[str, Any]:
+    return {
+        # First, because other threads may declare types: the tables must cover each known name.
+        "mints": dict(registry.known()),
+        "retries": registry.retry_table(group.retry),
+        "declared": declared(),
+        "timeouts": registry.timeouts(),
+        "final_timeouts": registry.final_timeouts(),
+        "own_process": registry.own_process(),
+        "on_loop": registry.on_loop(),
+    }
 
 
 def drain_seconds(plan: NodePlan) -> float:

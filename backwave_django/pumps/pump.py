@@ -326,7 +326,9 @@ class _Loop:
             case e.Claimed() | e.StoreFaulted():
                 self._answered(command)
             case c.Execute():
-                self._workers.execute(command.jobs, own_process=command.own_process)
+                self._workers.execute(
+                    command.jobs, own_process=command.own_process, config=self._driver.config
+                )
             case c.Halt() | c.Exit():
                 self._pending.clear()
                 self._pump.end(command, exchange=self._exchange)

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.events import AttemptEnded
+    from backwave_django.core.groups import DriverConfig
     from backwave_django.core.jobs import LeasedJob
     from backwave_django.pumps.attempts import Attempts
     from backwave_django.pumps.event_loop.loops import EventLoops
@@ -96,18 +97,23 @@ class Workers:
         void = sum(1 for each in tuple(self._running.values()) if each.void)
         return void + len(self._replaced)
 
-    def execute(self, jobs: Sequence[LeasedJob], *, own_process: Collection[UUID] = ()) -> None:
+    def execute(
+        self, jobs: Sequence[LeasedJob], *, own_process: Collection[UUID], config: DriverConfig
+    ) -> None:
         """Give each job to a worker; each is answered by one event in the inbox.
 
         The leases in ``own_process`` are to have a process each, whose start is an event too.
+        ``config`` is the one by which the jobs were claimed.
         """
         tasks: list[Assignment] = []
         others: list[Assignment] = []
         for job in jobs:
-            assignment = Assignment(job, pump_id=self._pump_id, tell=self._inbox.slip)
+            assignment = Assignment(
+                job, pump_id=self._pump_id, tell=self._inbox.slip, config=config
+            )
             if own_process and job.lease_id in own_process:
                 assignment.began = partial(self._inbox.put, AttemptBegan(lease_id=job.lease_id))
-            else:
+            elif not assignment.has_unknown_type:
                 assignment.is_task = self._attempts.are_tasks(job)
             self._running[job.lease_id] = assignment
             (tasks if assignment.is_task else others).append(assignment)

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from backwave_django.core.bounds import MAX_KEYS_PER_CLAIM
 from backwave_django.core.contract import ClaimRequest, Store
 from backwave_django.core.jobs import NewJob
@@ -98,3 +100,18 @@ def test_share_whose_jobs_are_due_later_has_no_turn_yet(store: Store) -> None:
     answer = store.claim(claim_request(), now=T0)
     assert (numbers(answer.jobs), answer.next_due) == ((1, 2), T0 + MINUTE)
     assert numbers(store.claim(claim_request(), now=T0 + MINUTE + SECOND).jobs) == (3, 4)
+
+
+@pytest.mark.parametrize("beside", [{}, {"queue": "mail"}], ids=["same queue", "other queue"])
+def test_shares_take_turns_under_a_limit_while_another_share_moves_the_cursor(store, beside):
+    store.set_limit("api", number=1, actor=ACTOR, now=T0)
+    for first, share in ((1, "a"), (5, "b"), (9, "c")):
+        store.enqueue(jobs(first, first + 3, share=share, limit_key="api"))
+    store.enqueue(jobs(20, 40, share="z", **beside))
+    request, started = claim_request(limit=3, queues=("default", "mail")), []
+    for _ in range(4):
+        answer = store.claim(request, now=T0)
+        request = replace(request, share_cursor=answer.share_cursor)
+        started.append(min(numbers(answer.jobs)))
+        store.report([succeeded(job) for job in answer.jobs], now=T0)
+    assert started == [1, 5, 9, 2]

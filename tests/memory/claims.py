@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from backwave_django.core.contract import ClaimAnswer
 from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.limits import keys_of
+from backwave_django.core.limits import keys_of, own_key
 from backwave_django.core.rates import Rate
 from backwave_django.core.states import JobState
 from backwave_django.core.windows import stored_window
@@ -35,12 +35,14 @@ class _Room:
     running: Counter[str]
     caps: dict[str, Cap] = field(default_factory=dict)
 
-    def take(self, job: JobRow) -> bool:
+    def admits(self, job: JobRow) -> bool:
         keys = keys_of(job.new.queue, job.new.limit_key)
-        if any(self._is_full(key) for key in keys):
+        return not any(map(self._is_full, keys)) and self.next_token(*keys) <= self.now
+
+    def take(self, job: JobRow) -> bool:
+        if not self.admits(job):
             return False
-        if self.next_token(*keys) > self.now:
-            return False
+        keys = keys_of(job.new.queue, job.new.limit_key)
         self.running.update(keys)
         for key in keys:
             self._spend(key)
@@ -90,7 +92,7 @@ def claim(tables: Tables, request: ClaimRequest, *, now: datetime) -> ClaimAnswe
     for level, neighbours in groupby(due, key=lambda job: (job.new.queue, job.new.priority)):
         line, left = list(neighbours), request.limit - len(jobs)
         if _has_shares(tables, *level, now=now):
-            started = _in_turns(tables, line, room, left, cursor=request.share_cursor)
+            started = _in_turns(tables, line, room, left, request)
             share = started[-1].new.share if started else share
         else:
             started = list(islice(filter(room.take, line), left))
@@ -166,9 +168,9 @@ def _has_shares(tables: Tables, queue: str, priority: int, *, now: datetime) -> 
 
 
 def _in_turns(
-    tables: Tables, line: list[JobRow], room: _Room, limit: int, *, cursor: str
+    tables: Tables, line: list[JobRow], room: _Room, limit: int, request: ClaimRequest
 ) -> list[JobRow]:
-    """Start one job of each share in turn, from the share after the cursor on."""
+    """Start one job of each share in turn, from the share after the last one on."""
     lanes: dict[tuple[str, int, str, str | None], datetime] = {}
     for job in tables.by_state[JobState.SCHEDULED].values():
         lane = _lane(job)
@@ -180,7 +182,7 @@ def _in_turns(
         shares[share].sort(
             key=lambda job: (lanes[_lane(job)], job.new.limit_key, job.due_at, job.id)
         )
-    order = sorted(shares, key=lambda share: (share <= cursor, share))
+    order = _order_of_turns(tables, [job for job in line if room.admits(job)], request)
     turns = deque(filter(room.take, shares[share]) for share in order)
     started: list[JobRow] = []
     while turns and len(started) < limit:
@@ -188,7 +190,27 @@ def _in_turns(
         for job in islice(turn, 1):
             started.append(job)
             turns.append(turn)
+            tables.last_shares[request.pump_id, *_lane(job)[:2]] = job.new.share
+            tables.last_shares[request.pump_id, job.new.limit_key] = job.new.share
     return started
+
+
+def _order_of_turns(tables: Tables, line: list[JobRow], request: ClaimRequest) -> list[str]:
+    """Order the shares. Those that compete for a limit key take turns among themselves too."""
+    if not line:
+        return []
+
+    def after(last: str, shares: set[str]) -> list[str]:
+        return sorted(shares, key=lambda share: (share <= last, share))
+
+    last = tables.last_shares.get((request.pump_id, *_lane(line[0])[:2]), request.share_cursor)
+    order = after(last, {job.new.share for job in line})
+    for key in sorted({own_key(job.new.limit_key) or "" for job in line} - {""}):
+        if (request.pump_id, key) in tables.last_shares:
+            rivals = {job.new.share for job in line if job.new.limit_key == key}
+            turns = iter(after(tables.last_shares[request.pump_id, key], rivals))
+            order = [next(turns) if share in rivals else share for share in order]
+    return order
 
 
 def _lane(job: JobRow) -> tuple[str, int, str, str | None]:

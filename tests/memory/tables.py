@@ -70,6 +70,8 @@ class Tables:
     endings: list[OutcomeRow] = field(default_factory=list)
     held: set[UUID] = field(default_factory=set)
     #: Until when a pump leaves a job type, at a version, to others.
+    #: The share that a pump served last, by queue and priority, and by limit key.
+    last_shares: dict[tuple[object, ...], str] = field(default_factory=dict)
     left: dict[tuple[UUID, str, int], datetime] = field(default_factory=dict)
     held_schedules: set[str] = field(default_factory=set)
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from backwave_django.core.limits import own_key
 from backwave_django.store.claim.lanes import Cursors
 from backwave_django.store.claim.lease import candidates, lease_rows
 from backwave_django.store.claim.limited import (
@@ -31,6 +32,47 @@ if TYPE_CHECKING:
     from backwave_django.store.claim.lanes import Lane
     from backwave_django.store.claim.limited import Rooms
     from backwave_django.store.database.session import Session
+
+#: A forgotten turn only lets one share go first again.
+_MAX_REMEMBERED: Final = 10_000
+
+
+@dataclass(slots=True)
+class _LastServed:
+    """Which share each pump served last, in each queue and priority and under each limit key.
+
+    One cursor is not enough: if other shares move it, the first share behind it would get each
+    place that a limit frees.
+    """
+
+    shares: dict[tuple[object, ...], str] = field(default_factory=dict)
+
+    def order(self, pump_id: UUID, lines: dict[str, list[Lane]]) -> list[str]:
+        """Return the shares in the order of their turns."""
+        order = list(lines)
+        self._rotate(order, range(len(order)), (pump_id, *lines[order[0]][0][:2]))
+        rivals: dict[str, set[str]] = {}
+        for share, lanes in lines.items():
+            for key in filter(None, (own_key(lane.key) for lane in lanes)):
+                rivals.setdefault(key, set()).add(share)
+        for key in sorted(key for key, shares in rivals.items() if len(shares) > 1):
+            places = [place for place, share in enumerate(order) if share in rivals[key]]
+            self._rotate(order, places, (pump_id, key))
+        return order
+
+    def note(self, pump_id: UUID, served: Iterable[Lane]) -> None:
+        """Remember the lanes that have started a job, in this order."""
+        if len(self.shares) > _MAX_REMEMBERED:
+            self.shares.clear()
+        for lane in served:
+            self.shares[pump_id, *lane[:2]] = self.shares[pump_id, lane.key] = lane.share
+
+    def _rotate(self, order: list[str], places: Sequence[int], where: tuple[object, ...]) -> None:
+        last = self.shares.get(where)
+        if last is not None:
+            shares = sorted((order[p] for p in places), key=lambda share: (share <= last, share))
+            for place, share in zip(places, shares, strict=True):
+                order[place] = share
 
 
 def take_turns(
@@ -57,12 +99,15 @@ def take_turns(
     with session.executor.transaction():
         at_once = -(-limit // len(shares))
         turns = _Turns(session=session, request=request, rooms=rooms, now=now, at_once=at_once)
-        lines = {share: _in_order(share, found, now=now) for share, found in shares.items()}
+        last = session.memory(_LastServed)
+        order = last.order(request.pump_id, shares)
+        lines = {share: _in_order(share, shares[share], now=now) for share in order}
         turns.hold([line[0] for line in list(lines.values())[:limit]])
         picked = turns.take(lines, limit)
         take_tokens(session, turns.held, now=now)
         jobs = lease_rows(session, request, [job_id for job_id, _ in picked], now=now)
         served = [lane for _, lane in picked]
+        last.note(request.pump_id, served)
         keys = (lane.key for lane in reversed(served) if lane.key and not lane.share)
         share = served[-1].share if served else cursors.share
         return jobs, Cursors(next(keys, cursors.key), share)
