@@ -18,6 +18,7 @@ from backwave_django.admin.timeline import timeline
 from backwave_django.core.limits import own_key
 from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.observers import MARK
+from backwave_django.monitor.records import progress_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -85,6 +86,8 @@ class JobPage:
             "badge": cells.job_badge(job),
             "facts": tuple(self._facts(job, clock)),
             "lease_facts": tuple(self._lease_facts(clock)),
+            "progress": progress_of(job, lease=found.lease),
+            "is_moving": job.state in {"leased", "scheduled"} and job.due_at <= clock,
             "timeline": timeline(found, clock=clock),
             "attempts": [self._attempt(each, clock) for each in found.attempts],
             "created": cells.instant(job.created_at, now=clock),

@@ -65,6 +65,9 @@ MAX_HAND_BACK = timedelta(seconds=60)
 SLOT_GRACE = timedelta(seconds=5)
 #: Bodies are asked to stop this long before a drain runs out of patience.
 DRAIN_NOTICE = timedelta(seconds=2)
+#: How often a pump stores the progress of running jobs and asks for cancellations. A page that
+#: polls every second then shows progress within 2 s.
+NEWS_INTERVAL = timedelta(milliseconds=750)
 #: A drain whose last words meet a dead database still ends.
 EXIT_GRACE = timedelta(seconds=1)
 #: Web processes send one hint, then none for this long; pumps look once more after it.

@@ -58,9 +58,13 @@ class Release:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Heartbeat:
-    """Renew these leases. Answered by ``HeartbeatReturned``. The shell adds status and progress."""
+    """Renew these leases. Answered by ``HeartbeatReturned``. The shell adds status and progress.
+
+    Unless it ``renews``, the heartbeat only stores progress and asks for cancellations.
+    """
 
     leases: tuple[UUID, ...]
+    renews: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

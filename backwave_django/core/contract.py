@@ -127,7 +127,7 @@ class Store(Protocol):
         holds the lease or the job; nothing is applied and the outcome may be offered again.
 
         The output of an outcome becomes the job's, however the attempt ended; a success without
-        one removes an earlier one.
+        one removes an earlier one. Its progress always replaces the job's.
 
         A row that the database refuses as data is isolated: a success becomes
         ``dead_lettered`` (cause ``output``), anything else keeps its kind with cleaned detail.
@@ -191,6 +191,10 @@ class Store(Protocol):
         A lease that is gone, or owned by another pump, is ``lost``; one whose row is held by
         another transaction is ``busy``. Updates the registry row, and stores the progress and the
         last log lines of attempts whose leases it renewed.
+
+        Unless the beat ``renews``, it writes nothing but the progress and the lines of the listed
+        leases that the pump owns, and does not wait to do so. Every lease is ``busy`` then, and
+        none is ``unlisted``.
         """
 
     def recover(self, *, pump_id: UUID, held: Sequence[UUID], now: datetime) -> SweepAnswer:

@@ -199,7 +199,8 @@ class DriverConfig(GroupSettings):
     ``on_loop`` those whose functions are async.
     ``mints`` maps the wire names of the job types that this pump mints jobs of schedules for to the
     newest payload version of each; ``None``: it mints none. ``purges`` is false where everything is
-    kept for ever.
+    kept for ever. ``news_interval`` is how often the pump exchanges news of jobs that have been
+    running for that long; ``None``: only when it renews their leases.
     """
 
     pump_id: UUID
@@ -211,6 +212,7 @@ class DriverConfig(GroupSettings):
     on_loop: frozenset[str] = frozenset()
     mints: Mapping[str, int] | None = None
     purges: bool = True
+    news_interval: timedelta | None = None
     stop: StopRule = field(default_factory=StopRule)
 
     def timeout_of(self, job: LeasedJob) -> timedelta | None:

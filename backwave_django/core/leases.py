@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
@@ -107,6 +108,10 @@ class Progress:
     total: int | None
     message: str = ""
 
+    def encode(self) -> str:
+        """Return the text that a job keeps when its attempt has ended."""
+        return json.dumps([self.done, self.total, self.message])
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Beat:
@@ -119,6 +124,7 @@ class Beat:
     progress: tuple[Progress, ...] = ()
     #: Leases whose attempts have logged something new, each with its last lines.
     logs: tuple[tuple[UUID, str], ...] = ()
+    renews: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,6 +133,7 @@ class BeatAnswer:
 
     ``unlisted`` are leases that the database says this pump owns, and that it did not list.
     ``registered`` is false when the pump's registry row is gone and must be written anew.
+    ``stored`` is false when the progress and the log lines have to be sent again.
     """
 
     renewals: tuple[Renewal, ...]
@@ -134,3 +141,4 @@ class BeatAnswer:
     drain_requested: bool
     registered: bool
     clock: datetime
+    stored: bool = True

@@ -135,6 +135,8 @@ class Outcome(NamedTuple):
     failure: Failure | None = None
     unroutable: Unroutable | None = None
     log: str | None = None
+    #: The last progress of the attempt, encoded. It replaces the job's.
+    progress: str | None = None
 
     def __repr__(self) -> str:
         return (

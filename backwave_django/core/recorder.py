@@ -26,7 +26,7 @@ MOST_CHARS: Final = 1_000_000
 #: Texts that may contain a customer's data. The driver only passes them on.
 _PRIVATE: Final = frozenset(
     {"payload", "output", "tags", "about", "log", "message", "traceback", "trace"}
-    | {"limit_key", "key_cursor", "share", "share_cursor"}
+    | {"limit_key", "key_cursor", "share", "share_cursor", "progress"}
 )
 
 

@@ -203,7 +203,7 @@ class JobContext:
             raise Cancelled(reason)
 
     def progress(self, done: int, total: int | None = None, message: str = "") -> None:
-        """Report progress, which the admin shows after the next heartbeat of the pump."""
+        """Report progress, which handles and the admin see within a second, and after the end."""
         self._progress(done, total, message)
 
     def track(

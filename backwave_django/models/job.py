@@ -25,7 +25,8 @@ class Job(models.Model):
     failed; NULL: it did not. ``lost`` and ``crashed`` count deaths of its process in a row. The
     ``own_...`` columns hold for one job and go before what its type and the group say; NULL: not
     set. Jobs without a ``share`` have the empty one; those with one always have a ``limit_key``.
-    ``about`` names what the job is about, as ``jobs.about`` writes it.
+    ``about`` names what the job is about, as ``jobs.about`` writes it. ``progress`` is the last
+    one of the last attempt; the lease has that of a running attempt.
     """
 
     id = models.UUIDField(primary_key=True, editable=False)
@@ -51,6 +52,7 @@ class Job(models.Model):
     payload = models.TextField(_("payload"))
     payload_version = models.IntegerField(_("payload version"), default=1)
     output = models.TextField(_("output"), null=True)  # noqa: DJ001 - NULL is "returned nothing yet"
+    progress = models.TextField(_("progress"), null=True)  # noqa: DJ001 - NULL is "reported none"
     tags = ObjectField(_("tags"), default=dict)
     unique_key = models.CharField(_("unique key"), max_length=255, null=True)  # noqa: DJ001
     unique_live = models.CharField(max_length=255, null=True)  # noqa: DJ001

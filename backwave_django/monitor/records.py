@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import TYPE_CHECKING
 
 from backwave_django.core.outcomes import Failure, OutcomeKind
@@ -57,13 +58,20 @@ def _attempt(row: Outcome) -> PastAttempt:
     )
 
 
+def progress_of(job: Job, *, lease: Lease | None) -> JobProgress | None:
+    """Return the progress of the running attempt, or else the final progress of the last one."""
+    if lease is not None:
+        if lease.progress_done is None:
+            return None
+        return JobProgress(lease.progress_done, lease.progress_total, lease.progress_message or "")
+    try:
+        return JobProgress(*json.loads(job.progress)) if job.progress else None
+    except (ValueError, TypeError):  # somebody has edited the row
+        return None
+
+
 def record_of(job: Job, *, lease: Lease | None = None) -> JobRecord:
     """Return a row as a record. The ``lease`` knows the progress of a running job."""
-    progress = None
-    if lease is not None and lease.progress_done is not None:
-        progress = JobProgress(
-            lease.progress_done, lease.progress_total, lease.progress_message or ""
-        )
     return JobRecord(
         id=job.pk,
         wire_name=job.wire_name,
@@ -79,5 +87,5 @@ def record_of(job: Job, *, lease: Lease | None = None) -> JobRecord:
         terminal_at=job.terminal_at,
         tags=job.tags,
         output=job.output,
-        progress=progress,
+        progress=progress_of(job, lease=lease),
     )

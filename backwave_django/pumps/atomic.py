@@ -9,7 +9,7 @@ the pump reports it as of any other body. What follows from each answer is decid
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from django.db import connections, transaction
@@ -21,6 +21,7 @@ from backwave_django.core.outcomes import Outcome
 from backwave_django.core.signals import Cancelled
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.failures import describe
+from backwave_django.pumps.progress import ProgressBoard
 from backwave_django.store.database.faults import is_refused_data, is_transient, sqlstate
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ class Transactions:
     open_store: Callable[[], DatabaseStore]
     clock: Clock
     patience: timedelta | None
+    progress: ProgressBoard = field(default_factory=ProgressBoard)
 
     def run(
         self,
@@ -101,6 +103,7 @@ class Transactions:
         outcome = commits.after_body(ended, job=assignment.job, counts=assignment.counts, now=now)
         if not isinstance(outcome, Outcome):
             raise _Undone(outcome)
+        (outcome,) = self.progress.attach([outcome])
         try:
             row = store.report_inside(outcome, patience=self.patience, now=now)
         except StoreError as error:

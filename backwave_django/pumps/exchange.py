@@ -9,7 +9,7 @@ from backwave_django.core import commands as c
 from backwave_django.core import events as e
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import StoreBroken, StoreUnavailable, TurnFailed
-from backwave_django.core.leases import Beat, LeaseHealth
+from backwave_django.core.leases import Beat, LeaseHealth, PumpStatus
 from backwave_django.core.outcomes import Verdict
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.deaths import GONE
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.attempt_counts import AttemptCount
-    from backwave_django.core.leases import PumpInfo, PumpStatus
+    from backwave_django.core.leases import PumpInfo
     from backwave_django.pumps.clock import Clock
     from backwave_django.pumps.health import Vitals
     from backwave_django.pumps.progress import ProgressBoard
@@ -117,9 +117,10 @@ class Exchange:
     ) -> tuple[e.ReportReturned | e.StoreFaulted, e.Claimed | e.StoreFaulted | None]:
         """Carry a report and a claim; return what answers each, or one fault of both."""
         report, claim = turn.report, turn.claim
+        outcomes = self._progress.attach(report.outcomes)
         sent_at, now = self._clock.mark(), self._clock.now()
         try:
-            reported, claimed = self._store.turn(report.outcomes, claim.request, now=now)
+            reported, claimed = self._store.turn(outcomes, claim.request, now=now)
             self._heard(claimed, sent_at=sent_at)
         except TurnFailed as error:
             self._vitals.answered(report)
@@ -154,7 +155,7 @@ class Exchange:
                 claimed = store.claim(command.request, now=now)
                 return e.Claimed(answer=self._heard(claimed, sent_at=sent_at))
             case c.Report() | c.Release():
-                reported = store.report(command.outcomes, now=now)
+                reported = store.report(self._progress.attach(command.outcomes), now=now)
                 return e.ReportReturned(answer=self._heard(reported, sent_at=sent_at))
             case c.Heartbeat():
                 return self._beat(command, now=now, sent_at=sent_at)
@@ -197,23 +198,28 @@ class Exchange:
         return e.Minted(answer=self._heard(minted, sent_at=sent_at))
 
     def _beat(self, command: c.Heartbeat, *, now: datetime, sent_at: float) -> e.Event:
-        progress = self._progress.take()
         beat = Beat(
             pump_id=self._info.id,
             leases=command.leases,
             lease_duration=self._info.lease_duration,
-            status=self._status(),
-            progress=progress,
+            # The rates of a status count from the one before, so only ask for one that is stored.
+            status=self._status() if command.renews else PumpStatus(),
+            progress=self._progress.take(),
             logs=self._progress.take_logs(),
+            renews=command.renews,
         )
         try:
             answer = self._heard(self._store.heartbeat(beat, now=now), sent_at=sent_at)
             if not answer.registered:
                 self.register()
         except (StoreUnavailable, StoreBroken):
-            self._progress.put_back(progress)
+            self._progress.put_back(beat.progress, beat.logs)
             raise
-        self._count_attempts()
+        if not answer.stored:
+            self._progress.put_back(beat.progress, beat.logs)
+        if command.renews:
+            self._progress.keep_only(command.leases)
+            self._count_attempts()
         return e.HeartbeatReturned(answer=answer)
 
     def _count_attempts(self) -> None:

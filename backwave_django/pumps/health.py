@@ -94,7 +94,7 @@ class Vitals:
         if not self._faulted:
             return
         self._faulted.discard(type(command))
-        if isinstance(command, c.Heartbeat):
+        if isinstance(command, c.Heartbeat) and command.renews:
             if self._clean_since_beat:
                 self._faulted.clear()
             self._clean_since_beat = True

@@ -281,6 +281,7 @@ def make_attempts(
         scopes=Scopes(new_container=services.new_container, connections=connections),
         progress=progress,
         transactions=Transactions(
+            progress=progress,
             open_store=partial(default_store, config.database, config=config),
             clock=clock,
             patience=group.lease_duration / 6,

@@ -1,4 +1,4 @@
-"""How far running bodies say they are, until the next heartbeat takes it along."""
+"""The progress and the last log lines of running attempts, until their pump stores them."""
 
 from __future__ import annotations
 
@@ -8,11 +8,14 @@ from backwave_django.core.leases import Progress
 from backwave_django.core.texts import cleaned
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
     from uuid import UUID
 
+    from backwave_django.core.outcomes import Outcome
+
 MAX_MESSAGE_CHARS: Final = 200
-#: A heartbeat takes the log lines of this many attempts. The others wait for the next one.
+#: A heartbeat takes the progress and the log lines of this many attempts.
+#: The others wait for the next one.
 MOST_LOGS: Final = 100
 #: The columns hold no more, and a number that they refuse would fail the whole heartbeat.
 _LARGEST: Final = 2**63 - 1
@@ -24,10 +27,12 @@ class ProgressBoard:
     def __init__(self) -> None:
         self._notes: dict[UUID, Progress] = {}
         self._logs: dict[UUID, Sequence[str]] = {}
+        #: The last progress of each attempt, until its outcome is recorded.
+        self._last: dict[UUID, Progress] = {}
 
     def note(self, lease_id: UUID, done: int, total: int | None, message: str) -> None:
         """Replace what the body said before."""
-        self._notes[lease_id] = Progress(
+        self._last[lease_id] = self._notes[lease_id] = Progress(
             lease_id=lease_id,
             done=_storable(done),
             total=None if total is None else _storable(total),
@@ -37,16 +42,36 @@ class ProgressBoard:
     def take(self) -> tuple[Progress, ...]:
         """Return what is new since the last time."""
         taken = []
-        for lease_id in tuple(self._notes):
+        for lease_id in tuple(self._notes)[:MOST_LOGS]:
             note = self._notes.pop(lease_id, None)
             if note is not None:
                 taken.append(note)
         return tuple(taken)
 
-    def put_back(self, notes: Sequence[Progress]) -> None:
-        """Keep what a failed heartbeat did not deliver, unless the body has said more since."""
+    def put_back(self, notes: Sequence[Progress], logs: Sequence[tuple[UUID, str]]) -> None:
+        """Keep what a heartbeat did not deliver, unless the body has said more since."""
         for note in notes:
             self._notes.setdefault(note.lease_id, note)
+        for lease_id, lines in logs:
+            self._logs.setdefault(lease_id, [lines])
+
+    def last(self, lease_id: UUID) -> Progress | None:
+        """Return the last progress of an attempt, also after its end."""
+        return self._last.get(lease_id)
+
+    def attach(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
+        """Return the outcomes, each with the last progress of its attempt."""
+        if not self._last:
+            return outcomes
+        return [
+            each._replace(progress=note.encode()) if (note := self.last(each.lease_id)) else each
+            for each in outcomes
+        ]
+
+    def keep_only(self, leases: Iterable[UUID]) -> None:
+        """Drop the last progress of all other attempts."""
+        for lease_id in set(self._last).difference(leases):
+            self._last.pop(lease_id, None)
 
     def note_lines(self, lease_id: UUID, lines: Sequence[str]) -> None:
         """Replace the last log lines of an attempt."""
@@ -58,7 +83,7 @@ class ProgressBoard:
         return tuple((lease_id, "\n".join(lines)) for lease_id, lines in taken if lines)
 
     def forget(self, lease_id: UUID) -> None:
-        """Drop the last word of a body that ended."""
+        """Drop what a body that ended has left for the next heartbeat."""
         self._notes.pop(lease_id, None)
         if self._logs:
             self._logs.pop(lease_id, None)

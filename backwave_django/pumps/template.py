@@ -85,6 +85,8 @@ def serve(descriptor: int, *, plan: NodePlan, config: Config) -> None:
             telemetry.follow(said.get("span"))
             _limit_memory(assignment.job.wire_name)
             event = attempts.run(assignment)
+        if note := progress.last(assignment.job.lease_id):
+            line.tell(progress=(note.done, note.total, note.message))
         line.tell(event=event_fields(event))
 
     _Template(socket.socket(fileno=descriptor), run).serve()

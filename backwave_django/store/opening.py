@@ -87,6 +87,13 @@ class DjangoExecutor:
                 bound = [self.values.bound(each, reading.names) for each in parameters]
                 cursor.executemany(reading.named, bound)
 
+    def try_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> bool:
+        """Run one statement for each of ``parameters``, and wait as the project has set it up."""
+        self.execute_many(statement, parameters)
+        return True
+
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Call ``callback`` after the caller's transaction, or now if there is none."""
         wrapper = connections[self.using]

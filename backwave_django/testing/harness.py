@@ -167,7 +167,13 @@ class Harness:
             )
         self._is_running = True
         try:
-            return Round(store=self._store, clock=self._clock, queues=queues, run=run).run()
+            return Round(
+                store=self._store,
+                clock=self._clock,
+                queues=queues,
+                run=run,
+                progress=self._attempts.progress,
+            ).run()
         finally:
             self._is_running = False
 

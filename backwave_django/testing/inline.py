@@ -128,12 +128,15 @@ class InlineAttempts:
     def __init__(self, *, clock: VirtualClock, store: DatabaseStore) -> None:
         self._clock = clock
         self._errors = _Errors()
+        self.progress = ProgressBoard()
         self._attempts = Attempts(
             clock=clock,
             scopes=Scopes(new_container=services.new_container, connections=TestsConnections()),
-            progress=ProgressBoard(),
+            progress=self.progress,
             # Nobody else holds a lock here, and a patience would outlive the attempt.
-            transactions=Transactions(open_store=lambda: store, clock=clock, patience=None),
+            transactions=Transactions(
+                open_store=lambda: store, clock=clock, patience=None, progress=self.progress
+            ),
             middleware=load_middleware(get_config().middleware),
             activity=self._errors,
         )

@@ -20,7 +20,6 @@ from backwave_django.pumps.exchange import Exchange, Turn, merged
 from backwave_django.pumps.health import Vitals
 from backwave_django.pumps.identity import this_process
 from backwave_django.pumps.plans import driver_config
-from backwave_django.pumps.progress import ProgressBoard
 from backwave_django.pumps.tally import Tally
 
 if TYPE_CHECKING:
@@ -29,6 +28,7 @@ if TYPE_CHECKING:
 
     from backwave_django.conf import GroupSettings
     from backwave_django.core.jobs import LeasedJob
+    from backwave_django.pumps.progress import ProgressBoard
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock
 
@@ -53,20 +53,28 @@ class Round:
     """
 
     def __init__(
-        self, *, store: DatabaseStore, clock: VirtualClock, queues: tuple[str, ...], run: Run
+        self,
+        *,
+        store: DatabaseStore,
+        clock: VirtualClock,
+        queues: tuple[str, ...],
+        run: Run,
+        progress: ProgressBoard,
     ) -> None:
         group = replace(harness_group(), queues=queues)
         info = _info(group, clock=clock)
         config = driver_config(group, pump_id=info.id, stop=StopRule())
         # The driver does not run beside a job function here, so it cannot interrupt one.
-        self._driver = Driver(replace(config, timeout=None, timeouts={}), now=clock.now())
+        self._driver = Driver(
+            replace(config, timeout=None, timeouts={}, news_interval=None), now=clock.now()
+        )
         self._exchange = Exchange(
             store=store,
             clock=clock,
             info=info,
             vitals=Vitals(name="harness", clock=clock, heartbeat_interval=timedelta(days=1)),
             status=PumpStatus,
-            progress=ProgressBoard(),
+            progress=progress,
             tally=Tally(),
         )
         self._store = store

@@ -1,5 +1,7 @@
 """What an order sets off. Each body may run more than once and has its effect once."""
 
+import csv
+import io
 from datetime import timedelta
 
 from django.core.mail import EmailMessage
@@ -56,6 +58,17 @@ def send_receipt(order_id: int) -> None:
         to=[order.customer.email],
     ).send()
     Order.objects.filter(pk=order.pk).update(receipt_sent_at=timezone.now())
+
+
+@backwave.job("shop.export_orders", queue="default")
+def export_orders(ctx: backwave.JobContext = backwave.context()) -> str:
+    """Return the 500 newest orders as CSV, and report how far that is."""
+    file = io.StringIO()
+    rows = csv.writer(file)
+    rows.writerow(["number", "placed", "total"])
+    for order in ctx.track(Order.objects.order_by("-placed_at")[:500], message="orders"):
+        rows.writerow([order.number, order.placed_at.date(), order.total])
+    return file.getvalue()
 
 
 def order_of(order_id: int) -> Order:

@@ -35,6 +35,7 @@ _JOB = (
         "at_most_once",
         "max_attempts",
         "output",
+        "progress",
         "unroutable_since",
         "cause",
     ),

@@ -207,6 +207,28 @@ def test_progress_of_a_lease_that_was_not_listed_is_dropped(store: Store, observ
     assert observe().leases[uid(1)]["progress"] is None
 
 
+def test_beat_that_does_not_renew_only_exchanges_news(store: Store, observe: Observe) -> None:
+    store.register(pump_info(PUMP), now=T0)
+    store.enqueue([new_job(1), new_job(2), new_job(3)])
+    first, second, _unlisted = store.claim(claim_request(), now=T0).jobs
+    store.cancel([uid(2)], actor=ACTOR, now=T0)
+    before, leases = observe(), (first.lease_id, second.lease_id, uid(404))
+    answer = store.heartbeat(beat(*leases, renews=False), now=T0 + SECOND)
+    assert answer.renewals == tuple(Renewal(e, BUSY, e == second.lease_id) for e in leases)
+    assert (answer.unlisted, observe()) == ((), before)
+    progress = (Progress(lease_id=first.lease_id, done=3, total=None),)
+    assert store.heartbeat(beat(*leases, progress=progress, renews=False), now=T0 + SECOND).stored
+    assert observe().leases[uid(1)]["progress"] == (3, None, "")
+    assert expiries(observe()) == expiries(before)
+
+
+def test_progress_of_an_outcome_stays_with_the_job(store: Store, observe: Observe) -> None:
+    store.enqueue([new_job(1), new_job(2)])
+    first, second = store.claim(claim_request(), now=T0).jobs
+    store.report([succeeded(first)._replace(progress='[7, 7, ""]'), succeeded(second)], now=T0)
+    assert [observe().jobs[uid(number)]["progress"] for number in (1, 2)] == ['[7, 7, ""]', None]
+
+
 def test_retired_pump_says_why(store: Store, observe: Observe) -> None:
     for pump in (PUMP, OTHER_PUMP):
         store.register(pump_info(pump), now=T0)

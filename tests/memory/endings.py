@@ -64,6 +64,7 @@ def end_lease(
         )
     )
     tables.drop_lease(lease)
+    job.progress = None
     tables.move(job, ending.state, at=now, cause=ending.cause)
     job.spent += record.kind in SPENDING
     job.lost += record.kind is OutcomeKind.LAPSED

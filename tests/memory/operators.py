@@ -214,7 +214,7 @@ class Desk:
         job.pending_parents = born.pending
         job.lost = job.crashed = 0
         job.spent, job.due_at, job.deadline, job.unroutable_since = 0, self._now, None, None
-        job.output = None
+        job.output = job.progress = None
         return ActionResult.DONE, ""
 
     def _run_now(self, job: JobRow) -> tuple[ActionResult, str]:

@@ -46,6 +46,8 @@ def retire(tables: Tables, *, pump_id: UUID, problem: str, now: datetime) -> Non
 
 def heartbeat(tables: Tables, beat: Beat, *, now: datetime) -> BeatAnswer:
     """Renew leases and exchange news; see the contract."""
+    if not beat.renews:
+        return _exchange_news(tables, beat)
     renewals = tuple(_renew(tables, lease_id, beat, now=now) for lease_id in beat.leases)
     _note_progress(tables, beat, {row.lease_id for row in renewals if _is_renewed(row)})
     owned = [lease.id for lease in tables.leases.values() if lease.pump_id == beat.pump_id]
@@ -58,6 +60,22 @@ def heartbeat(tables: Tables, beat: Beat, *, now: datetime) -> BeatAnswer:
     return BeatAnswer(
         renewals=renewals,
         unlisted=tuple(lease_id for lease_id in owned if lease_id not in beat.leases),
+        drain_requested=pump is not None and pump.drain_requested,
+        registered=pump is not None,
+        clock=tables.clock(),
+    )
+
+
+def _exchange_news(tables: Tables, beat: Beat) -> BeatAnswer:
+    owned = {key: each for key, each in tables.leases.items() if each.pump_id == beat.pump_id}
+    _note_progress(tables, beat, {k for k in beat.leases if k in owned and not tables.is_held(k)})
+    pump = tables.pumps.get(beat.pump_id)
+    return BeatAnswer(
+        renewals=tuple(
+            Renewal(key, LeaseHealth.BUSY, key in owned and owned[key].cancel_requested)
+            for key in beat.leases
+        ),
+        unlisted=(),
         drain_requested=pump is not None and pump.drain_requested,
         registered=pump is not None,
         clock=tables.clock(),

@@ -66,6 +66,7 @@ def _apply(tables: Tables, outcome: Outcome, ended: list[UUID], *, now: datetime
         ended.append(job.id)
     if state is JobState.SUCCEEDED or outcome.output is not None:
         job.output = outcome.output
+    job.progress = outcome.progress
     if outcome.tags is not None:
         job.tags = json.dumps({**json.loads(job.tags), **json.loads(outcome.tags)})
     return Reported(outcome.lease_id, Verdict.APPLIED, state)

@@ -36,6 +36,7 @@ class JobRow:
     at_most_once: bool = False
     max_attempts: int | None = None
     output: str | None = None
+    progress: str | None = None
     unroutable_since: datetime | None = None
     cause: Cause | None = None
     pending_parents: int = 0

@@ -76,6 +76,7 @@ def _job(job: JobRow) -> Mapping[str, object]:
         "at_most_once": job.at_most_once,
         "max_attempts": job.max_attempts,
         "output": job.output,
+        "progress": job.progress,
         "unroutable_since": job.unroutable_since,
         "cause": job.cause,
         "pending_parents": job.pending_parents,

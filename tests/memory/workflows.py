@@ -136,7 +136,7 @@ class WorkflowDesk:
         job.pending_parents = born.pending
         job.lost = job.crashed = 0
         job.spent, job.due_at, job.deadline, job.unroutable_since = 0, due_at, None, None
-        job.output = None
+        job.output = job.progress = None
 
     def _restart(self, new_id: Callable[[], UUID]) -> WorkflowAnswer:
         tables = self._tables

@@ -226,7 +226,7 @@ def test_progress_can_be_read_while_the_job_runs():
         BEGUN.wait(30)
         seen = until(lambda: handle.refresh().progress)
         GO.set()
-    assert (seen, handle.refresh().progress) == ((3, 10, "packing"), None)
+    assert (seen, handle.refresh().progress) == ((3, 10, "packing"), seen)
 
 
 def test_a_body_knows_whether_its_lease_lasts():

@@ -200,6 +200,7 @@ class Node:
             timeouts=self.timeouts,
             on_loop=frozenset(self.world.plan.on_loop),
             mints=dict.fromkeys(group.knows, 1),
+            news_interval=timedelta(seconds=self.world.plan.heartbeat / 2),
         )
 
     # The clock

@@ -181,7 +181,12 @@ class Trip:
 
     def _beat(self, command: c.Heartbeat) -> Any:
         store, info = self._world.store, self._info
-        beat = Beat(pump_id=info.id, leases=command.leases, lease_duration=info.lease_duration)
+        beat = Beat(
+            pump_id=info.id,
+            leases=command.leases,
+            lease_duration=info.lease_duration,
+            renews=command.renews,
+        )
         answer = store.heartbeat(beat, now=self._now)
         if not answer.registered:
             store.register(info, now=self._now)

@@ -4,7 +4,7 @@ import pytest
 from django.db import transaction
 
 from backwave_django.core.leases import LeaseHealth, Progress, PumpStatus
-from backwave_django.models import Lease, Pump
+from backwave_django.models import Job, Lease, Pump
 from backwave_django.store import PumpStore
 from tests.builders import ACTOR, MINUTE, PUMP, T0, beat, claim_request, new_job, pump_info
 
@@ -44,3 +44,17 @@ def test_drain_is_heard_with_the_next_beat(store: PumpStore) -> None:
     assert not store.heartbeat(beat(), now=T0).drain_requested
     assert store.request_drain(PUMP, actor=ACTOR, now=T0)
     assert store.heartbeat(beat(), now=T0).drain_requested
+
+
+@pytest.mark.vendor("sqlite")
+def test_news_on_sqlite_do_not_wait_for_a_job_that_is_writing(store: PumpStore) -> None:
+    store.enqueue([new_job(1)])
+    (job,) = store.claim(claim_request(), now=T0).jobs
+    progress = (Progress(lease_id=job.lease_id, done=1, total=2),)
+    with transaction.atomic():
+        Job.objects.update(priority=1)
+        assert store.heartbeat(beat(job.lease_id, renews=False), now=T0).stored
+        assert not store.heartbeat(
+            beat(job.lease_id, progress=progress, renews=False), now=T0
+        ).stored
+    assert store.heartbeat(beat(job.lease_id, progress=progress, renews=False), now=T0).stored

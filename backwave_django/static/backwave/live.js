@@ -8,10 +8,11 @@
   "use strict";
   const EVERY = 10_000;
   const LONGEST = 120_000;
-  let wait = EVERY;
+  let wait;
   let timer;
 
   const region = () => document.querySelector("[data-bw-live]");
+  const every = () => Number(region()?.dataset.bwEvery) || EVERY;
 
   const isSelected = (part) =>
     !document.getSelection().isCollapsed && document.getSelection().containsNode(part, true);
@@ -57,7 +58,7 @@
           part.replaceWith(document.importNode(fresh, true));
           fill(document.querySelectorAll("#bw-title"), page);
         }
-        wait = EVERY;
+        wait = every();
       } catch {
         wait = Math.min(wait * 2, LONGEST); // the server or the network is away
       }
@@ -66,6 +67,7 @@
   };
 
   if (!region()) return;
+  wait = every();
   timer = setTimeout(refresh, wait);
   document.addEventListener("visibilitychange", () => {
     if (document.hidden || timer === undefined) return;

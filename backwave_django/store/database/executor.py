@@ -58,6 +58,11 @@ class Executor(Protocol):
     ) -> None:
         """Run one statement for each of ``parameters``, in few round trips."""
 
+    def try_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> bool:
+        """Like ``execute_many``, but may return false instead of waiting for another writer."""
+
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Call ``callback`` once what was written is visible to others; never if it is not."""
 
@@ -95,6 +100,19 @@ class OwnConnection(ABC):
         """Close the connection; the next statement opens a new one."""
         self._inside = False
         self._after.clear()
+
+    @abstractmethod
+    def execute_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> None:
+        """Run one statement for each of ``parameters``."""
+
+    def try_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> bool:
+        """Run one statement for each of ``parameters``: writers do not wait for each other."""
+        self.execute_many(statement, parameters)
+        return True
 
     def close(self) -> None:
         """Close the connection."""

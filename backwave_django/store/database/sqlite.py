@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 R = TypeVar("R", bound=tuple[Any, ...])
 
 _PLAIN = frozenset({str, int, float, bool, type(None)})
+_TRY_MILLISECONDS = 100
 
 
 class SqliteValues(Values):
@@ -121,6 +122,25 @@ class SqlitePump(OwnConnection):
             reading = statement.on(self.database)
             bound = [self.values.bound(each, reading.names) for each in parameters]
             self._open().executemany(reading.colons, bound)
+
+    def try_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> bool:
+        """Run one statement for each of ``parameters``, unless the write lock stays taken.
+
+        A job may hold that lock for a long time, and its pump has other things to do.
+        """
+        self.command(f"PRAGMA busy_timeout = {_TRY_MILLISECONDS}")
+        try:
+            with self.transaction():
+                self.execute_many(statement, parameters)
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:
+                raise
+            return False
+        finally:
+            self.command(f"PRAGMA busy_timeout = {int(self._patience * 1000)}")
+        return True
 
     def drop(self) -> None:
         """Close the connection; the next statement opens a new one."""

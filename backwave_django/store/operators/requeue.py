@@ -55,7 +55,7 @@ _BRING_BACK: Final = Statement(
     """
 UPDATE {job} SET state = %(state)s, spent = 0, lost = 0, crashed = 0, due_at = %(due)s,
   deadline = NULL, cause = NULL, terminal_at = NULL, unroutable_since = NULL, output = NULL,
-  pending_parents = %(pending)s, unique_live = unique_key WHERE id = %(job)s
+  progress = NULL, pending_parents = %(pending)s, unique_live = unique_key WHERE id = %(job)s
 """
 )
 _REOPEN: Final = Statement(

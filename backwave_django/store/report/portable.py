@@ -66,7 +66,7 @@ UPDATE {job} SET state = %(state)s, cause = %(cause)s, spent = spent + %(spends)
   due_at = COALESCE(%(next_due)s, due_at), terminal_at = %(terminal_at)s,
   unique_live = CASE WHEN %(terminal_at)s IS NULL THEN unique_live ELSE NULL END,
   output = CASE WHEN %(state)s = 'succeeded' THEN %(output)s ELSE COALESCE(%(output)s, output) END,
-  tags = {json:tags}, unroutable_since = %(unroutable_since)s,
+  progress = %(progress)s, tags = {json:tags}, unroutable_since = %(unroutable_since)s,
   fingerprint = CASE WHEN %(kind)s IN {failing} THEN COALESCE(NULLIF(%(fingerprint)s, ''), %(kind)s)
     WHEN %(kind)s = 'released' THEN fingerprint END,
   failed_at = CASE WHEN %(kind)s IN {failing} THEN %(now)s
@@ -139,6 +139,7 @@ def _change(outcome: Outcome, held: Held, *, fence: Fence, now: datetime) -> dic
         "spends": int(outcome.spends),
         "terminal_at": now if over else None,
         "output": outcome.output,
+        "progress": outcome.progress,
         "tags": _united(held.tags, outcome.tags),
         "unroutable_since": (
             since if fence.keeps_clock else unroutable_since(outcome.kind, since, now=now)

@@ -44,9 +44,10 @@ WITH input AS MATERIALIZED (
   SELECT * FROM unnest(%(lease_ids)s::uuid[], %(kinds)s::text[], %(states)s::text[],
     %(causes)s::text[], %(due)s::timestamptz[], %(outputs)s::text[], %(tags)s::text[],
     %(started)s::timestamptz[], %(finished)s::timestamptz[], %(error_classes)s::text[],
-    %(messages)s::text[], %(tracebacks)s::text[], %(fingerprints)s::text[], %(logs)s::text[])
+    %(messages)s::text[], %(tracebacks)s::text[], %(fingerprints)s::text[], %(logs)s::text[],
+    %(progress)s::text[])
     WITH ORDINALITY AS i(lease_id, kind, state, cause, due_at, output, tags, started_at,
-      finished_at, error_class, message, traceback, fingerprint, log, ord)),
+      finished_at, error_class, message, traceback, fingerprint, log, progress, ord)),
 -- Nothing is applied in part: these are the leases that can be had at once,
 held AS MATERIALIZED (
   SELECT h.id, h.job_id FROM (SELECT i.lease_id FROM input i ORDER BY i.lease_id) o
@@ -90,7 +91,7 @@ applied AS (
     unique_live = CASE WHEN v.ended THEN NULL ELSE j.unique_live END,
     output = CASE WHEN v.final = 'succeeded' THEN v.output ELSE COALESCE(v.output, j.output) END,
     tags = CASE WHEN v.tags IS NULL THEN j.tags ELSE j.tags || v.tags::jsonb END,
-    unroutable_since = v.unroutable_since,
+    progress = v.progress, unroutable_since = v.unroutable_since,
     fingerprint = CASE WHEN v.kind IN {failing} THEN COALESCE(NULLIF(v.fingerprint, ''), v.kind)
       WHEN v.kind = 'released' THEN j.fingerprint END,
     failed_at = CASE WHEN v.kind IN {failing} THEN %(now)s
@@ -164,6 +165,7 @@ def report_query(outcomes: Sequence[Outcome], *, fence: Fence, now: datetime) ->
         "tracebacks": tracebacks,
         "fingerprints": fingerprints,
         "logs": _column([outcome.log for outcome in outcomes]),
+        "progress": _column([outcome.progress for outcome in outcomes]),
         "lapsed_by": fence.lapsed_by,
         "keeps_clock": fence.keeps_clock,
         "now": now,

@@ -13,7 +13,7 @@ from backwave_django.core.texts import cleaned
 from backwave_django.store.database.statements import Id, Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Iterator, Mapping
     from datetime import datetime
     from uuid import UUID
 
@@ -88,17 +88,15 @@ _MESSAGE_CHARS: Final = 200
 
 def heartbeat(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
     """Renew the listed leases and exchange news; see ``Store.heartbeat``."""
+    if not beat.renews:
+        return _exchange_news(session, beat)
     parameters = _parameters(beat, now=now)
     renewed, _seen, owned, (news,) = session.executor.fetch_all(
         (RENEW, parameters), (SEEN, parameters), (OWNED, parameters), (NEWS, parameters)
     )
     kept = {lease.id for lease in renewed}
-    session.executor.execute_many(
-        _PROGRESS, [_line(each, beat) for each in beat.progress if each.lease_id in kept]
-    )
-    session.executor.execute_many(
-        _LOG, [{"lease": lease, "log": cleaned(log)} for lease, log in beat.logs if lease in kept]
-    )
+    for statement, rows in _reports(beat, among=kept):
+        session.executor.execute_many(statement, rows)
     requests = {lease.id: lease.cancel_requested for lease in owned}
     return BeatAnswer(
         renewals=tuple(_renewal(lease, requests, renewed=kept) for lease in beat.leases),
@@ -106,6 +104,35 @@ def heartbeat(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
         drain_requested=bool(news.drain_requested),
         registered=news.drain_requested is not None,
         clock=session.clock_of(news.clock),
+    )
+
+
+def _exchange_news(session: Session, beat: Beat) -> BeatAnswer:
+    """Read which jobs are to stop, and store reports. Without reports, nothing is written."""
+    executor, pump = session.executor, {"pump": beat.pump_id}
+    requests = dict(executor.fetch(OWNED, pump))
+    (news,) = executor.fetch(NEWS, pump)
+    reports = _reports(beat, among=requests.keys() & beat.leases)
+    return BeatAnswer(
+        renewals=tuple(
+            Renewal(lease, LeaseHealth.BUSY, requests.get(lease, False)) for lease in beat.leases
+        ),
+        unlisted=(),
+        drain_requested=bool(news.drain_requested),
+        registered=news.drain_requested is not None,
+        clock=session.clock_of(news.clock),
+        stored=all(executor.try_many(statement, rows) for statement, rows in reports if rows),
+    )
+
+
+def _reports(
+    beat: Beat, *, among: Collection[UUID]
+) -> Iterator[tuple[Statement[Any], list[dict[str, object]]]]:
+    """Yield the statements that store progress and log lines, each with its rows."""
+    yield _PROGRESS, [_line(each, beat) for each in beat.progress if each.lease_id in among]
+    yield (
+        _LOG,
+        [{"lease": lease, "log": cleaned(log)} for lease, log in beat.logs if lease in among],
     )
 
 

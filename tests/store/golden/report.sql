@@ -2,9 +2,10 @@ WITH input AS MATERIALIZED (
   SELECT * FROM unnest(%(lease_ids)s::uuid[], %(kinds)s::text[], %(states)s::text[],
     %(causes)s::text[], %(due)s::timestamptz[], %(outputs)s::text[], %(tags)s::text[],
     %(started)s::timestamptz[], %(finished)s::timestamptz[], %(error_classes)s::text[],
-    %(messages)s::text[], %(tracebacks)s::text[], %(fingerprints)s::text[], %(logs)s::text[])
+    %(messages)s::text[], %(tracebacks)s::text[], %(fingerprints)s::text[], %(logs)s::text[],
+    %(progress)s::text[])
     WITH ORDINALITY AS i(lease_id, kind, state, cause, due_at, output, tags, started_at,
-      finished_at, error_class, message, traceback, fingerprint, log, ord)),
+      finished_at, error_class, message, traceback, fingerprint, log, progress, ord)),
 held AS MATERIALIZED (
   SELECT h.id, h.job_id FROM (SELECT i.lease_id FROM input i ORDER BY i.lease_id) o
   CROSS JOIN LATERAL (
@@ -45,7 +46,7 @@ applied AS (
     unique_live = CASE WHEN v.ended THEN NULL ELSE j.unique_live END,
     output = CASE WHEN v.final = 'succeeded' THEN v.output ELSE COALESCE(v.output, j.output) END,
     tags = CASE WHEN v.tags IS NULL THEN j.tags ELSE j.tags || v.tags::jsonb END,
-    unroutable_since = v.unroutable_since,
+    progress = v.progress, unroutable_since = v.unroutable_since,
     fingerprint = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'lapsed', 'output_refused', 'timed_out', 'undecodable', 'unroutable') THEN COALESCE(NULLIF(v.fingerprint, ''), v.kind)
       WHEN v.kind = 'released' THEN j.fingerprint END,
     failed_at = CASE WHEN v.kind IN ('crashed', 'failed', 'gave_up', 'lapsed', 'output_refused', 'timed_out', 'undecodable', 'unroutable') THEN %(now)s
