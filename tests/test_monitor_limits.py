@@ -64,14 +64,14 @@ def test_window_that_cannot_be_read_is_named_wherever_people_look():
     assert (view.window, view.opens_at) == ("00:00-00:01 Nowhere/Else", T0 + MINUTE)
     (alert,) = [found for found in monitor.alerts(clock=T0) if found.code == "unreadable"]
     assert text.startswith(alert.text)
-    assert "backwave_window 'default' WINDOW" in alert.remedy
+    assert "backwave_window default WINDOW" in alert.remedy
 
 
 @pytest.mark.parametrize(
     ("key", "name", "option"),
     [
-        ("queue:default", "in queue default", "--queue 'default'"),
-        ("a", "under key a", "--key 'a'"),
+        ("queue:default", "in queue default", "--queue default"),
+        ("a", "under key a", "--key a"),
     ],
 )
 def test_rate_that_cannot_be_read_is_named_wherever_people_look(key, name, option):
