@@ -12,7 +12,6 @@ import atexit
 import contextlib
 import importlib.util
 import os
-import pwd
 import secrets
 import shutil
 import signal
@@ -65,8 +64,12 @@ class _Account:
 
     @classmethod
     def current(cls) -> "_Account":
+        if os.name != "posix":
+            raise PostgresUnavailable("The private PostgreSQL needs Linux or macOS. Use SQLite.")
         if os.geteuid() != 0:
             return cls(uid=None, gid=None)
+        import pwd  # noqa: PLC0415 - Windows has none
+
         nobody = pwd.getpwnam("nobody")
         return cls(uid=nobody.pw_uid, gid=nobody.pw_gid)
 

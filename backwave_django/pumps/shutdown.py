@@ -20,7 +20,8 @@ if TYPE_CHECKING:
 
 logger = SafeLogger("backwave.pump")
 
-SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+#: On Windows, a program can only send Ctrl-Break to another: its SIGTERM cannot be caught.
+SIGNALS: Final = (signal.SIGINT, getattr(signal, "SIGBREAK", signal.SIGTERM))
 
 DRAINED: Final = 0
 HALTED: Final = 3

@@ -1,6 +1,7 @@
 """The same with Django's own decorator: a task is a job like the others."""
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import django
 from django.conf import settings
@@ -11,7 +12,7 @@ import backwave_django as backwave
 from testproject.shop.jobs import SOON, about_order, order_of
 from testproject.shop.models import Invoice
 
-if django.VERSION >= (6, 0):
+if TYPE_CHECKING or django.VERSION >= (6, 0):
     from django.tasks import task
 else:
     from django_tasks import task
@@ -36,5 +37,5 @@ def _write(path: Path, text: str) -> None:
     # Renaming puts the file there whole or not at all, whenever the process dies.
     path.parent.mkdir(parents=True, exist_ok=True)
     draft = path.with_suffix(".part")
-    draft.write_text(text)
+    draft.write_text(text, encoding="utf-8")
     draft.replace(path)

@@ -3,12 +3,11 @@
 import os
 import shlex
 import shutil
-import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +15,8 @@ from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from testproject.devpostgres import PostgresUnavailable, PrivatePostgres
+from testproject.shop.children import MANAGE, ask_to_stop, interrupt_on_signals, start_command
 
-MANAGE = Path(__file__).resolve().parents[3] / "manage.py"
 USER, PASSWORD = "admin", "demo"  # for a server that listens on the loopback address only
 CHILD_SECONDS = 60
 
@@ -56,8 +55,7 @@ class Command(BaseCommand):
 
     def handle(self, *_args: Any, **options: Any) -> None:
         """Go through the demo; a step that fails ends it with that step's exit code."""
-        for ending in {signal.SIGTERM, getattr(signal, "SIGHUP", signal.SIGTERM)}:
-            signal.signal(ending, signal.default_int_handler)
+        interrupt_on_signals()
         if options["keep"] and options["postgres"]:
             raise CommandError(
                 "--keep goes with SQLite: the private PostgreSQL does not outlive it"
@@ -85,6 +83,8 @@ class Command(BaseCommand):
         if options["postgres"]:
             self._say("The private PostgreSQL ends with the demo. To log in to the admin, append")
             self._say("  --serve")
+        elif os.name == "nt":  # its shells have different ways to set a variable
+            self._say("To log in to the admin, append --keep --serve")
         else:
             self._say("To log in to the admin, append --serve, or run")
             self._say(f"  {_serve_line(environ, options['port'])}")
@@ -117,7 +117,7 @@ class Command(BaseCommand):
 def _database(place: Path, *, postgres: bool) -> Iterator[str]:
     """The demo's ``DATABASE_URL``, while its database is there."""
     if not postgres:
-        yield f"sqlite:///{place / 'db.sqlite3'}"
+        yield f"sqlite:///{(place / 'db.sqlite3').as_posix()}"
         return
     with PrivatePostgres() as server:
         yield server.create_database("shop")
@@ -147,14 +147,15 @@ def _environ(url: str, place: Path) -> dict[str, str]:
 
 def _manage(environ: dict[str, str], *arguments: str) -> None:
     """Run one of the shop's commands; ``CommandError`` with its exit code when it fails."""
-    child = subprocess.Popen(  # noqa: S603 - this project's own commands
-        [sys.executable, str(MANAGE), *arguments], env=environ, start_new_session=True
-    )
+    child = start_command(*arguments, env=environ, start_new_session=True)
     try:
-        code = child.wait()
+        # In steps, because Ctrl-C does not interrupt a wait on Windows.
+        while (code := child.poll()) is None:
+            with suppress(subprocess.TimeoutExpired):
+                child.wait(timeout=0.5)
     except KeyboardInterrupt:
         # The child has a session of its own, because pumps end immediately at a second signal.
-        child.terminate()
+        ask_to_stop(child)
         child.wait(timeout=CHILD_SECONDS)
         raise
     if code:

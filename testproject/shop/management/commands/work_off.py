@@ -1,8 +1,6 @@
 """``work_off``: import orders beside a pump, wait until every job has ended, and sum up."""
 
-import signal
 import subprocess
-import sys
 from pathlib import Path
 from time import perf_counter
 from typing import Any
@@ -12,9 +10,9 @@ from django.core.management import call_command
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from backwave_django.models import Job
+from testproject.shop.children import ask_to_stop, interrupt_on_signals, start_command
 from testproject.shop.tally import Tally, database_name, dead_letters, effects
 
-MANAGE = Path(__file__).resolve().parents[3] / "manage.py"
 LOOK_EVERY_SECONDS = 0.5
 LINE_EVERY_SECONDS = 5.0
 DRAIN_SECONDS = 45
@@ -40,16 +38,14 @@ class Command(BaseCommand):
 
     def handle(self, *_args: Any, **options: Any) -> None:
         """Run, watch, stop, tell."""
-        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        interrupt_on_signals()
         log = settings.VAR_DIR / "pumps.log"
         command = ["runpumps"]
         if options["processes"] > 1:
             command += ["--processes", str(options["processes"])]
         began = perf_counter()
         with log.open("wb") as output:
-            pumps = subprocess.Popen(  # noqa: S603 - this project's own command
-                [sys.executable, str(MANAGE), *command], stdout=output, stderr=output
-            )
+            pumps = start_command(*command, stdout=output, stderr=output)
             try:
                 self._import(options["orders"], pumps, until=began + options["within"])
                 self._watch(pumps, began=began, within=options["within"])
@@ -127,8 +123,8 @@ def _ends_within(process: subprocess.Popen[bytes], seconds: float) -> bool:
 
 def _stop(pumps: subprocess.Popen[bytes]) -> int:
     """Let the pumps drain and return their exit code; kill them if they do not end."""
-    if pumps.poll() is None:
-        pumps.terminate()
+    if pumps.poll() is None and not ask_to_stop(pumps):
+        return 0  # the exit code is that of the kill, and says nothing about the pumps
     if not _ends_within(pumps, DRAIN_SECONDS):
         pumps.kill()
     return pumps.wait()
