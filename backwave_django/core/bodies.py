@@ -27,7 +27,7 @@ class Bodies:
     """What the driver does to bodies that run, and when it has to look at them again.
 
     ``look_at`` lies at or before the next time-out or slot replacement; it may be early, which
-    costs one look.
+    costs one look. ``news_at`` is the same for the next exchange of news.
     """
 
     def __init__(self, *, holdings: HeldLeases, config: DriverConfig) -> None:
@@ -35,6 +35,7 @@ class Bodies:
         self._config = config
         self._suspicion = Suspicion(config.own_process, on_loop=config.on_loop)
         self.look_at: datetime | None = None
+        self.news_at: datetime | None = None
 
     def configure(self, config: DriverConfig) -> None:
         """Use the job types of ``config`` from now on."""
@@ -45,6 +46,8 @@ class Bodies:
         """Give each job to a slot, and some of them a process of their own."""
         if not jobs:
             return ()
+        if self.news_at is None and self._config.news_interval is not None:
+            self.news_at = now + self._config.news_interval
         apart = []
         for job in jobs:
             attempt = self._held.running[job.lease_id] = Attempt(job, now)
@@ -145,9 +148,27 @@ class Bodies:
             self._look_by(attempt.replace_at)
         return tuple(commands)
 
+    def news(self, *, now: datetime) -> tuple[c.Heartbeat, ...]:
+        """Return an exchange of news, if one is due. Short jobs never cause one."""
+        every = self._config.news_interval
+        if every is None or self.news_at is None or now < self.news_at:
+            return ()
+        oldest = next(self._held.live(), None)
+        if oldest is None:
+            self.news_at = None
+            return ()
+        # A start in the future says that the clock was set back.
+        if oldest.started_at <= now < oldest.started_at + every:
+            self.news_at = oldest.started_at + every
+            return ()
+        self.news_at = now + every
+        leases = tuple(attempt.job.lease_id for attempt in self._held.live())
+        return (c.Heartbeat(leases=leases, renews=False),)
+
     def shift(self, delta: timedelta) -> None:
         """Follow a clock that was set back."""
         self.look_at = self.look_at and self.look_at + delta
+        self.news_at = self.news_at and self.news_at + delta
         for attempt in self._held.running.values():
             attempt.timeout_at = attempt.timeout_at and attempt.timeout_at + delta
             attempt.replace_at = attempt.replace_at and attempt.replace_at + delta

@@ -195,9 +195,10 @@ class Driver:
             self._pacing.ask(now=self._now)
 
     def _beaten(self, answer: BeatAnswer) -> tuple[c.Command, ...]:
-        self._in_flight.answered(c.Heartbeat)
+        asked = self._in_flight.answered(c.Heartbeat)
         self._contact.answered(now=self._now)
-        self._contact.beaten(clock=answer.clock, now=self._now)
+        if asked.renews:
+            self._contact.beaten(clock=answer.clock, now=self._now)
         self._contact.recover = self._contact.recover or bool(answer.unlisted)
         commands: tuple[c.Command, ...] = ()
         for renewal in answer.renewals:
@@ -331,8 +332,7 @@ class Driver:
             return
         yield self._now if self._contact.recover or self._upkeep.pending() else self._upkeep.look_at
         yield self._contact.beat_at
-        if self._busy_retry.at is not None:
-            yield self._busy_retry.at
+        yield from filter(None, (self._bodies.news_at, self._busy_retry.at))
         if self._can_claim():
             yield self._pacing.poll_at
             if self._pacing.echo_at is not None:
@@ -380,7 +380,8 @@ class Driver:
         if not isinstance(event, e.StoreAnswer):
             self._upkeep.resume()
         chore = self._upkeep.take(may_expire=self._contact.may_expire(now=self._now))
-        return self._in_flight.issue((*report, *self._claims(report), *chore))
+        news = self._bodies.news(now=self._now)
+        return self._in_flight.issue((*report, *self._claims(report), *chore, *news))
 
     def _flush_due(self, event: e.Event) -> bool:
         """Tell whether the buffered outcomes go now, or wait for others."""

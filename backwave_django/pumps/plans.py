@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
+from backwave_django.core.bounds import NEWS_INTERVAL
 from backwave_django.core.errors import ConfigurationError, JobTimedOut
 from backwave_django.core.groups import DriverConfig, StopRule
 from backwave_django.jobs.declared import declared
@@ -63,6 +64,7 @@ def driver_config(
         name=group.name,
         pump_id=pump_id,
         purges=purges,
+        news_interval=NEWS_INTERVAL,
         stop=stop,
         **_job_type_tables(group),
     )
