@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.event_loop.families import is_in_job_task
 from backwave_django.pumps.forks import end_if_forked
 from backwave_django.store.database.connecting import log_fallback
 
@@ -156,10 +157,13 @@ class Errands(Executor):
             await ThreadSensitiveContext(executor=self).__aenter__()  # type: ignore[no-untyped-call]  # asgiref's
 
     def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Make a call after those before it. Raises ``RuntimeError`` when the job has ended."""
+        """Make a call after those before it. Raises ``RuntimeError`` when the job has ended.
+
+        A library's task may still make calls then.
+        """
         future: Future[T] = Future()
         with self._lock:
-            if self._is_over:
+            if self._is_over and is_in_job_task():
                 raise RuntimeError("the job has ended and cannot make more calls")
             self._calls.put((future, partial(call, *args, **kwargs)))
             is_served, self._is_served = self._is_served, True

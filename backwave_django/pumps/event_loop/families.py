@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from contextvars import Context, ContextVar
+import sys
+import sysconfig
+from contextvars import Context, ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, Final
 
+from backwave_django.jobs.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.activity import fields_of
 
@@ -20,6 +23,8 @@ logger = SafeLogger("backwave.job")
 
 #: How long tasks may take to end that a job function has left behind.
 _STRAY_SECONDS: Final = 2.0
+#: Where code is that nobody wrote for a job.
+LIBRARY_PATHS: Final = tuple(sysconfig.get_paths()[key] for key in ("stdlib", "purelib", "platlib"))
 
 
 class Family:
@@ -81,6 +86,11 @@ async def end_strays() -> None:
         await family.end()
 
 
+def is_in_job_task() -> bool:
+    """Tell whether the running task belongs to an attempt, and not to a library."""
+    return _family.get() is not None
+
+
 def make_task(
     loop: asyncio.AbstractEventLoop,
     coroutine: Any,
@@ -91,10 +101,32 @@ def make_task(
 ) -> asyncio.Task[Any]:
     """Make a task that belongs to the attempt which starts it. For ``loop.set_task_factory``.
 
-    A task with an empty context of its own belongs to nobody, and may outlive the attempt.
+    A task with an empty context of its own belongs to nobody, and may outlive the attempt. So may a
+    task that a library starts, such as a pool's or a cache's, because other jobs may need it.
     """
-    task = asyncio.Task(coroutine, loop=loop, context=context, **options)
     family = _family.get() if context is None else context.get(_family)
+    if family is not None and _is_started_by_library(family.job):
+        family = None
+        if context is None:
+            context = copy_context()
+            context.run(_family.set, None)
+    task = asyncio.Task(coroutine, loop=loop, context=context, **options)
     if family is not None:
         family.add(task)
     return task
+
+
+def _is_started_by_library(job: LeasedJob) -> bool:
+    """Tell whether the code that called asyncio is installed, and not in the job's own package."""
+    frame = sys._getframe(2)  # noqa: SLF001 - documented
+    while frame.f_back is not None and _package_of(frame.f_globals.get("__name__")) == "asyncio":
+        frame = frame.f_back
+    if not frame.f_code.co_filename.startswith(LIBRARY_PATHS):
+        return False
+    job_type = registry.declared(job.wire_name)
+    own = (_package_of(__name__), job_type and _package_of(job_type.module))
+    return _package_of(frame.f_globals.get("__name__")) not in own
+
+
+def _package_of(module: object) -> str:
+    return str(module).partition(".")[0]

@@ -6,7 +6,6 @@ import asyncio
 import logging
 import selectors
 import sys
-import sysconfig
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -18,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 from django.db import connections
 
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.event_loop.families import Family, make_task
+from backwave_django.pumps.event_loop.families import LIBRARY_PATHS, Family, make_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -35,8 +34,7 @@ _BLOCKED_SECONDS: Final = 1.0
 #: For ``asyncio.to_thread`` and name look-ups. Python's default is 4 more than there are cores.
 _CALL_THREADS: Final = 32
 _END_SECONDS: Final = 2.0
-#: Where code is that nobody wrote for a job, and what runs while no job does anything.
-_LIBRARIES: Final = tuple(sysconfig.get_paths()[name] for name in ("stdlib", "purelib", "platlib"))
+#: What runs while no job does anything.
 _MACHINERY: Final = (str(Path(asyncio.__file__).parent), selectors.__file__)
 
 
@@ -189,5 +187,5 @@ def _place(stack: Sequence[FrameSummary]) -> FrameSummary | None:
     """Return the innermost line of a project's own code, or of a library if there is none."""
     begin = max((i for i, frame in enumerate(stack) if frame.filename == __file__), default=-1)
     inside = [f for f in stack[begin + 1 :] if not f.filename.startswith(_MACHINERY)]
-    own = [frame for frame in inside if not frame.filename.startswith(_LIBRARIES)]
+    own = [frame for frame in inside if not frame.filename.startswith(LIBRARY_PATHS)]
     return next(reversed(own or inside), None)

@@ -1,0 +1,50 @@
+"""Connections of threads that job functions start. Django closes only those of requests."""
+
+from __future__ import annotations
+
+import os
+import threading
+import weakref
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from django.db import connections
+from django.db.backends.signals import connection_created
+
+from backwave_django.pumps.sessions.connections import this_thread
+
+if TYPE_CHECKING:
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
+
+class _Opened(set["BaseDatabaseWrapper"]):
+    """The connections of one thread. Python frees this set when the thread ends."""
+
+
+_local: Final = threading.local()
+
+
+def close_with_threads() -> None:
+    """Close each connection that is opened from now on when its thread ends.
+
+    Without this, it keeps its place in Django's pool for ever.
+    """
+    connection_created.connect(_watch)
+
+
+def _watch(*, connection: BaseDatabaseWrapper, **_: object) -> None:
+    if this_thread.lend is not None or threading.current_thread() is threading.main_thread():
+        return
+    if connection not in connections.all(initialized_only=True):
+        return  # The code that made it by hand closes it.
+    opened = vars(_local).setdefault("opened", _Opened())
+    if connection not in opened:
+        opened.add(connection)
+        weakref.finalize(opened, _close, connection, os.getpid()).atexit = False
+
+
+def _close(connection: BaseDatabaseWrapper, process: int) -> None:
+    # A fork frees the values of all other threads, whose sessions its parent still uses.
+    if os.getpid() == process and not connection.allow_thread_sharing:
+        with suppress(Exception):
+            connection.close()
