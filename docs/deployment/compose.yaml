@@ -4,12 +4,14 @@ x-shop: &shop
   build: .
   environment:
     DATABASE_URL: postgres://shop:${PASSWORD:?}@postgres/shop
-  restart: on-failure
+  # Unlike on-failure, this also starts a container again after a reboot.
+  restart: unless-stopped
 
 services:
   migrate:
     <<: *shop
     command: python manage.py migrate
+    restart: on-failure
     depends_on:
       postgres: {condition: service_healthy}
 
@@ -33,6 +35,7 @@ services:
 
   postgres:
     image: postgres:17
+    restart: unless-stopped
     environment:
       POSTGRES_USER: shop
       POSTGRES_PASSWORD: ${PASSWORD:?}

@@ -45,5 +45,7 @@ spec:
       metadata:
         serverAddress: http://prometheus.monitoring:9090
         query: max(backwave_slots_wanted{group="default"})
+        # By default, a missing metric counts as 0 and scales the pods down. This keeps them.
+        ignoreNullValues: "false"
         # The slots of one pod: POOL_SIZE × PUMPS.
         threshold: "20"

@@ -60,3 +60,10 @@ def test_pods_are_scaled_by_their_slots():
     (trigger,) = scaled["spec"]["triggers"]
     assert int(trigger["metadata"]["threshold"]) == DEFAULTS.pool_size * DEFAULTS.pumps
     assert "backwave_slots_wanted{" in trigger["metadata"]["query"]
+    assert trigger["metadata"]["ignoreNullValues"] == "false"
+
+
+def test_containers_come_back_after_a_reboot():
+    services = yaml.safe_load((FILES / "compose.yaml").read_text())["services"]
+    assert services.pop("migrate")["restart"] == "on-failure"
+    assert {service["restart"] for service in services.values()} == {"unless-stopped"}
