@@ -99,7 +99,7 @@ TASKS = {"default": {"BACKEND": "backwave_django.tasks.BackwaveBackend"}}
 if django.VERSION < (6, 0):
     INSTALLED_APPS.append("django_tasks")
 
-BACKWAVE = {
+BACKWAVE: dict[str, Any] = {
     "GROUPS": {
         "default": {"QUEUES": ["critical", "default", "mail"], "POOL_SIZE": 8},
         "bulk": {"QUEUES": {"imports": 6, "reports": 1}, "POOL_SIZE": 4},

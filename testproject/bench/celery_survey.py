@@ -49,8 +49,9 @@ def is_task(decorator: ast.expr) -> bool:
     called = decorator.func if isinstance(decorator, ast.Call) else decorator
     if isinstance(called, ast.Name):
         return called.id == "shared_task"
-    of_app = isinstance(called, ast.Attribute) and called.attr == "task"
-    return of_app and isinstance(called.value, ast.Name) and called.value.id in APPS
+    if not isinstance(called, ast.Attribute) or called.attr != "task":
+        return False
+    return isinstance(called.value, ast.Name) and called.value.id in APPS
 
 
 def constants(module: ast.Module) -> dict[str, ast.expr]:

@@ -29,7 +29,7 @@ def memory_mib(pid: int) -> float:
     """Resident memory of a process and its descendants."""
     root = psutil.Process(pid)
     family = (root, *root.children(recursive=True))
-    return sum(process.memory_info().rss for process in family) / 2**20
+    return sum(int(process.memory_info().rss) for process in family) / 2**20
 
 
 def server_pid() -> int | None:

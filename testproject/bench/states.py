@@ -55,7 +55,7 @@ def _copies(bench: Bench, rows: int, **values: str) -> None:
     bench.contestant.enqueue("noop", 0)
     template = Job.objects.order_by("-id").values_list("pk", flat=True)[0]
     values = {"id": _ID[connection.vendor], **values}
-    names = [field.column for field in Job._meta.concrete_fields]
+    names = [str(field.column) for field in Job._meta.concrete_fields]
     chosen = ", ".join(values.get(name, f't."{name}"') for name in names)
     listed = ", ".join(f'"{name}"' for name in names)
     written = template if connection.vendor == "postgresql" else template.hex

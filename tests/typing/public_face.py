@@ -214,7 +214,7 @@ def options_are_typed() -> None:
 
     send_receipt.options(delay=5, timeout=0.5, retry=backwave.Retry(), max_attempts=1)
 
-    send_receipt.options(delay="5")  # type: ignore[arg-type]  # refused: no duration
+    send_receipt.options(delay=[5])  # type: ignore[arg-type]  # refused: no duration
     send_receipt.options(dely=timedelta(1))  # type: ignore[call-arg]  # refused: no such option
     backwave.job(queue=3)  # type: ignore[call-overload]  # refused: a queue is a name
 

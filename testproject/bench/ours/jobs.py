@@ -1,5 +1,7 @@
 """The measured job types of backwave_django itself."""
 
+from typing import Any
+
 import backwave_django as backwave
 from testproject.bench import bodies
 
@@ -30,7 +32,7 @@ def tenant_of(number: int) -> str:
 NOOP_IN_TURNS = backwave.job("bench.noop_in_turns", queue="bench", share=tenant_of)(bodies.noop)
 SLEEP_IN_TURNS = backwave.job("bench.sleep_in_turns", queue="bench", share=tenant_of)(bodies.sleep)
 
-TYPES: dict[str, backwave.JobType[[int], object]] = {
+TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "noop": NOOP,
     "noop_in_turns": NOOP_IN_TURNS,
     "sleep": SLEEP,
