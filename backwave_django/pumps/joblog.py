@@ -5,17 +5,21 @@ have the job's fields on records, name ``JobFilter`` in a handler's filters::
 
     "filters": {"job": {"()": "backwave_django.pumps.joblog.JobFilter"}}
 
-Nothing here adds handlers, changes levels or touches records.
+Nothing here adds handlers, changes levels or touches records. Where a project has set no level,
+its ``INFO`` lines are made for the attempt alone, and no handler sees them.
 """
 
 from __future__ import annotations
 
 import logging
+import sys
 from contextvars import ContextVar
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 from backwave_django.core.texts import cleaned
+from backwave_django.jobs.registry import registry
 from backwave_django.pumps.activity import FIELDS, fields_of
 from backwave_django.pumps.failures import cut
 
@@ -65,6 +69,17 @@ class JobLog:
         self._last = (*self._last[1 - _LAST_LINES :], line)
         self._board.note_lines(self._job.lease_id, self._last)
 
+    def wants_info_of(self, logger: logging.Logger) -> bool:
+        """Return whether to keep the ``INFO`` lines of a logger that would drop them by default.
+
+        Libraries are left out, because their lines may have secrets, such as the URL of a request.
+        """
+        if logger.disabled or logger.manager.disable >= logging.INFO or _has_level(logger):
+            return False
+        package, job_type = logger.name.partition(".")[0], registry.declared(self._job.wire_name)
+        is_the_jobs = job_type is not None and job_type.module.partition(".")[0] == package
+        return is_the_jobs or not _is_library(package)
+
     def fields(self) -> Mapping[str, object]:
         """Return the fields for structured logging of each line."""
         return fields_of(self._job, pump=self._pump)
@@ -75,6 +90,21 @@ class JobLog:
             return None
         untold = [f"... {self._untold:,} more lines ..."] if self._untold else []
         return cut("\n".join([*self._lines, *untold]), most=MAX_LOG_CHARS)
+
+
+def _has_level(logger: logging.Logger) -> bool:
+    """Return whether the project has chosen a level for a logger. ``WARNING`` is the default."""
+    if logger.parent is None:
+        return logger.level != logging.WARNING
+    return logger.level != logging.NOTSET or _has_level(logger.parent)
+
+
+@lru_cache(maxsize=1_000)
+def _is_library(package: str) -> bool:
+    file = getattr(sys.modules.get(package), "__file__", None)
+    places = [file] if file else getattr(sys.modules.get(package), "__path__", ())
+    installed = any("site-packages" in each or "dist-packages" in each for each in places)
+    return installed or package in sys.stdlib_module_names or package == "backwave"
 
 
 current_log: Final[ContextVar[JobLog | None]] = ContextVar("backwave_job_log", default=None)
@@ -112,3 +142,24 @@ def keep_log_lines() -> None:
     make = logging.getLogRecordFactory()
     if not isinstance(make, _KeepingFactory):
         logging.setLogRecordFactory(_KeepingFactory(make))
+    _enable_info_in_jobs()
+
+
+@lru_cache(maxsize=1)
+def _enable_info_in_jobs() -> None:
+    """Wrap two methods of all loggers, once: ``logging`` has no level for one context only."""
+    is_enabled, handle = logging.Logger.isEnabledFor, logging.Logger.handle
+
+    def is_wanted(logger: logging.Logger, level: int) -> bool:
+        log = current_log.get() if logging.INFO <= level < logging.WARNING else None
+        return log is not None and log.wants_info_of(logger)
+
+    def is_enabled_or_wanted(self: logging.Logger, level: int) -> bool:
+        return is_enabled(self, level) or is_wanted(self, level)
+
+    def handle_unless_only_wanted(self: logging.Logger, record: logging.LogRecord) -> None:
+        if not (record.levelno and is_wanted(self, record.levelno)):
+            handle(self, record)
+
+    logging.Logger.isEnabledFor = is_enabled_or_wanted  # type: ignore[method-assign]
+    logging.Logger.handle = handle_unless_only_wanted  # type: ignore[method-assign]

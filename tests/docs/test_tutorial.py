@@ -2,11 +2,14 @@
 
 import os
 import re
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import closing
 from pathlib import Path
 
+import django
 import pytest
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -76,3 +79,29 @@ def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path) -> None:
     assert "Schedule notes.nightly: created" in output
     assert "\n5\n" in output
     assert "(backwave.W" not in output
+
+
+def test_steps_of_the_readme_give_no_warning_and_keep_info_lines(tmp_path: Path) -> None:
+    settings, tasks = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.S)[:2]
+    apps = '*INSTALLED_APPS, "orders"'
+    if django.VERSION < (6, 0):
+        apps, tasks = f'{apps}, "django_tasks"', tasks.replace("django.tasks", "django_tasks")
+    environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    start = "python -m django startproject shop . && python manage.py startapp orders"
+    run(start, place=tmp_path, environ=environ)
+    with (tmp_path / "shop" / "settings.py").open("a") as file:
+        file.write(settings.replace("...", apps))
+    body = 'logging.getLogger(__name__).info("sent %s", order_id)'
+    (tmp_path / "orders" / "tasks.py").write_text("import logging\n" + tasks.replace("...", body))
+    steps = (
+        "migrate",
+        "shell -c 'from orders.tasks import send_receipt; send_receipt.enqueue(7)'",
+        "runpumps --drain",
+        "check --deploy --tag backwave",
+    )
+    said = run(" && ".join(f"python manage.py {e}" for e in steps), place=tmp_path, environ=environ)
+    assert "warning" not in said.lower()
+    assert "sent 7" not in said
+    with closing(sqlite3.connect(tmp_path / "db.sqlite3")) as database:
+        ((log,),) = database.execute("SELECT log FROM backwave_outcome")
+    assert log.endswith("INFO orders.tasks: sent 7")

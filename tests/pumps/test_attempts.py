@@ -271,6 +271,24 @@ def test_tags_and_log_lines_ride_with_a_failure(bench):
     assert ended.log.endswith("WARNING shop: packing now")
 
 
+@backwave.job("attempts.chatty")
+def chatty() -> None:
+    for name in (__name__, "billing", "billing.muted", "pytest.client"):
+        logging.getLogger(name).info("hello")
+    logging.getLogger("billing").debug("detail")
+
+
+def test_info_lines_of_the_project_are_kept_and_reach_no_handler(bench, caplog):
+    keep_log_lines()
+    caplog.set_level(logging.ERROR, "billing.muted")
+    caplog.set_level(logging.WARNING)
+    caplog.handler.setLevel(logging.NOTSET)
+    lines = bench.run(chatty).log.splitlines()
+    assert [line.split()[2] for line in lines] == [f"{__name__}:", "billing:"]
+    assert "hello" not in caplog.text
+    assert not logging.getLogger("billing").isEnabledFor(logging.INFO)
+
+
 def test_a_failure_is_logged_once_and_as_an_error_when_it_is_final(bench, caplog):
     bench.run(signals, "retry")
     bench.run(signals, "retry", spent=2)
