@@ -57,7 +57,7 @@ STATES: Final = {
 }
 
 #: Conditions whose values never tell whose jobs were meant.
-_IMPERSONAL: Final = frozenset({"state", "type", "queue", "error", "since", "until"})
+_IMPERSONAL: Final = frozenset({"state", "type", "queue", "error", "timing", "since", "until"})
 
 
 def states_meant(action: str, asked: JobState | None) -> frozenset[JobState]:
@@ -126,7 +126,7 @@ def on_jobs(
     from ``job_ids`` then. Several jobs have one entry in the operator log, which counts their
     results and keeps ``chosen``, the conditions that they were chosen by. Raises ``InvalidOption``.
     """
-    _check_reason(actor, required=action == "delete")
+    _check_reason(actor)
     if action == "move":
         options = _read_move(**options)
     store = default_store()
@@ -189,9 +189,9 @@ def _entry_of(
 
 
 def pause(queue: str, *, until: datetime | None = None, actor: Actor, now: datetime) -> None:
-    """Pause ``queue`` until then, or until it is resumed. Needs a reason."""
+    """Pause ``queue`` until then, or until it is resumed."""
     queue = _read_queue(queue)
-    _check_reason(actor, required=True)
+    _check_reason(actor)
     until = None if until is None else checked_instant("until", until)
     if until is not None and until <= now:
         raise InvalidOption("until", until.isoformat(), "must be in the future")
@@ -199,9 +199,9 @@ def pause(queue: str, *, until: datetime | None = None, actor: Actor, now: datet
 
 
 def resume(queue: str, *, actor: Actor, now: datetime) -> None:
-    """Resume a paused queue. Needs a reason."""
+    """Resume a paused queue."""
     queue = _read_queue(queue, stored=Queue.objects.filter(pk=queue, paused=True))
-    _check_reason(actor, required=True)
+    _check_reason(actor)
     default_store().resume(queue, actor=actor, now=now)
 
 
@@ -210,10 +210,10 @@ def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChan
 
     ``key`` is ``queue_key(name)`` for a queue, a limit key, or a pattern like ``tenant:*``. A
     value that is not given does not change. ``None`` removes the operators' limit: the declared
-    one applies again, if any. Needs a reason.
+    one applies again, if any.
     """
     key = _read_key(key, undo=all(value is None for value in change.values()))
-    _check_reason(actor, required=True)
+    _check_reason(actor)
     default_store().set_limit(key, actor=actor, now=now, **change)
 
 
@@ -224,43 +224,43 @@ def open_queue(queue: str, window: str | None, *, actor: Actor, now: datetime) -
     """
     own = Queue.objects.filter(pk=queue, window__isnull=False)
     queue = _read_queue(queue, stored=own if window is None else None)
-    _check_reason(actor, required=True)
+    _check_reason(actor)
     default_store().set_window(queue, window, actor=actor, now=now)
 
 
 def drain(pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
     """Request a pump to shut down gracefully; return false when it is not running."""
-    _check_reason(actor, required=True)
+    _check_reason(actor)
     return default_store().request_drain(pump_id, actor=actor, now=now)
 
 
 def pause_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
-    """Pause a schedule until it is resumed. Needs a reason."""
-    _check_reason(actor, required=True)
+    """Pause a schedule until it is resumed."""
+    _check_reason(actor)
     return default_store().pause_schedule(name, actor=actor, now=now)
 
 
 def resume_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
-    """Resume a paused schedule from now on. Needs a reason."""
-    _check_reason(actor, required=True)
+    """Resume a paused schedule from now on."""
+    _check_reason(actor)
     return default_store().resume_schedule(name, actor=actor, now=now)
 
 
 def trigger_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Enqueue one job of a schedule, due now. The next runs do not change."""
-    _check_reason(actor, required=False)
+    _check_reason(actor)
     return default_store().trigger_schedule(name, actor=actor, now=now)
 
 
 def save_schedule(spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Create or change a schedule that code does not declare."""
-    _check_reason(actor, required=False)
+    _check_reason(actor)
     return default_store().save_schedule(spec, actor=actor, now=now)
 
 
 def delete_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Delete a schedule that code does not declare, or that is retired. Its jobs remain."""
-    _check_reason(actor, required=False)
+    _check_reason(actor)
     return default_store().delete_schedule(name, actor=actor, now=now)
 
 
@@ -270,7 +270,7 @@ def acknowledge_failure(key: str, *, actor: Actor, now: datetime) -> bool:
     ``key`` is that of a ``monitor.FailureRow``, and the actor's reason a note for others. Both hold
     until the failure comes back.
     """
-    _check_reason(actor, required=False)
+    _check_reason(actor)
     alias = get_config().database
     with transaction.atomic(using=alias):
         known = {"acknowledged_at": now, "acknowledged_by": actor.name, "note": actor.reason}
@@ -300,7 +300,7 @@ def run_job_type(
     The operator log names the job, but not its arguments. Raises ``UnknownJobType`` if the job type
     does not exist or is not ``schedulable``, and what ``enqueue`` raises.
     """
-    _check_reason(actor, required=False)
+    _check_reason(actor)
     job_type = registry.open_to_people(wire_name)
     alias = get_config().database
     with transaction.atomic(using=alias):
@@ -322,17 +322,22 @@ def run_job_type(
 
 def purge(*, now: datetime) -> int:
     """Delete all rows past their retention, in batches, and return their number."""
-    store, total = default_store(), 0
+    return sum(purge_steps(now=now))
+
+
+def purge_steps(*, now: datetime) -> Iterator[int]:
+    """Purge one batch each time that the number of its rows is asked for."""
+    store = default_store()
     while True:
         answer = store.purge(limit=bounds.PURGE_BATCH, now=now)
-        total += answer.count
+        yield answer.count
         if not answer.full:
-            return total
+            return
 
 
 def cancel_workflow(workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
     """Cancel the waiting jobs of a workflow and request its running jobs to stop."""
-    _check_reason(actor, required=False)
+    _check_reason(actor)
     return default_store().cancel_workflow(workflow_id, actor=actor, now=now)
 
 
@@ -340,13 +345,13 @@ def retry_workflow(
     workflow_id: UUID, *, scope: RetryScope, actor: Actor, now: datetime
 ) -> WorkflowAnswer:
     """Requeue the failed jobs of a workflow, all together; see ``RetryScope``."""
-    _check_reason(actor, required=False)
+    _check_reason(actor)
     return default_store().retry_workflow(workflow_id, scope=scope, actor=actor, now=now)
 
 
 def restart_workflow(workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
     """Enqueue all jobs of an ended workflow again, as a new workflow with new IDs."""
-    _check_reason(actor, required=False)
+    _check_reason(actor)
     return default_store().restart_workflow(workflow_id, new_id=new_id, actor=actor, now=now)
 
 
@@ -409,11 +414,7 @@ def _read_key(key: str, *, undo: bool) -> str:
     return key
 
 
-def _check_reason(actor: Actor, *, required: bool) -> None:
-    if required and not actor.reason.strip():
-        raise InvalidOption(
-            "reason", actor.reason, "enter a reason: other operators see it in the log"
-        )
+def _check_reason(actor: Actor) -> None:
     if len(actor.reason) > bounds.MAX_REASON_CHARS:
         raise InvalidOption(
             "reason",

@@ -134,16 +134,6 @@ def test_pause_that_is_over_before_it_begins_is_refused():
         operations.pause("mail", until=T0, actor=OPS, now=T0)
 
 
-def test_what_others_will_ask_about_needs_a_reason():
-    with pytest.raises(InvalidOption, match="enter a reason"):
-        operations.pause("mail", actor=SILENT, now=T0)
-    with pytest.raises(InvalidOption, match="enter a reason"):
-        operations.resume("mail", actor=Actor(name="ops", reason="  "), now=T0)
-    with pytest.raises(InvalidOption, match="enter a reason"):
-        operations.drain(PumpFactory.create().pk, actor=SILENT, now=T0)
-    assert log() == []
-
-
 def test_reason_has_a_bound():
     with pytest.raises(InvalidOption, match="2,000 characters"):
         operations.cancel([uuid7(1)], actor=Actor(name="ops", reason="x" * 2001), now=T0)

@@ -212,11 +212,9 @@ def test_entry_counts_what_is_done_when_the_next_step_fails(monkeypatch):
     assert Job.objects.filter(state="scheduled").count() == 2
 
 
-def test_move_and_delete_check_what_they_are_given():
+def test_move_checks_what_it_is_given():
     job = JobFactory.create()
     for options in ({}, {"queue": ""}, {"priority": 101}, {"queue": "q" * 101}):
         with pytest.raises(InvalidOption):
             list(operations.on_jobs("move", [job.pk], actor=OPS, now=T0, **options))
-    with pytest.raises(InvalidOption, match="enter a reason"):
-        list(operations.on_jobs("delete", [job.pk], actor=Actor(name="ops"), now=T0))
     assert not OperatorAction.objects.exists()

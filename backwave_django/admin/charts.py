@@ -30,6 +30,8 @@ GAP: Final = 2
 HEIGHT: Final = 100
 #: A number above zero is seen, however small it is beside the others.
 LEAST: Final = 3
+#: The height of a number on a scale.
+LEVEL_GAP: Final = 12
 #: Names that a title lists.
 MOST_NAMED: Final = 10
 
@@ -54,6 +56,8 @@ class Chart(NamedTuple):
     bars: tuple[Bar, ...]
     ticks: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
+    #: The scale: how far down each of its lines is, and the number there.
+    levels: tuple[tuple[str, str], ...] = ()
 
 
 def bar(place: tuple[float, float], size: tuple[float, float], kind: str, title: str) -> Bar:
@@ -96,7 +100,17 @@ def activity_chart(activity: Activity, marks: Sequence[Mark]) -> Chart | None:
         bars=tuple(bars),
         ticks=tuple(clock_time(minute.at) for minute in minutes[:: len(minutes) // 4]),
         notes=tuple(f"{clock_time(mark.at)} {mark.text}" for mark in marks),
+        levels=_levels((line - above * scale, above), (line + below * scale, below), (line, 0)),
     )
+
+
+def _levels(*wanted: tuple[float, int]) -> tuple[tuple[str, str], ...]:
+    """Return the lines of a scale, except for those that an earlier one would overlap."""
+    kept: list[tuple[float, int]] = []
+    for y, number in wanted:
+        if all(abs(y - other) >= LEVEL_GAP for other, _number in kept):
+            kept.append((y, number))
+    return tuple((f"{y:g}%", f"{number:,}") for y, number in kept)
 
 
 def _ended(place: int, minute: Minute, line: float, scale: float) -> Iterator[Bar]:
@@ -179,7 +193,10 @@ def attempts_chart(periods: Sequence[Runs], *, zoom: int = 1) -> Chart | None:
 def hours_chart(hours: Sequence[Runs]) -> Chart | None:
     """Return ``attempts_chart`` of a day, with the time of every sixth hour below it."""
     chart = attempts_chart(hours, zoom=5) if hours else None
-    return chart and chart._replace(ticks=tuple(clock_time(runs.at) for runs in hours[::-6]))
+    return chart and chart._replace(
+        ticks=tuple(clock_time(runs.at) for runs in hours[::-6]),
+        levels=_levels((0, max(runs.number for runs in hours)), (HEIGHT, 0)),
+    )
 
 
 def _run_and_failed(number: int, failed: int) -> str:

@@ -166,7 +166,7 @@ def _left_out(chosen: Chosen) -> Iterator[str]:
 
 def _dependents(chosen: Chosen) -> Iterator[str]:
     """Yield how many other jobs a requeue takes along."""
-    if chosen.selection is not None:
+    if chosen.selection is not None and not any(kind.is_parent for kind in chosen.kinds):
         return
     try:
         with patience():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from django.utils import timezone
@@ -11,14 +12,18 @@ from django.utils.translation import gettext_lazy
 from backwave_django import monitor
 from backwave_django.admin.filters import MOST_CHOICES, start_of_id
 from backwave_django.admin.lists import KeysetChangeList
+from backwave_django.admin.sensitive import preview_of
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.states import TERMINAL, JobState
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor import selection
+from backwave_django.monitor.counts import timing_counts
+from backwave_django.monitor.details import short_payloads
 from backwave_django.monitor.keyset import search_page
+from backwave_django.monitor.patience import TookTooLong, patience
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
     from datetime import datetime
 
     from django.db.models import QuerySet
@@ -28,7 +33,13 @@ if TYPE_CHECKING:
     from backwave_django.models import Job
     from backwave_django.monitor.keyset import Cursor, Page, Segment
 
-FILTERED_BY: Final = tuple(name for name in selection.CONDITIONS if name != selection.STATE)
+_TABS: Final = (selection.STATE, selection.TIMING)
+FILTERED_BY: Final = tuple(name for name in selection.CONDITIONS if name not in _TABS)
+_TIMINGS: Final = {
+    "due": gettext_lazy("due"),
+    "delayed": gettext_lazy("delayed"),
+    "retrying": gettext_lazy("retrying"),
+}
 #: Conditions that people type, each with its label and an example.
 _TYPED: Final = (
     ("error", gettext_lazy("Error"), "TimeoutError"),
@@ -85,11 +96,15 @@ class JobChangeList(KeysetChangeList):
         return selection.segments_of(self.state)
 
     def get_results(self, request: HttpRequest) -> None:
-        """Read one page, and what its failing jobs raised."""
+        """Read one page, what its failing jobs raised, and the arguments if they are shown."""
         super().get_results(request)
         errors = monitor.errors_of(self.page.rows)
         for job in self.page.rows:
             job.error = errors.get(job.pk, "")
+        if "arguments" in self.list_display:
+            payloads = short_payloads([job.pk for job in self.page.rows])
+            for job in self.page.rows:
+                job.preview = preview_of(payloads.get(job.pk))
 
     def read(self, **place: Cursor | None) -> Page:
         """Look through a bounded number of jobs if no index finds those that match."""
@@ -113,16 +128,24 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def tabs(self) -> list[Tab]:
-        """A tab for each state, and one for all."""
+        """A tab for all jobs, one for each timing of scheduled jobs, and one for each state."""
         counts = monitor.job_counts()
-        everything = Tab(_("All"), self._tab(None), None, self.state is None)
+        timings: Mapping[str, monitor.Capped] = {}
+        with suppress(TookTooLong), patience():
+            timings = timing_counts(now=self.wanted.now)
         return [
-            everything,
+            self._tab(_("All"), None),
             *(
-                Tab(str(label), self._tab(state), counts[JobState(state)], self.state == state)
-                for state, label in STATE_CHOICES
+                self._tab(label, timings.get(timing), JobState.SCHEDULED.value, timing)
+                for timing, label in _TIMINGS.items()
             ),
+            *(self._tab(label, counts[JobState(state)], state) for state, label in STATE_CHOICES),
         ]
+
+    @property
+    def timing(self) -> str | None:
+        """Which of the scheduled jobs were asked for, if not all."""
+        return self.wanted.texts.get(selection.TIMING)
 
     @property
     def choices(self) -> list[tuple[str, StrPromise, str, list[str]]]:
@@ -162,8 +185,15 @@ class JobChangeList(KeysetChangeList):
             return _("Last ended first.")
         return _("Newest first.")
 
-    def _tab(self, state: str | None) -> str:
-        return self.get_query_string({selection.STATE: state})
+    def _tab(
+        self,
+        label: object,
+        number: monitor.Capped | None,
+        state: str | None = None,
+        timing: str | None = None,
+    ) -> Tab:
+        link = self.get_query_string({selection.STATE: state, selection.TIMING: timing})
+        return Tab(str(label), link, number, (self.state, self.timing) == (state, timing))
 
 
 def job_filter(request: HttpRequest, *, now: datetime) -> monitor.JobFilter:

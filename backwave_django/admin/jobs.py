@@ -86,6 +86,13 @@ class JobAdmin(ActingAdmin):
         """Read what a row shows, and nothing that may be large or secret."""
         return super().get_queryset(request).only(*LISTED)
 
+    def get_list_display(self, request: HttpRequest) -> list[Any]:
+        """Add the arguments for people who may see them."""
+        columns: list[Any] = list(super().get_list_display(request))
+        if sees_sensitive(request):
+            columns.insert(2, "arguments")
+        return columns
+
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
         """Read pages by key."""
         return JobChangeList
@@ -201,6 +208,11 @@ class JobAdmin(ActingAdmin):
         """Return both ends of the id: the beginning is the same for jobs of one minute."""
         text = str(job.pk)
         return format_html('<span class="bw-id" title="{}">{}…{}</span>', text, text[:8], text[-4:])
+
+    @admin.display(description=gettext_lazy("arguments"))
+    def arguments(self, job: Job) -> str:
+        """Return the start of the job's arguments."""
+        return getattr(job, "preview", "") or cells.NOTHING
 
     @admin.display(description=gettext_lazy("state"))
     def state_badge(self, job: Job) -> SafeString:

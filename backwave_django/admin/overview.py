@@ -185,7 +185,7 @@ class _Panel:
             _("Due"),
             found.due,
             _("oldest: %(span)s") % {"span": waiting} if waiting else "",
-            self._jobs(state="scheduled"),
+            self._jobs(state="scheduled", timing="due"),
         )
         yield Tile(
             _("Succeeded"),

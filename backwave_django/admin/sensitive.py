@@ -7,7 +7,10 @@ from __future__ import annotations
 
 import json
 import re
+from datetime import date, time, timedelta
+from decimal import Decimal
 from typing import TYPE_CHECKING, Final
+from uuid import UUID
 
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
@@ -22,6 +25,7 @@ if TYPE_CHECKING:
 MASK: Final = "********"
 #: How much of a value one page shows.
 MOST_CHARS: Final = 16_000
+PREVIEW_CHARS: Final = 80
 #: Shapes of larger collections are summed up.
 MOST_ITEMS: Final = 50
 
@@ -43,6 +47,31 @@ def shape_of(text: str | None) -> str:
 def values_of(text: str | None) -> str:
     """Return an encoded value for people who may see it, secrets masked, cut to what fits."""
     return _rendered(text, _masked)
+
+
+def preview_of(payload: str | None) -> str:
+    """Return the start of a call's arguments in one line. ``None`` stands for a long payload.
+
+    Arguments without a name are left out, because only a name can tell that a value is a secret.
+    """
+    try:
+        call = None if payload is None else decode(payload)
+    except UndecodablePayload:
+        call = None
+    if not (isinstance(call, dict) and isinstance(named := _masked(call.get("kwargs")), dict)):
+        return "…"
+    parts = [
+        f"{name}={json.dumps(value, ensure_ascii=False, default=_kind)}"
+        for name, value in named.items()
+    ]
+    line = ", ".join(["…", *parts] if call.get("args") else parts)
+    return line if len(line) <= PREVIEW_CHARS else f"{line[: PREVIEW_CHARS - 1]}…"
+
+
+def _kind(value: object) -> str:
+    """Return a value that JSON lacks as text, unless it may have fields that are not masked."""
+    simple = isinstance(value, UUID | Decimal | date | time | timedelta)
+    return str(value) if simple else f"<{type(value).__name__}>"
 
 
 def size_of(text: str | None) -> int:

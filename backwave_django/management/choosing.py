@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from argparse import Action, ArgumentError
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from django.core.management.base import CommandError
@@ -12,8 +11,8 @@ from django.core.management.base import CommandError
 from backwave_django import monitor, operations
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.states import CANCELLABLE, TERMINAL, JobState
+from backwave_django.management.results import act_and_report, check_changed, counted
 from backwave_django.management.speaking import (
-    act_on_jobs,
     actor_from,
     add_actor_arguments,
     assume_utc,
@@ -22,18 +21,16 @@ from backwave_django.management.speaking import (
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser, Namespace
-    from collections.abc import Iterable, Mapping
-    from uuid import UUID
 
     from django.core.management.base import BaseCommand
 
-    from backwave_django.core.contract import ActionAnswer, ActionResult
 
 #: Jobs that a dry run names.
 MOST_NAMED: Final = 20
 _OPTIONS: Final = {name: f"--{name.replace('_', '-')}" for name in monitor.CONDITIONS}
 _HELP: Final = {
     "state": "The state of the jobs: dead-lettered, scheduled, cancelled, ...",
+    "timing": "Scheduled jobs that are due, delayed or retrying.",
     "type": "The job type, or the beginning of several: mail.*",
     "queue": "The queue of the jobs.",
     "error": "The exception that the last attempt raised: SMTPServerDisconnected",
@@ -61,7 +58,7 @@ class _Once(Action):
         setattr(namespace, self.dest, values)
 
 
-def add_job_arguments(parser: ArgumentParser, *, reason_required: bool = False) -> None:
+def add_job_arguments(parser: ArgumentParser) -> None:
     """Let people choose jobs, and say who asks and why."""
     parser.add_argument("job", nargs="*", type=job_id, metavar="JOB_ID", help="The ID of a job.")
     group = parser.add_argument_group("conditions", "Act on all jobs that meet all of these.")
@@ -70,7 +67,7 @@ def add_job_arguments(parser: ArgumentParser, *, reason_required: bool = False) 
     group.add_argument(
         "--dry-run", action="store_true", help="Print which jobs match, and change nothing."
     )
-    add_actor_arguments(parser, reason_required=reason_required)
+    add_actor_arguments(parser)
 
 
 def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) -> None:
@@ -81,8 +78,10 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
     texts = {name: options[name] for name in _OPTIONS if options[name] is not None}
     if bool(texts) == bool(options["job"]) or (options["job"] and options["dry_run"]):
         raise CommandError(f"choose jobs either by id or by {', '.join(_OPTIONS.values())}")
+    how["actor"] = actor_from(options)
     if options["job"]:
-        act_on_jobs(command, partial(_answers, action, **how), options["job"], options)
+        ids, now = dict.fromkeys(options["job"]), monitor.database_clock()
+        check_changed(act_and_report(command, action, ids, now=now, **how))
         return
     wanted = _filter(command, texts)
     selection = monitor.Selection(wanted, states=operations.states_meant(action, wanted.state))
@@ -90,23 +89,17 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
         _kinds, jobs = selection.survey(count=MOST_NAMED, samples=MOST_NAMED)
         for job in jobs:
             command.stdout.write(f"{job.pk} {job.wire_name} {job.state}")
-        command.stdout.write(f"{_count(selection):,} jobs match")
+        command.stdout.write(f"Found {counted(_count(selection))}. Nothing was changed.")
         return
     if action == "delete":
-        wanted = _prepared(wanted, selection, options)
+        wanted = _prepared(command, wanted, selection, options)
         selection = monitor.Selection(wanted, states=operations.states_meant(action, wanted.state))
-    answers = operations.on_jobs(
-        action,
-        selection.ids(),
-        chosen=wanted.texts,
-        actor=actor_from(options),
-        now=wanted.now,
-        **how,
+    counts = act_and_report(
+        command, action, selection.ids(), chosen=wanted.texts, now=wanted.now, **how
     )
-    counts = operations.tally(answers)
     if action == "delete":
         _tell_unended(command, monitor.Selection(wanted, states=frozenset(JobState) - TERMINAL))
-    _tell(command, counts)
+    check_changed(counts)
 
 
 def _filter(command: BaseCommand, texts: dict[str, str]) -> monitor.JobFilter:
@@ -120,16 +113,15 @@ def _filter(command: BaseCommand, texts: dict[str, str]) -> monitor.JobFilter:
     return wanted
 
 
-def _answers(action: str, ids: Iterable[UUID], **by: Any) -> tuple[ActionAnswer, ...]:
-    return tuple(operations.on_jobs(action, dict.fromkeys(ids), **by))
-
-
 def _count(selection: monitor.Selection) -> int:
     return sum(1 for _id in selection.ids())
 
 
 def _prepared(
-    wanted: monitor.JobFilter, ended: monitor.Selection, options: dict[str, Any]
+    command: BaseCommand,
+    wanted: monitor.JobFilter,
+    ended: monitor.Selection,
+    options: dict[str, Any],
 ) -> monitor.JobFilter:
     """Cancel the waiting jobs, if they are to be deleted too; return the filter as of then."""
     states = CANCELLABLE if options["include_waiting"] else frozenset[JobState]()
@@ -138,33 +130,20 @@ def _prepared(
     if not states:
         return wanted
     # The log does not get the conditions: they may name the person whose data is deleted.
-    operations.tally(
-        operations.on_jobs(
-            "cancel", waiting.ids(), chosen={}, actor=actor_from(options), now=wanted.now
-        )
-    )
+    actor = actor_from(options)
+    act_and_report(command, "cancel", waiting.ids(), chosen={}, actor=actor, now=wanted.now)
     return replace(wanted, now=monitor.database_clock())
 
 
 def _check_number(count: int, number: int | None) -> None:
     """Refuse to go on unless the person knows how many jobs they are about to change."""
     if number != count:
-        raise CommandError(f"{count:,} jobs match. To delete them, pass --number {count}")
+        raise CommandError(f"Found {counted(count)}. To confirm, pass --number {count}")
 
 
 def _tell_unended(command: BaseCommand, selection: monitor.Selection) -> None:
     """Say how many jobs meet the conditions and stay, because they have not ended."""
     number = _count(selection)
     if number:
-        text = "{:,} more jobs match and have not ended: cancel them, then repeat the command"
-        command.stdout.write(text.format(number))
-
-
-def _tell(command: BaseCommand, counts: Mapping[ActionResult, int]) -> None:
-    for result, number in counts.items():
-        command.stdout.write(f"{number:,} {result}")
-    unchanged = sum(number for result, number in counts.items() if not result.changed)
-    if unchanged:
-        raise CommandError(f"{unchanged:,} of {sum(counts.values()):,} jobs were not changed")
-    if not counts:
-        raise CommandError("no job matches")
+        more = counted(number, "unfinished job")
+        command.stdout.write(f"Left {more} alone. Cancel such jobs, then repeat the command.")

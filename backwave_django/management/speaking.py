@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from django.core.management.base import BaseCommand, CommandError
 
-from backwave_django import monitor, operations
+from backwave_django import monitor
 from backwave_django.core.bounds import MAX_ACTOR_CHARS
-from backwave_django.core.contract import ActionAnswer, Actor
+from backwave_django.core.contract import Actor
 from backwave_django.core.errors import InvalidOption, StoreError
 from backwave_django.core.texts import printable, same_word, trimmed
 from backwave_django.jobs.ids import read_id
@@ -22,7 +22,7 @@ from backwave_django.store.database.faults import guarded
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
     from datetime import timedelta
     from uuid import UUID
 
@@ -46,12 +46,11 @@ class DatabaseCommand(TerminalCommand):
             raise CommandError(f"{error.object!a} is not valid {error.encoding}") from error
 
 
-def add_actor_arguments(parser: ArgumentParser, *, reason_required: bool = False) -> None:
+def add_actor_arguments(parser: ArgumentParser) -> None:
     """Add the options that name the actor and the reason."""
     parser.add_argument(
         "--reason",
         default="",
-        required=reason_required,
         help="The reason, for the operator log.",
     )
     parser.add_argument(
@@ -144,24 +143,6 @@ def queue_from(command: BaseCommand, options: dict[str, Any], *, undo: bool = Fa
         raise CommandError(f"{problem} Did you mean {near!r}?{otherwise}")
     command.stderr.write(problem)
     return name
-
-
-def act_on_jobs(
-    command: BaseCommand,
-    action: Callable[..., tuple[ActionAnswer, ...]],
-    ids: Sequence[UUID],
-    options: dict[str, Any],
-) -> None:
-    """Act, print the result of each job, and fail if any was not changed."""
-    answers = action(ids, actor=actor_from(options), now=monitor.database_clock())
-    for answer in answers:
-        state = f" {answer.state}" if answer.state is not None else ""
-        detail = f" ({answer.detail})" if answer.detail else ""
-        command.stdout.write(f"{answer.job_id} {answer.result}{state}{detail}")
-    unchanged = sum(not answer.result.changed for answer in answers)
-    if unchanged:
-        counts = ", ".join(f"{n} {result}" for result, n in operations.tally(answers).items())
-        raise CommandError(f"{unchanged} of {len(answers)} jobs were not changed: {counts}")
 
 
 def tell_alerts(command: BaseCommand, alerts: Sequence[monitor.Alert]) -> None:

@@ -116,6 +116,36 @@ FROM {{texts:queues}}
 )
 
 
+class _Timings(NamedTuple):
+    due: int
+    delayed: int
+    retrying: int
+
+
+def _count_halves(condition: str) -> str:
+    # The order is that of an index, which keeps the planner from scanning the table.
+    return " + ".join(
+        _count(f"{_SCHEDULED}{half} AND {condition} ORDER BY queue") for half in _HALVES
+    )
+
+
+_RETRYING: Final = _SCHEDULED + "state IN {may_fail} AND fingerprint IS NOT NULL"
+TIMINGS: Final = Statement(
+    f"""
+SELECT {_count_halves("due_at <= %(now)s")} AS due,
+  {_count_halves("due_at > %(now)s AND fingerprint IS NULL")} AS delayed,
+  {_count(_RETRYING + " AND due_at > %(now)s ORDER BY wire_name")} AS retrying
+""",
+    _Timings,
+)
+
+
+def timing_counts(*, now: datetime) -> dict[str, Capped]:
+    """Return how many scheduled jobs are due, delayed and retrying, in one statement."""
+    (counts,) = default_store().executor.fetch(TIMINGS, {"now": now})
+    return {name: _capped(number) for name, number in counts._asdict().items()}
+
+
 class TypeCount(NamedTuple):
     """Jobs of one type in one state."""
 

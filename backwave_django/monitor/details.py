@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from django.db.models import Exists
+from django.db.models.functions import Left
 
 from backwave_django.conf import get_config
 from backwave_django.core.states import JobState
@@ -23,7 +24,7 @@ from backwave_django.monitor.pumps import PumpView, view
 from backwave_django.monitor.why import headline, standing, why
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
@@ -34,6 +35,8 @@ MOST_OUTCOMES = 100
 MOST_ACTIONS = 50
 MOST_EDGES = 50
 #: Columns that may hold what only some people may see.
+#: Characters of a payload that a list reads.
+SHORT_PAYLOAD = 4_000
 SENSITIVE_OUTCOME = ("message", "traceback", "log")
 SENSITIVE_JOB = ("payload", "output")
 
@@ -115,6 +118,13 @@ def read_job(
         children=_relatives(job_id, here="parent_id", there="child_id") if job.has_children else (),
         saved=saved_values(job_id) if job.has_saved else SavedValues(None, ()),
     )
+
+
+def short_payloads(job_ids: Sequence[UUID]) -> dict[UUID, str]:
+    """Return the payloads of those jobs whose payloads are short. Sensitive."""
+    jobs = Job.objects.using(get_config().database).filter(pk__in=job_ids)
+    found = jobs.values_list("pk", Left("payload", SHORT_PAYLOAD + 1))
+    return {job_id: text for job_id, text in found if len(text) <= SHORT_PAYLOAD}
 
 
 def _lease(job_id: UUID, *, log: bool) -> Lease | None:

@@ -108,7 +108,20 @@ def _tag(text: str) -> Q:
     return Q(Exact(Cast(KeyTextTransform(name, "tags"), TextField()), value))
 
 
+def _timing(text: str, *, now: datetime) -> Q:
+    """Each scheduled job is one of due, delayed and retrying."""
+    found = {
+        "due": Q(due_at__lte=now),
+        "delayed": Q(due_at__gt=now, fingerprint__isnull=True),
+        "retrying": MAY_FAIL & Q(due_at__gt=now, fingerprint__isnull=False),
+    }
+    if text not in found:
+        raise InvalidOption(TIMING, text, f"must be one of {', '.join(found)}")
+    return Q(state=JobState.SCHEDULED.value) & found[text]
+
+
 STATE: Final = "state"
+TIMING: Final = "timing"
 SINCE: Final = "since"
 UNTIL: Final = "until"
 _READERS: Final[dict[str, Callable[[str], Q]]] = {
@@ -124,7 +137,7 @@ _READERS: Final[dict[str, Callable[[str], Q]]] = {
     "limit_key": lambda text: Q(limit_key=text),
 }
 #: All that people may select jobs by: parameters of addresses and options of commands.
-CONDITIONS: Final = (STATE, *_READERS, SINCE, UNTIL)
+CONDITIONS: Final = (STATE, *_READERS, TIMING, SINCE, UNTIL)
 
 
 #: The clean form of a condition, if it is more than the text without the blanks around it.
@@ -132,6 +145,7 @@ _CLEANERS: Final[dict[str, Callable[[str], str]]] = {
     "type": lambda text: same_word(text, dict(registry.known())) or text,
     "queue": lambda text: same_word(text, get_config().queues | registry.queues()) or text,
     "fingerprint": str.lower,
+    TIMING: str.lower,
     "about": read_about,
     "tag": lambda text: "".join(map(trimmed, text.partition("="))),
 }
@@ -199,7 +213,9 @@ class JobFilter:
     def state(self) -> JobState | None:
         """The state that was asked for, if one was."""
         text = self.texts.get(STATE)
-        return state_of(text) if text else None
+        if text:
+            return state_of(text)
+        return JobState.SCHEDULED if TIMING in self.texts else None
 
     def narrow_to(self, state: JobState | None) -> Q:
         """Return the conditions on jobs in a state, or in any."""
@@ -207,6 +223,8 @@ class JobFilter:
         for name, read in _READERS.items():
             if text := self.texts.get(name):
                 condition &= read(text)
+        if text := self.texts.get(TIMING):
+            condition &= _timing(text, now=self.now)
         for name, than in ((SINCE, "gte"), (UNTIL, "lte")):
             if at := self._instant(name):
                 ended = Q(**{f"terminal_at__{than}": at})
@@ -226,7 +244,7 @@ class JobFilter:
         whole_type = set() if self.texts.get("type", "").endswith("*") else {"type"}
         served = whole_type if state is None else {STATE, "queue", SINCE, UNTIL}
         if state is JobState.SCHEDULED:
-            served = {STATE, "queue", "limit_key"}
+            served = {STATE, TIMING, "queue", "limit_key"}
         unserved = {*self.texts, *(["type"] if by_name else [])} - served
         # The database takes the index of types for a rare type, and otherwise that of the state.
         if unserved <= whole_type:
@@ -257,6 +275,7 @@ class Kind(NamedTuple):
     wire_name: str
     queue: str
     state: str
+    is_parent: bool = False
 
 
 class Selection:
@@ -292,17 +311,22 @@ class Selection:
         """
         kinds: Counter[Kind] = Counter()
         jobs: list[Job] = []
+        is_parent = _has(Dependency.objects.filter(parent_id=OuterRef("pk")))
         for rows, segment in self._parts:
             left = count - kinds.total()
             if left <= 0:
                 break
             order = segment.order(backwards=segment.descending)
-            part = rows.filter(segment.condition).order_by(*order)[:left]
+            part = (
+                rows.filter(segment.condition).annotate(is_parent=is_parent).order_by(*order)[:left]
+            )
             for job_id, *values in part.values_list("pk", *Kind._fields):
                 kind = Kind(*values)
                 kinds[kind] += 1
                 if len(jobs) < samples:
-                    jobs.append(Job(pk=job_id, **kind._asdict()))
+                    jobs.append(
+                        Job(pk=job_id, wire_name=kind.wire_name, queue=kind.queue, state=kind.state)
+                    )
         return kinds, jobs
 
     def ids(self) -> Iterator[UUID]:

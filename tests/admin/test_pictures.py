@@ -1,5 +1,6 @@
 """Pictures say what the tables say, for thirty steps and for thousands."""
 
+import re
 from datetime import timedelta
 from uuid import UUID
 
@@ -116,3 +117,13 @@ def test_job_shows_how_long_it_waited_and_ran(person):
     assert [text for _x, _y, text in timeline.texts] == ["2 min", "4 min 30 s"]
     assert [box.title for box in timeline.boxes] == ["Attempt 1: failed → scheduled", "running"]
     assert timeline.boxes[0].label == "30 s"
+
+
+@pytest.mark.django_db
+def test_main_chart_has_a_scale_for_successes_and_for_failures(admin_client):
+    now = timezone.now()
+    JobFactory.create_batch(3, state="succeeded", terminal_at=now)
+    JobFactory.create(state="dead_lettered", terminal_at=now)
+    page = text_of(admin_client.get(reverse("admin:app_list", args=["backwave"])))
+    found = re.findall(r'<text x="-6" y="([\d.]+)%">(\d+)<', page)
+    assert found == [("3", "3"), ("97", "1"), ("73.5", "0")]

@@ -30,7 +30,7 @@ def states():
 def test_requeue_by_conditions_acts_on_what_they_name_and_logs_it_once(dead):
     chosen = ("--type=mail.*", "--state=dead-lettered", "--error=SMTPServerDisconnected")
     out = run("backwave_requeue", *chosen, "--since=2025-01-01", "--reason=smtp is back")
-    assert out == "3 done\n"
+    assert out == "Requeued 3 jobs.\n"
     assert states() == ["cancelled", "dead_lettered", *["scheduled"] * 3]
     entry = OperatorAction.objects.get(part_of=None)
     assert (entry.reason, entry.after) == ("smtp is back", {"done": 3})
@@ -39,22 +39,22 @@ def test_requeue_by_conditions_acts_on_what_they_name_and_logs_it_once(dead):
 
 def test_dry_run_prints_the_jobs_and_changes_nothing(dead):
     out = run("backwave_requeue", "--type=mail.*", "--dry-run")
-    assert out.endswith("4 jobs match\n"), "cancelled jobs are not meant"
+    assert out.endswith("Found 4 jobs. Nothing was changed.\n"), "cancelled jobs are not meant"
     assert f"{dead[0].pk} mail.send dead_lettered" in out
     assert not OperatorAction.objects.exists()
 
 
 def test_requeue_of_cancelled_jobs_has_to_ask_for_them(dead):
-    assert run("backwave_requeue", "--state=cancelled") == "1 done\n"
+    assert run("backwave_requeue", "--state=cancelled") == "Requeued 1 job.\n"
 
 
 def test_delete_wants_to_hear_the_number_first(dead):
     chosen = ("backwave_delete", "--error=SMTPServerDisconnected", "--reason=request 881")
     for number in ((), ("--number=4",)):
-        with pytest.raises(CommandError, match=r"3 jobs match\. To delete them, pass --number 3"):
+        with pytest.raises(CommandError, match=r"Found 3 jobs\. To confirm, pass --number 3"):
             run(*chosen, *number)
     assert Job.objects.count() == 5
-    assert run(*chosen, "--number=3") == "3 done\n"
+    assert run(*chosen, "--number=3") == "Deleted 3 jobs.\n"
     assert Job.objects.count() == 2
     assert not Outcome.objects.exists()
 
@@ -62,9 +62,9 @@ def test_delete_wants_to_hear_the_number_first(dead):
 def test_jobs_that_cannot_be_changed_are_a_failure():
     JobFactory.create(unique_key="k")
     JobFactory.create(state="dead_lettered", unique_key="k", unique_live=None)
-    with pytest.raises(CommandError, match="1 of 1 jobs were not changed"):
+    with pytest.raises(CommandError, match="1 of 1 job was not changed"):
         run("backwave_requeue", "--state=dead-lettered")
-    with pytest.raises(CommandError, match="no job matches"):
+    with pytest.raises(CommandError, match="No job matches"):
         run("backwave_requeue", "--type=nothing")
 
 

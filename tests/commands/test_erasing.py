@@ -52,10 +52,10 @@ def test_nothing_about_a_customer_is_left_in_any_table():
     chosen = ("backwave_delete", f"--tag=customer={ANN}", "--reason=request 881")
     out = run(*chosen, "--number=3")
     assert out.splitlines() == [
-        "1 more jobs match and have not ended: cancel them, then repeat the command",
-        "3 done",
+        "Deleted 3 jobs.",
+        "Left 1 unfinished job alone. Cancel such jobs, then repeat the command.",
     ], "its observer's job is one of them"
-    assert run(*chosen, "--number=1", "--include-waiting") == "1 done\n"
+    assert run(*chosen, "--number=1", "--include-waiting") == "Cancelled 1 job.\nDeleted 1 job.\n"
     assert ANN not in everything_stored()
     assert not Job.objects.exists()
     entries = OperatorAction.objects.filter(action="delete").order_by("pk")

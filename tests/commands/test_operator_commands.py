@@ -29,22 +29,32 @@ def run(*arguments):
 def test_cancel_tells_what_came_of_each_job():
     waiting, running = JobFactory.create(), LeaseFactory.create().job
     out = run("backwave_cancel", waiting.pk, running.pk, "--reason=vendor outage", "--actor=ops")
-    assert f"{waiting.pk} done cancelled" in out
-    assert f"{running.pk} requested leased (it runs; its body was asked to stop)" in out
+    assert f"Cancelled job {waiting.pk}." in out
+    assert f"Asked job {running.pk} to stop." in out
     entry = OperatorAction.objects.get(target=str(waiting.pk))
     assert (entry.actor_name, entry.source, entry.reason) == ("ops", "command", "vendor outage")
 
 
 def test_cancel_fails_if_any_job_was_left_as_it_was():
     waiting, ended = JobFactory.create(), JobFactory.create(state="succeeded")
-    with pytest.raises(CommandError, match="2 of 3 jobs were not changed: 1 done, 1 refused"):
+    with pytest.raises(CommandError, match="2 of 3 jobs were not changed"):
         run("backwave_cancel", waiting.pk, ended.pk, MISSING)
     assert Job.objects.get(pk=waiting.pk).state == "cancelled"
 
 
+def test_no_command_needs_a_reason():
+    job = JobFactory.create(state="succeeded")
+    run("backwave_pause", "mail")
+    run("backwave_resume", "mail")
+    run("backwave_limit", "--queue=mail", "3")
+    run("backwave_window", "mail", "always")
+    assert run("backwave_delete", job.pk) == f"Deleted job {job.pk}.\n"
+    assert [entry.reason for entry in OperatorAction.objects.all()] == [""] * 5
+
+
 def test_requeue_brings_jobs_back():
     dead = JobFactory.create(state="dead_lettered", spent=3)
-    assert "done scheduled" in run("backwave_requeue", dead.pk)
+    assert run("backwave_requeue", dead.pk) == f"Requeued job {dead.pk}.\n"
     assert Job.objects.get().spent == 0
     assert OperatorAction.objects.get().actor_name, "the user of the process, unless it is told"
 
@@ -74,8 +84,6 @@ def test_pause_lasts_for_a_span_until_a_time_or_until_resumed():
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (["backwave_pause", "mail"], "--reason"),
-        (["backwave_pause", "mail", "--reason= "], "enter a reason"),
         (["backwave_pause", "mail", "--for=-3", "--reason=x"], "--for: '-3' is not a duration"),
         (["backwave_pause", "mail", "--for=soon", "--reason=x"], "--for: 'soon' is not a duration"),
         (["backwave_pause", "mail", "--until=soon", "--reason=x"], "--until: 'soon' is not a date"),
@@ -92,7 +100,6 @@ def test_pause_lasts_for_a_span_until_a_time_or_until_resumed():
             "'fast' is not a rate: use starts and a period",
         ),
         (["backwave_window", "mail", "--reason=x"], "WINDOW --clear is required"),
-        (["backwave_window", "mail", "always"], "--reason"),
         (["backwave_window", "mail", "at night", "--reason=x"], "'at' is not a window"),
         (["backwave_enqueue", "shop.send_receipt", "--args=[1"], "--args: .* is not valid JSON"),
         (["backwave_enqueue", "shop.send_receipt", "--args=7"], "--args: '7' is neither"),

@@ -24,7 +24,7 @@ class Command(DatabaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Take ids or conditions."""
-        add_job_arguments(parser, reason_required=True)
+        add_job_arguments(parser)
         parser.add_argument(
             "--number",
             type=int,

@@ -83,7 +83,7 @@ class Command(DatabaseCommand):
             "none.",
         )
         add_queue_check(parser)
-        add_actor_arguments(parser, reason_required=True)
+        add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Set what was given. Running jobs continue."""

@@ -43,7 +43,7 @@ class Command(DatabaseCommand):
             help="End of the pause: 2027-03-01T14:30, in UTC unless you add an offset or a zone.",
         )
         add_queue_check(parser)
-        add_actor_arguments(parser, reason_required=True)
+        add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Pause."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from backwave_django import monitor, operations
+from backwave_django.management.progress import LongWork
+from backwave_django.management.results import counted
 from backwave_django.management.speaking import DatabaseCommand
 
 
@@ -18,7 +20,14 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Purge until nothing is left to purge."""
-        count = operations.purge(now=monitor.database_clock())
-        self.stdout.write(
-            f"Deleted {count:,} {'row' if count == 1 else 'rows'} past their retention."
-        )
+        count = 0
+        with LongWork(self) as work:
+            try:
+                for step in work.until_interrupted(
+                    operations.purge_steps(now=monitor.database_clock())
+                ):
+                    count += step
+                    work.show(f"{counted(count, 'row')} so far")
+            finally:
+                work.show("")
+                self.stdout.write(f"Deleted {counted(count, 'row')} past their retention.")

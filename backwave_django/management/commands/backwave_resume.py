@@ -24,7 +24,7 @@ class Command(DatabaseCommand):
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Take a queue."""
         parser.add_argument("queue", metavar="QUEUE", help="The name of the queue.")
-        add_actor_arguments(parser, reason_required=True)
+        add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Resume."""

@@ -42,7 +42,7 @@ class Command(DatabaseCommand):
             help="Remove an operator's window. The window in BACKWAVE, if any, applies again.",
         )
         add_queue_check(parser)
-        add_actor_arguments(parser, reason_required=True)
+        add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Set the window."""

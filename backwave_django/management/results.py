@@ -1,0 +1,85 @@
+"""What an action did to jobs, in sentences."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+
+from django.core.management.base import CommandError
+
+from backwave_django import operations
+from backwave_django.core import bounds
+from backwave_django.core.contract import ActionResult
+from backwave_django.management.progress import LongWork
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from typing import Any
+    from uuid import UUID
+
+    from django.core.management.base import BaseCommand
+
+    from backwave_django.core.contract import ActionAnswer
+
+_DONE: Final = {"requeue": "Requeued {}.", "cancel": "Cancelled {}.", "delete": "Deleted {}."}
+_OTHERS: Final = {
+    ActionResult.REQUESTED: "Asked {} to stop.",
+    ActionResult.REFUSED: "Could not change {}.",
+    ActionResult.CONFLICT: "Skipped {} because of a unique key.",
+    ActionResult.GONE: "Did not find {}.",
+}
+
+
+def counted(number: int, noun: str = "job") -> str:
+    """Return ``1 job`` or ``2,000 jobs``."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def act_and_report(
+    command: BaseCommand, action: str, ids: Iterable[UUID], **options: Any
+) -> Counter[ActionResult]:
+    """Act on jobs, print what was done even if that is cut short, and count the results.
+
+    ``options`` are those of ``operations.on_jobs``. Jobs that were ``chosen`` by conditions are
+    summed up; the others get a line each.
+    """
+    counts: Counter[ActionResult] = Counter()
+    dependents: dict[UUID, ActionAnswer] = {}
+    lines = []
+    with LongWork(command) as work:
+        try:
+            for answer in operations.on_jobs(action, work.until_interrupted(ids), **options):
+                counts[answer.result] += 1
+                dependents.pop(answer.job_id, None)
+                dependents |= {each.job_id: each for each in answer.dependents}
+                if "chosen" not in options:
+                    lines.append(_sentence(action, answer.result, f"job {answer.job_id}", answer))
+                if not counts.total() % bounds.MAX_BATCH:
+                    work.show(f"{counted(counts.total())} so far")
+        finally:
+            work.show("")
+            lines = lines or [_sentence(action, each, counted(n)) for each, n in counts.items()]
+            for result, number in operations.tally(dependents.values()).items():
+                lines.append(_sentence(action, result, counted(number, "dependent job")))
+            for line in lines:
+                command.stdout.write(line)
+    return counts
+
+
+def check_changed(counts: Counter[ActionResult]) -> None:
+    """Raise ``CommandError`` if there was no job, or if one was not changed."""
+    unchanged = sum(number for result, number in counts.items() if not result.changed)
+    if unchanged:
+        verb = "was" if unchanged == 1 else "were"
+        raise CommandError(f"{unchanged:,} of {counted(counts.total())} {verb} not changed.")
+    if not counts:
+        raise CommandError("No job matches.")
+
+
+def _sentence(
+    action: str, result: ActionResult, jobs: str, answer: ActionAnswer | None = None
+) -> str:
+    text = _OTHERS.get(result, _DONE[action]).format(jobs)
+    if answer is None or result.changed or not answer.detail:
+        return text
+    return f"{text.removesuffix('.')}: {answer.detail}."
