@@ -10,7 +10,8 @@ from backwave_django.models import Job
 from testproject.shop.generate_orders import CSV_PATH
 from testproject.shop.jobs import charge, send_receipt
 from testproject.shop.models import Invoice, Order, Payment
-from testproject.shop.orders import read_orders, take_in
+from testproject.shop.order_file import read_orders
+from testproject.shop.orders import take_in
 from testproject.shop.tasks import write_invoice
 
 pytestmark = pytest.mark.django_db
@@ -23,7 +24,7 @@ def _place(settings, tmp_path):
 
 @pytest.fixture
 def order():
-    return take_in(next(read_orders(CSV_PATH)))
+    return take_in(read_orders(CSV_PATH)[0])
 
 
 def test_shipped_orders_are_taken_in_once(capsys):
@@ -44,7 +45,7 @@ def test_order_enqueues_its_three_jobs(order):
 
 
 def test_order_that_cannot_be_stored_leaves_nothing():
-    lines = next(read_orders(CSV_PATH))
+    lines = read_orders(CSV_PATH)[0]
     with pytest.raises(IntegrityError):
         take_in([*lines, lines[0]])
     assert not Order.objects.exists()
@@ -57,6 +58,41 @@ def test_unreadable_rows_are_refused_with_the_file_named(tmp_path, text):
     path.write_text(text)
     with pytest.raises(CommandError, match=r"broken\.csv"):
         call_command("import_orders", path)
+
+
+CLEAN = """order,placed_at,customer,email,sku,product,quantity,unit_price
+W-1,2026-01-05T08:28:00+00:00,Zoë,z@example.com,A,Frame,2,1190.50
+W-2,2026-01-05T08:28:00+00:00,Zoë,z@example.com,A,Frame,1,1190.50
+W-1,2026-01-05T08:28:00+00:00,Zoë,z@example.com,B,Bell,1,4.20
+"""
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+def test_a_file_from_a_spreadsheet_has_the_same_orders(tmp_path, encoding):
+    saved = (
+        CLEAN.replace(",", ";").replace("1190.50", "1.190,5").replace("unit_price", "Unit Price")
+    )
+    (tmp_path / "clean").write_bytes(CLEAN.encode())
+    (tmp_path / "saved").write_text(f"Orders;;\n\n{saved};;;\n", encoding, newline="\r\n")
+    orders = read_orders(tmp_path / "saved")
+    assert orders == read_orders(tmp_path / "clean")
+    assert [line.unit_price for line in orders[0]] == [Decimal("1190.50"), Decimal("4.20")]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "told"),
+    [
+        ("4.20", "", "line 4, unit_price='': This field is required"),
+        ("4.20", "4,20", "line 4: it has more cells"),
+        ("B,Bell", "A,Bell", "line 4: order W-1 has A twice"),
+        ("2026-01-05T08:28:00+00:00", "01/05/2026", "line 2, placed_at=.*Use the format"),
+    ],
+)
+def test_a_wrong_line_is_named_and_nothing_is_imported(tmp_path, old, new, told):
+    (tmp_path / "orders").write_bytes(CLEAN.replace(old, new).encode())
+    with pytest.raises(CommandError, match=told):
+        call_command("import_orders", tmp_path / "orders")
+    assert not Order.objects.exists()
 
 
 def test_missing_file_is_named(tmp_path):

@@ -1,6 +1,5 @@
 """``import_orders``: take in the orders of a CSV file."""
 
-from itertools import islice
 from pathlib import Path
 from time import perf_counter
 from typing import Any
@@ -9,7 +8,8 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.template.defaultfilters import pluralize
 
 from testproject.shop.generate_orders import CSV_PATH
-from testproject.shop.orders import JOBS_PER_ORDER, read_orders, take_in
+from testproject.shop.order_file import read_orders
+from testproject.shop.orders import JOBS_PER_ORDER, take_in
 
 
 class Command(BaseCommand):
@@ -30,17 +30,14 @@ class Command(BaseCommand):
         """Import and say how much."""
         path: Path = options["path"]
         began = perf_counter()
-        new = known = 0
         try:
-            for lines in islice(read_orders(path), options["orders"]):
-                if take_in(lines) is None:
-                    known += 1
-                else:
-                    new += 1
+            orders = read_orders(path)[: options["orders"]]
         except OSError as error:
             raise CommandError(f"{path} cannot be read: {error.strerror}") from error
-        except (KeyError, ValueError) as error:
-            raise CommandError(f"{path} after order {new + known}: {error!r}") from error
+        except ValueError as error:
+            raise CommandError(f"{path}: {error}. Nothing was imported.") from error
+        new = sum(take_in(lines) is not None for lines in orders)
+        known = len(orders) - new
         self.stdout.write(
             f"Imported {new} order{pluralize(new)} with {new * JOBS_PER_ORDER} jobs"
             f" in {perf_counter() - began:.1f} s"
