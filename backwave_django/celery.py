@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta
@@ -198,7 +199,8 @@ class Task(_Stand):
             if self._options.get("ignore_result"):
                 return None
             try:
-                encode(output, where="output")
+                with suppress(backwave.PayloadTooLarge):  # the pump refuses it, as for any job
+                    encode(output, where="output")
             except backwave.UnserializableValue as error:  # which Celery accepts without a backend
                 _log.warning("%s: dropped the return value, %s", self.name, error)
                 return None

@@ -9,11 +9,11 @@ import json
 import re
 from datetime import date, time, timedelta
 from decimal import Decimal
+from io import StringIO
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from django.utils.translation import gettext as _
-from django.utils.translation import ngettext
 from django.views.debug import SafeExceptionReporterFilter
 
 from backwave_django.core.errors import UndecodablePayload
@@ -29,6 +29,7 @@ PREVIEW_CHARS: Final = 80
 #: Shapes of larger collections are summed up.
 MOST_ITEMS: Final = 50
 
+_ENCODER: Final = json.JSONEncoder(indent=2, ensure_ascii=False, default=str)
 _SECRET: Final = re.compile(
     SafeExceptionReporterFilter.hidden_settings.pattern + "|COOKIE|CREDENTIAL|PRIVATE", re.I
 )
@@ -86,12 +87,13 @@ def _rendered(text: str | None, view: Callable[[object], object]) -> str:
         value = decode(text)
     except UndecodablePayload as error:
         return _("This value cannot be decoded: %(problem)s") % {"problem": error.problem}
-    shown = json.dumps(view(_plain(value)), indent=2, ensure_ascii=False, default=str)
-    if len(shown) <= MOST_CHARS:
-        return shown
-    left_out = len(shown) - MOST_CHARS
-    more = ngettext("… %(count)d more character", "… %(count)d more characters", left_out)
-    return f"{shown[:MOST_CHARS]}\n{more % {'count': left_out}}"
+    # Indentation multiplies the size of a deep value, so only what is shown gets written.
+    shown = StringIO()
+    for piece in _ENCODER.iterencode(view(_plain(value))):
+        shown.write(piece[: MOST_CHARS + 1])
+        if shown.tell() > MOST_CHARS:
+            return f"{shown.getvalue()[:MOST_CHARS]}\n{_('… more characters are not shown')}"
+    return shown.getvalue()
 
 
 def _plain(value: object) -> object:

@@ -66,11 +66,14 @@ class UnserializableValue(UsageError, TypeError):
 
 
 class PayloadTooLarge(UsageError, ValueError):
-    """Arguments, an output or tags are too large. ``size`` and ``cap`` are in bytes."""
+    """Arguments, an output or tags are too large. ``size`` and ``cap`` are in bytes.
+
+    Counting stops once the limit is passed, so the whole value may be larger than ``size``.
+    """
 
     def __init__(self, what: str, size: int, cap: int) -> None:
         super().__init__(
-            f"{what} is {size:,} bytes, over the limit of {cap:,}: "
+            f"{what} is {size:,} bytes or more, over the limit of {cap:,}: "
             "store the data elsewhere and pass a reference to it"
         )
         self.what = what

@@ -115,7 +115,7 @@ class Checkpoints:
         if position is None:
             hint = 'must not be None, which means the beginning: save a value such as "end"'
             raise InvalidOption("position", position, hint)
-        text = _encoded(position, where="position", limit=MAX_POSITION_BYTES)
+        text = encode(position, where="position", limit=MAX_POSITION_BYTES)
         block = self._block(name, text, given)
         self._unused = True
         return block
@@ -172,7 +172,7 @@ class Checkpoints:
     def keep_answer(self, name: str, answer: object) -> None:
         """Store the answer of a call, so that no later attempt makes the call."""
         try:
-            text = _encoded(answer, where=f"answer of {name!r}", limit=MAX_OUTPUT_BYTES)
+            text = encode(answer, where=f"answer of {name!r}", limit=MAX_OUTPUT_BYTES)
         except (PayloadTooLarge, UnserializableValue) as error:
             # Each further attempt would pay for the call again, and end here too.
             raise GiveUp(f"the call was made, but its answer cannot be stored: {error}") from error
@@ -212,11 +212,3 @@ def check_version(saved: int, *, known: int) -> None:
         raise SavedByNewerVersion(
             f"version {saved} of the job type saved the value, this process knows version {known}"
         )
-
-
-def _encoded(value: object, *, where: str, limit: int) -> str:
-    text = encode(value, where=where)
-    size = len(text.encode())
-    if size > limit:
-        raise PayloadTooLarge(where, size, limit)
-    return text

@@ -12,8 +12,7 @@ from django.db import transaction
 
 from backwave_django import telemetry
 from backwave_django.conf import get_config
-from backwave_django.core.bounds import MAX_PAYLOAD_BYTES
-from backwave_django.core.errors import PayloadTooLarge, UsageError, WrongArguments
+from backwave_django.core.errors import UsageError, WrongArguments
 from backwave_django.core.jobs import NewJob
 from backwave_django.jobs import ports
 from backwave_django.jobs.about import about_text
@@ -224,7 +223,6 @@ class BoundOptions(Generic[P, R]):
         target, options = self._target, self._options
         wire_name = target.wire_name
         payload = target.encode(args, kwargs)
-        _check_size(payload)
         limit_key = _limit_key(target, args, kwargs)
         by = target.share
         share = "" if by is None else share_of(by, target.parameters, args, kwargs)
@@ -288,14 +286,6 @@ def _warn_of_queue(queue: str, wire_name: str) -> None:
         queue,
         ", ".join(sorted(get_config().queues)),
     )
-
-
-def _check_size(payload: str) -> None:
-    # A character is at most four bytes: short texts need no counting.
-    if len(payload) * 4 > MAX_PAYLOAD_BYTES:
-        size = len(payload.encode())
-        if size > MAX_PAYLOAD_BYTES:
-            raise PayloadTooLarge("the payload", size, MAX_PAYLOAD_BYTES)
 
 
 def _limit_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:

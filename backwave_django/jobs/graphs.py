@@ -7,15 +7,19 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from asgiref.sync import sync_to_async
 
+from backwave_django.core.bounds import MAX_WORKFLOW_CHARS
 from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.flow import Workflow
 from backwave_django.jobs.signatures import Signature
 
 if TYPE_CHECKING:
+    from collections.abc import Generator
+
     from backwave_django.jobs.handle import JobHandle
     from backwave_django.jobs.workflow_handle import WorkflowHandle
 
     Part: TypeAlias = "Signature | Graph"
+    Handles: TypeAlias = "tuple[JobHandle, ...]"
 
 _HINT: Final = "pass calls, chains and groups: chain(fetch.s(1), parse.s())"
 
@@ -31,8 +35,17 @@ class Graph:
         self._side_by_side = side_by_side
 
     def __repr__(self) -> str:
-        kind = "parallel" if self._side_by_side else "chain"
-        return f"{kind}({', '.join(map(repr, self._parts))})"
+        written: list[str] = []
+        left: list[Part | str] = [self]
+        while left:
+            part = left.pop()
+            if isinstance(part, Graph):
+                written.append("parallel(" if part._side_by_side else "chain(")  # noqa: SLF001 - the same class
+                separated = [each for inner in part._parts for each in (", ", inner)][1:]  # noqa: SLF001 - the same class
+                left.extend((")", *reversed(separated)))
+            else:
+                written.append(part if isinstance(part, str) else repr(part))
+        return "".join(written)
 
     def then(self, *parts: Part) -> Graph:
         """Return this, followed by ``parts`` one after the other, each after all before it."""
@@ -40,11 +53,31 @@ class Graph:
 
     def place(self, flow: Workflow, after: tuple[JobHandle, ...] = ()) -> tuple[JobHandle, ...]:
         """Add the calls to ``flow``; return the handles that whatever comes next waits for."""
+        # Each ``then`` nests one level deeper, so recursion would end after a few hundred.
+        placing, ends = [self._placing(after)], None
+        while placing:
+            try:
+                part, parents = placing[-1].send(ends)  # type: ignore[arg-type]  # None starts it
+            except StopIteration as done:
+                placing.pop()
+                ends = after = done.value
+                continue
+            if isinstance(part, Graph):
+                placing.append(part._placing(parents))  # noqa: SLF001 - the same class
+                ends = None
+            else:
+                ends = (flow.add(part, after=parents),)
+        return after
+
+    def _placing(self, after: Handles) -> Generator[tuple[Part, Handles], Handles, Handles]:
+        """Yield each part with its parents, receive its last steps, and return those of all."""
         if not self._side_by_side:
             for part in self._parts:
-                after = _placed(part, flow, after)
+                after = yield part, after
             return after
-        ends = [end for part in self._parts for end in _placed(part, flow, after)]
+        ends: list[JobHandle] = []
+        for part in self._parts:
+            ends.extend((yield part, after))
         return tuple(dict.fromkeys(ends)) or after
 
     def enqueue(self, *, name: str | None = None) -> WorkflowHandle:
@@ -66,15 +99,20 @@ class Graph:
         first, *others = self.calls() or (None,)
         if first is None:
             return "nothing"
-        return f"{first.wire_name} + {len(others)}" if others else first.wire_name
+        more = f" + {len(others)}" if others else ""
+        return first.wire_name[: MAX_WORKFLOW_CHARS - len(more)] + more
 
     def calls(self) -> tuple[Signature, ...]:
         """Return every call, in the order in which they are inserted."""
-        return tuple(
-            call
-            for part in self._parts
-            for call in (part.calls() if isinstance(part, Graph) else (part,))
-        )
+        found: list[Signature] = []
+        left: list[Part] = [self]
+        while left:
+            part = left.pop()
+            if isinstance(part, Graph):
+                left.extend(reversed(part._parts))  # noqa: SLF001 - the same class
+            else:
+                found.append(part)
+        return tuple(found)
 
 
 def chain(*parts: Part | Iterable[Part]) -> Graph:
@@ -93,12 +131,6 @@ def parallel(*parts: Part | Iterable[Part]) -> Graph:
     ``InvalidOption``.
     """
     return Graph(_checked(parts), side_by_side=True)
-
-
-def _placed(part: Part, flow: Workflow, after: tuple[JobHandle, ...]) -> tuple[JobHandle, ...]:
-    if isinstance(part, Graph):
-        return part.place(flow, after)
-    return (flow.add(part, after=after),)
 
 
 def _checked(parts: Iterable[Any]) -> tuple[Part, ...]:

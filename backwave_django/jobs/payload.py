@@ -10,7 +10,8 @@ timedelta, Decimal, UUID, bytes, and ``OutcomeEvent``. Three things are given up
 - A database that re-orders the keys of JSON objects gives a dict back in its own order.
 
 The text is JSON that every supported database can store, ``jsonb`` included, and holds neither
-NUL nor lone surrogates. Sizes are bounded where jobs are enqueued, not here.
+NUL nor lone surrogates. Each writer is told how much room is left, and writing stops when
+there is none, so a refusal costs no more than the limit.
 """
 
 import json
@@ -23,19 +24,18 @@ from functools import lru_cache
 from typing import Any, Final, NoReturn, TypeAlias
 from uuid import UUID
 
-from backwave_django.core.bounds import MAX_OUTPUT_BYTES
+from backwave_django.core.bounds import MAX_OUTPUT_BYTES, MAX_PAYLOAD_BYTES
 from backwave_django.core.errors import PayloadTooLarge, UndecodablePayload
 from backwave_django.core.observing import OutcomeEvent
 from backwave_django.core.texts import flaw
 from backwave_django.jobs import payload_tags as tags
-from backwave_django.jobs.payload_refusals import Refused, refusal_of, step_into
+from backwave_django.jobs.payload_refusals import Overflow, Refused, refusal_of, step_into
 
 # Deep enough for any real document. A tuple takes two levels of JSON, so this stays well below
 # the 1,000 levels of the interpreter's stack and of SQLite's JSON functions; it also ends the
 # walk through a list that contains itself.
 MAX_DEPTH: Final = 200
 
-_OUTPUT_CHARS: Final = MAX_OUTPUT_BYTES // 4
 #: Where all arguments go by name, those without one are here: those of ``*args``, and those of a
 #: signature with ``/``.
 UNNAMED: Final = "*"
@@ -43,21 +43,24 @@ _CALL: Final = {"args", "kwargs"}
 #: How many arguments a caller passed by position, where somebody wants to know.
 _POSITIONAL: Final = "positional"
 
-_Writer: TypeAlias = Callable[[Any, int], str]
+_Writer: TypeAlias = Callable[[Any, int, int], str]
 
 _quote = json.JSONEncoder(ensure_ascii=False).encode
 
 
-def encode(value: object, *, where: str) -> str:
+def encode(value: object, *, where: str, limit: int = MAX_OUTPUT_BYTES) -> str:
     """Return ``value`` as compact JSON text that ``decode`` turns back into it.
 
     ``where`` is what errors call the root: ``output``, or ``argument 'order_id'``. Raises
-    ``UnserializableValue`` naming the path of the first value that cannot be stored.
+    ``UnserializableValue`` naming the path of the first value that cannot be stored, and
+    ``PayloadTooLarge`` for more than ``limit`` bytes.
     """
     try:
-        return _WRITERS.get(type(value), _write_other)(value, 0)
+        return _within(_WRITERS.get(type(value), _write_other)(value, 0, limit), limit)
     except Refused as refused:
         raise refused.error(where) from None
+    except Overflow as overflow:
+        raise PayloadTooLarge(where, limit + overflow.excess, limit) from None
 
 
 def encode_output(value: object) -> str | None:
@@ -65,14 +68,7 @@ def encode_output(value: object) -> str | None:
 
     Raises ``UnserializableValue`` and ``PayloadTooLarge``.
     """
-    if value is None:
-        return None
-    text = encode(value, where="output")
-    if len(text) > _OUTPUT_CHARS:  # only then can its bytes be too many
-        size = len(text.encode())
-        if size > MAX_OUTPUT_BYTES:
-            raise PayloadTooLarge("output", size, MAX_OUTPUT_BYTES)
-    return text
+    return None if value is None else encode(value, where="output")
 
 
 def encode_call(
@@ -86,18 +82,31 @@ def encode_call(
 
     ``names`` are the parameters' names in order, for the paths in errors; a positional argument
     beyond them goes by its number, from 1. ``positional`` is how many arguments the caller passed
-    by position, for ``call_as_given``. Raises ``UnserializableValue``.
+    by position, for ``call_as_given``. Raises ``UnserializableValue`` and ``PayloadTooLarge``.
     """
     written: list[str] = []
+    room = MAX_PAYLOAD_BYTES
+    more = "" if positional is None else f',"{_POSITIONAL}":{positional}'
     try:
         for value in args:
-            write = _WRITERS.get(type(value), _write_other)
-            written.append(write(value, 0))
+            written.append(_WRITERS.get(type(value), _write_other)(value, 0, room))
+            if (room := room - len(written[-1])) < 0:
+                raise Overflow(-room)  # noqa: TRY301 - as the writers do
+        keywords = _encode_keywords(kwargs, room) if kwargs else "{}"
+        text = f'{{"args":[{",".join(written)}],"kwargs":{keywords}{more}}}'
+        return _within(text, MAX_PAYLOAD_BYTES)
     except Refused as refused:
         raise refused.error(_argument(len(written), names)) from None
-    keywords = _encode_keywords(kwargs) if kwargs else "{}"
-    more = "" if positional is None else f',"{_POSITIONAL}":{positional}'
-    return f'{{"args":[{",".join(written)}],"kwargs":{keywords}{more}}}'
+    except Overflow as overflow:
+        size = MAX_PAYLOAD_BYTES + overflow.excess
+        raise PayloadTooLarge("the payload", size, MAX_PAYLOAD_BYTES) from None
+
+
+def _within(text: str, limit: int) -> str:
+    # A character is at most four bytes, so short texts need no counting.
+    if len(text) * 4 > limit and (size := len(text.encode())) > limit:
+        raise Overflow(size - limit)
+    return text
 
 
 def decode(text: object) -> object:
@@ -148,7 +157,7 @@ def _argument(index: int, names: Sequence[str]) -> str:
     return f"argument {names[index]!r}" if index < len(names) else f"argument {index + 1}"
 
 
-def _encode_keywords(kwargs: Mapping[str, object]) -> str:
+def _encode_keywords(kwargs: Mapping[str, object], room: int) -> str:
     written: list[str] = []
     for name, value in kwargs.items():
         try:
@@ -156,34 +165,40 @@ def _encode_keywords(kwargs: Mapping[str, object]) -> str:
         except Refused as refused:
             raise refused.error("keyword arguments") from None
         try:
-            text = _WRITERS.get(type(value), _write_other)(value, 0)
+            text = _WRITERS.get(type(value), _write_other)(value, 0, room)
         except Refused as refused:
             raise refused.error(f"argument {name!r}") from None
         written.append(f"{key}:{text}")
+        if (room := room - len(written[-1])) < 0:
+            raise Overflow(-room)
     return _object(written)
 
 
-def _write_none(_value: None, _depth: int) -> str:
+def _write_none(_value: None, _depth: int, _room: int) -> str:
     return "null"
 
 
-def _write_bool(value: bool, _depth: int) -> str:  # noqa: FBT001 - called by type, like its peers
+def _write_bool(value: bool, _depth: int, _room: int) -> str:  # noqa: FBT001 - called by type, like its peers
     return "true" if value else "false"
 
 
-def _write_str(value: str, _depth: int) -> str:
+def _write_str(value: str, _depth: int, room: int) -> str:
+    if len(value) > room:
+        raise Overflow(len(value) - room)
     if (problem := flaw(value)) is not None:
         raise Refused(f"the text has {problem}", "pass text without it, or bytes")
     return _quote(value)
 
 
-def _write_sequence(values: list[object] | tuple[object, ...], depth: int) -> str:
+def _write_sequence(values: list[object] | tuple[object, ...], depth: int, room: int) -> str:
     _check_depth(depth)
     written: list[str] = []
     try:
         for value in values:
             write = _WRITERS.get(type(value), _write_other)
-            written.append(write(value, depth + 1))
+            written.append(text := write(value, depth + 1, room))
+            if (room := room - len(text)) < 0:
+                raise Overflow(-room)
     except Refused as refused:
         refused.steps.append(f"[{len(written)}]")
         raise
@@ -191,17 +206,19 @@ def _write_sequence(values: list[object] | tuple[object, ...], depth: int) -> st
     return items if type(values) is list else tags.tagged("tuple", items)
 
 
-def _write_dict(values: dict[object, object], depth: int) -> str:
+def _write_dict(values: dict[object, object], depth: int, room: int) -> str:
     _check_depth(depth)
     written: list[str] = []
     for key, value in values.items():
-        label = _write_key(key)
+        label = _write_key(key, room)
         try:
-            text = _WRITERS.get(type(value), _write_other)(value, depth + 1)
+            text = _WRITERS.get(type(value), _write_other)(value, depth + 1, room)
         except Refused as refused:
             refused.steps.append(step_into(str.__str__(key)))
             raise
         written.append(f"{label}:{text}")
+        if (room := room - len(written[-1])) < 0:
+            raise Overflow(-room)
     return _object(written)
 
 
@@ -211,14 +228,16 @@ def _object(pairs: list[str]) -> str:
     return f"{{{','.join(pairs)}}}"
 
 
-def _write_event(event: OutcomeEvent, depth: int) -> str:
-    return tags.tagged("event", _write_dict(tags.fields_of_event(event), depth))
+def _write_event(event: OutcomeEvent, depth: int, room: int) -> str:
+    return tags.tagged("event", _write_dict(tags.fields_of_event(event), depth, room))
 
 
-def _write_key(key: Any) -> str:
+def _write_key(key: Any, room: int = MAX_PAYLOAD_BYTES) -> str:
     if not _is_text(type(key)):
         raise Refused(f"a key is of type {type(key).__name__}", "use keys of type str")
     text = str.__str__(key)
+    if len(text) > room:
+        raise Overflow(len(text) - room)
     if (problem := flaw(text)) is not None:
         raise Refused(f"the key {reprlib.repr(text)} has {problem}", "use keys without it")
     return _quote(text)
@@ -229,9 +248,9 @@ def _write_key(key: Any) -> str:
 _write_name = lru_cache(maxsize=4096, typed=True)(_write_key)
 
 
-def _write_other(value: Any, depth: int) -> str:
+def _write_other(value: Any, depth: int, room: int) -> str:
     if _is_text(type(value)):
-        return _write_str(str.__str__(value), depth)
+        return _write_str(str.__str__(value), depth, room)
     raise refusal_of(type(value))
 
 

@@ -53,6 +53,14 @@ class Refused(Exception):
         return UnserializableValue(_path(where, self.steps[::-1]), self.problem, self.hint)
 
 
+class Overflow(Exception):
+    """A value that needs at least ``excess`` more bytes than there is room for."""
+
+    def __init__(self, excess: int) -> None:
+        super().__init__(excess)
+        self.excess = excess
+
+
 def refusal_of(kind: type) -> Refused:
     """Return the refusal of a value of type ``kind``, which is none that a payload can hold."""
     hint = next((hint for fits, hint in _HINTS if fits(kind)), None) or _plain_type_hint(kind)

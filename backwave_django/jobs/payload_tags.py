@@ -23,7 +23,7 @@ from uuid import UUID
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.observing import OutcomeEvent
 from backwave_django.core.states import Cause, JobState
-from backwave_django.jobs.payload_refusals import Refused
+from backwave_django.jobs.payload_refusals import Overflow, Refused
 
 # 617 digits. The interpreter refuses to convert decimal text of more than 4,300 digits, or of as
 # few as 640 where it is configured so; hexadecimal text has no such limit.
@@ -39,14 +39,14 @@ def tagged(tag: str, json_text: str) -> str:
     return f'{{"${tag}":{json_text}}}'
 
 
-def write_int(value: int, _depth: int) -> str:
+def write_int(value: int, _depth: int, _room: int) -> str:
     """Return an int as a number, exactly, however large."""
     if value.bit_length() > PLAIN_INT_BITS:
         return tagged("int", f'"{value:#x}"')
     return str(value)
 
 
-def write_float(value: float, _depth: int) -> str:
+def write_float(value: float, _depth: int, _room: int) -> str:
     """Return a float so that it comes back as the same float; refuses NaN and infinities."""
     if not math.isfinite(value):
         raise Refused(f"the float {value} is not a JSON number", "pass None, or a finite number")
@@ -56,40 +56,42 @@ def write_float(value: float, _depth: int) -> str:
     return text
 
 
-def write_decimal(value: Decimal, _depth: int) -> str:
+def write_decimal(value: Decimal, _depth: int, _room: int) -> str:
     """Return a Decimal with all its digits; refuses NaN and infinities."""
     if not value.is_finite():
         raise Refused(f"the Decimal {value} is not a number", "pass None, or a finite number")
     return tagged("decimal", f'"{value}"')
 
 
-def write_datetime(value: datetime, _depth: int) -> str:
+def write_datetime(value: datetime, _depth: int, _room: int) -> str:
     """Return a datetime with its microseconds and, when it is aware, its offset from UTC."""
     return tagged("datetime", f'"{_iso_with_offset(value)}"')
 
 
-def write_time(value: time, _depth: int) -> str:
+def write_time(value: time, _depth: int, _room: int) -> str:
     """Return a time of day with its microseconds and, when it is aware, its offset from UTC."""
     return tagged("time", f'"{_iso_with_offset(value)}"')
 
 
-def write_date(value: date, _depth: int) -> str:
+def write_date(value: date, _depth: int, _room: int) -> str:
     """Return a date."""
     return tagged("date", f'"{value.isoformat()}"')
 
 
-def write_timedelta(value: timedelta, _depth: int) -> str:
+def write_timedelta(value: timedelta, _depth: int, _room: int) -> str:
     """Return a timedelta by its three exact parts."""
     return tagged("timedelta", f"[{value.days},{value.seconds},{value.microseconds}]")
 
 
-def write_uuid(value: UUID, _depth: int) -> str:
+def write_uuid(value: UUID, _depth: int, _room: int) -> str:
     """Return a UUID in its canonical form."""
     return tagged("uuid", f'"{value}"')
 
 
-def write_bytes(value: bytes, _depth: int) -> str:
+def write_bytes(value: bytes, _depth: int, room: int) -> str:
     """Return bytes as base64."""
+    if len(value) > room:
+        raise Overflow(len(value) - room)
     return tagged("bytes", f'"{base64.b64encode(value).decode("ascii")}"')
 
 

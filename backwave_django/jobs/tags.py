@@ -38,6 +38,9 @@ def encode_tags(tags: Mapping[str, TagValue]) -> str:
     Raises ``UnserializableValue`` for text that no database stores, ``PayloadTooLarge`` for
     tags over ``MAX_TAGS_BYTES`` together.
     """
+    least = sum(len(each) for pair in tags.items() for each in pair if isinstance(each, str))
+    if least > MAX_TAGS_BYTES:
+        raise PayloadTooLarge("tags", least, MAX_TAGS_BYTES)
     encode(dict(tags), where="tags")
     text = json.dumps(tags, ensure_ascii=False, separators=(",", ":"))
     size = len(text.encode())

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from datetime import datetime, timedelta
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from socket import AF_INET, AF_INET6
+from socket import AF_INET, AF_INET6, SHUT_RD, socket
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from django.db import connections
@@ -19,6 +21,7 @@ from backwave_django.monitor.metrics import metrics_text
 from backwave_django.monitor.openmetrics import CONTENT_TYPE
 from backwave_django.monitor.patience import TookTooLong
 from backwave_django.monitor.pumps import Pulse, pump_views
+from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import this_process
 
 if TYPE_CHECKING:
@@ -28,6 +31,12 @@ logger = SafeLogger("backwave.pump")
 
 _PLAIN: Final = "text/plain; charset=utf-8"
 _WELL: Final = frozenset({Pulse.LIVE, Pulse.LATE})
+#: How long a client may take to send its whole request.
+REQUEST_TIME: Final = timedelta(seconds=10)
+#: Each connection has a thread.
+MOST_CONNECTIONS: Final = 64
+#: Answers that may wait for the database. The other connections stay free for ``/livez``.
+MOST_QUERIES: Final = 8
 
 
 class Answer(NamedTuple):
@@ -45,12 +54,19 @@ class Probes:
         self._pids = pids
         self._pumps = pumps
         self._host = this_process()
+        self._queries = threading.BoundedSemaphore(MOST_QUERIES)
 
     def answer(self, path: str) -> Answer:
         """Return what a path answers. Leaves no connection open."""
         paths = {"/livez": self._alive, "/readyz": self._ready, "/metrics": self._metrics}
         if path not in paths:
             return Answer(f"use one of: {', '.join(paths)}\n", HTTPStatus.NOT_FOUND)
+        if path == "/livez":
+            return self._alive()
+        if not self._queries.acquire(blocking=False):
+            return Answer(
+                "too many requests wait for the database\n", HTTPStatus.SERVICE_UNAVAILABLE
+            )
         try:
             return paths[path]()
         except (DatabaseError, StoreError, TookTooLong) as error:
@@ -59,6 +75,7 @@ class Probes:
                 f"no answer from the database: {reason}\n", HTTPStatus.SERVICE_UNAVAILABLE
             )
         finally:
+            self._queries.release()
             connections.close_all()
 
     def _alive(self) -> Answer:
@@ -83,7 +100,7 @@ class _Handler(BaseHTTPRequestHandler):
     """Answers GET and HEAD."""
 
     probes: ClassVar[Probes]
-    timeout = 10  # a client that says nothing must not keep a thread
+    timeout = REQUEST_TIME.total_seconds()  # a client that reads nothing must not keep a thread
 
     def do_GET(self) -> None:
         answer = self.probes.answer(self.path.partition("?")[0])
@@ -102,6 +119,37 @@ class _Handler(BaseHTTPRequestHandler):
         logger.debug("http: %s", format % args)
 
 
+class _Server(ThreadingHTTPServer):
+    """Has a limit on connections, and stops reading from each at its deadline."""
+
+    request_queue_size = MOST_CONNECTIONS
+
+    def __init__(self, address: tuple[str, int], probes: Probes) -> None:
+        self.address_family = AF_INET6 if ":" in address[0] else AF_INET
+        self._deadlines: dict[socket, datetime] = {}
+        self._clock = SystemClock()
+        super().__init__(address, type("Handler", (_Handler,), {"probes": probes}))
+
+    def verify_request(self, request: Any, _address: Any) -> bool:
+        self._deadlines[request] = self._clock.now() + REQUEST_TIME
+        return len(self._deadlines) <= MOST_CONNECTIONS
+
+    def service_actions(self) -> None:
+        for request, deadline in self._deadlines.copy().items():
+            if deadline <= self._clock.now():
+                with suppress(OSError):  # its thread may have closed it just now
+                    request.shutdown(SHUT_RD)
+
+    def shutdown_request(self, request: Any) -> None:
+        self._deadlines.pop(request, None)
+        super().shutdown_request(request)
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Print a traceback, unless the client went away."""
+        if not isinstance(sys.exception(), ConnectionError):
+            super().handle_error(request, client_address)
+
+
 @contextmanager
 def serving(probes: Probes, address: tuple[str, int]) -> Iterator[int]:
     """Serve ``probes`` on an address, on threads, while the block runs; yield the port.
@@ -109,12 +157,8 @@ def serving(probes: Probes, address: tuple[str, int]) -> Iterator[int]:
     Raises ``ConfigurationError`` if the address cannot be used.
     """
     host, port = address
-
-    class Server(ThreadingHTTPServer):
-        address_family = AF_INET6 if ":" in host else AF_INET
-
     try:
-        server = Server((host, port), type("Handler", (_Handler,), {"probes": probes}))
+        server = _Server(address, probes)
     except OSError as error:
         raise ConfigurationError(
             f"--http-bind {host}:{port} cannot be used: {error}.",

@@ -16,7 +16,7 @@ SAID = [
     (
         errors.PayloadTooLarge("the payload", 70_000, 65_536),
         (
-            "the payload is 70,000 bytes, over the limit of 65,536: "
+            "the payload is 70,000 bytes or more, over the limit of 65,536: "
             "store the data elsewhere and pass a reference to it"
         ),
     ),

@@ -231,7 +231,9 @@ def test_a_payload_has_a_cap_in_bytes():
     fits = "é" * ((MAX_PAYLOAD_BYTES - around) // 2)
     handle = send.enqueue(fits)
     assert len(Job.objects.get(pk=handle.id).payload.encode()) <= MAX_PAYLOAD_BYTES
-    with pytest.raises(PayloadTooLarge, match=r"the payload is 1,048,57. bytes, over the limit"):
+    with pytest.raises(
+        PayloadTooLarge, match=r"the payload is 1,048,57. bytes or more, over the limit"
+    ):
         send.enqueue(fits + "é")
     assert Job.objects.count() == 1
 

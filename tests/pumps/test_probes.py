@@ -1,8 +1,12 @@
 """What runpumps says to those that keep it running: over HTTP, and to systemd."""
 
 import os
+import select
 import socket
+import threading
 import urllib.request
+from contextlib import ExitStack
+from datetime import timedelta
 from urllib.error import HTTPError
 
 import pytest
@@ -50,6 +54,44 @@ def test_an_address_that_cannot_be_used_is_refused_by_name():
             serving(Probes(pids=lambda: (), pumps=1), address),
         ):
             pass
+
+
+def is_ended(client):
+    """Send one more byte of a request, and tell whether the server has stopped waiting."""
+    try:
+        client.sendall(b"x")
+        return bool(select.select([client], [], [], 0.05)[0])
+    except ConnectionError:
+        return True
+
+
+def test_slow_clients_have_a_deadline_and_a_cap(monkeypatch):
+    monkeypatch.setattr("backwave_django.pumps.probes.MOST_CONNECTIONS", 2)
+    monkeypatch.setattr("backwave_django.pumps.probes.REQUEST_TIME", timedelta(seconds=1))
+    with serving(Probes(pids=lambda: (), pumps=1), ("127.0.0.1", 0)) as port, ExitStack() as stack:
+        *slow, extra = (
+            stack.enter_context(socket.create_connection(("127.0.0.1", port), 30)) for _ in range(3)
+        )
+        assert extra.recv(1) == b""
+        assert not any(map(is_ended, slow))
+        until(lambda: all(map(is_ended, slow)))
+        stack.close()
+        until(lambda: not any("process_request" in each.name for each in threading.enumerate()))
+        assert answer(port, "/livez") == (200, "ok\n")
+
+
+@pytest.mark.django_db(transaction=True)
+def test_requests_that_wait_for_the_database_leave_room_for_livez(monkeypatch):
+    monkeypatch.setattr("backwave_django.pumps.probes.MOST_QUERIES", 1)
+    meanwhile = []
+
+    def pids():
+        meanwhile.extend(probes.answer(path).status for path in ("/readyz", "/livez"))
+        return ()
+
+    probes = Probes(pids=pids, pumps=0)
+    assert [probes.answer("/readyz").status for _ in range(2)] == [200, 200]
+    assert meanwhile == [503, 200] * 2
 
 
 def heard_until(manager, last):
