@@ -208,7 +208,8 @@ class ActingAdmin(ReadOnlyAdmin):
                 if target is not None and about.row is None:
                     told = run()  # many rows: the operation passes over those that have changed
                 else:
-                    told = self._run_alone(run, about.row, Confirmation(actor, now, int(seen)))
+                    confirmation = Confirmation(actor, now, int(seen))
+                    told = self._run_alone(request, run, about.row, confirmation)
             except UsageError as error:
                 form.refuse(error)
             else:
@@ -216,7 +217,11 @@ class ActingAdmin(ReadOnlyAdmin):
         return self._question(request, action, target, form=form, about=about, newest=newest)
 
     def _run_alone(
-        self, run: Callable[[], Told], row: Model | None, confirmation: Confirmation
+        self,
+        request: HttpRequest,
+        run: Callable[[], Told],
+        row: Model | None,
+        confirmation: Confirmation,
     ) -> Told:
         """Act on one row, unless somebody else did after the person had looked at it."""
         alias = get_config().database
@@ -229,7 +234,7 @@ class ActingAdmin(ReadOnlyAdmin):
                 return told
             transaction.set_rollback(True, using=alias)
         words = {
-            "who": other.actor_name,
+            "who": other.actor_name if may(request, "view_operatoraction") else _("Somebody"),
             "action": other.action,
             "span": monitor.span(abs(confirmation.now - other.at)),
         }

@@ -9,9 +9,11 @@ from operator import or_
 from typing import Final
 from uuid import UUID
 
+from django.apps import apps
 from django.db.models import Q
 
 from backwave_django.core.texts import trimmed
+from backwave_django.jobs.about import read_about
 from backwave_django.jobs.registry import registry
 
 #: Fewer digits of an id name too many jobs to be a search.
@@ -26,6 +28,15 @@ def start_of_id(term: str) -> str:
     digits = trimmed(term).lower().replace("-", "")
     fits = SHORTEST_ID <= len(digits) < _ID_DIGITS and set(digits) <= set("0123456789abcdef")
     return digits if fits else ""
+
+
+def condition_in(term: str) -> str:
+    """Return ``tag`` or ``about`` if a search term is such a condition; otherwise nothing."""
+    if "=" in term:
+        return "tag"
+    label, colon, _key = read_about(term).partition(":")
+    is_row = colon and label in {model._meta.label_lower for model in apps.get_models()}  # noqa: SLF001 - documented
+    return "about" if is_row and registry.declared(trimmed(term)) is None else ""
 
 
 def search(term: str) -> Q:

@@ -18,7 +18,7 @@ from backwave_django.admin.acting import ActingAdmin, newest_entry
 from backwave_django.admin.actions import About, unchanged
 from backwave_django.admin.chosen import MOST_AT_ONCE, MOST_LISTED, SEARCH, Chosen
 from backwave_django.admin.detail import JobPage
-from backwave_django.admin.filters import search
+from backwave_django.admin.filters import condition_in, search
 from backwave_django.admin.job_actions import ACTIONS
 from backwave_django.admin.job_list import JobChangeList, job_filter
 from backwave_django.admin.rights import may, sees_sensitive
@@ -124,6 +124,11 @@ class JobAdmin(ActingAdmin):
             raise PermissionDenied
         if job_id is not None and self.get_queryset(request).filter(pk=job_id).exists():
             return HttpResponseRedirect(self.row_url(job_id))
+        if (name := condition_in(request.GET.get("q", ""))) and not request.GET.get(name):
+            query = request.GET.copy()
+            query[name] = request.GET.get("q", "")
+            del query["q"]
+            return HttpResponseRedirect(f"{request.path}?{query.urlencode()}")
         return super().changelist_view(request, {"horizon": _horizon(), **(extra_context or {})})
 
     def _act_on_chosen(self, request: HttpRequest) -> HttpResponse:

@@ -97,7 +97,7 @@ def _set(target: Limited, values: Mapping[str, Any], **by: Any) -> Told:
 
 
 def _add(_nothing: None, values: Mapping[str, Any], **by: Any) -> Told:
-    key = values["key"]
+    key = monitor.read_limit_key(values["key"])
     if queue_of(key) is not None:
         raise InvalidOption("key", key, _("set the limit of a queue on the page of all queues"))
     if _chosen(key) != UNLIMITED:

@@ -12,6 +12,7 @@ from django.utils.translation import gettext_lazy, ngettext
 from backwave_django.admin import cells
 from backwave_django.admin.lists import KeysetChangeList
 from backwave_django.admin.pages import ReadOnlyAdmin
+from backwave_django.jobs.ids import as_id
 
 if TYPE_CHECKING:
     from django.db.models import QuerySet
@@ -73,7 +74,8 @@ class OperatorActionAdmin(ReadOnlyAdmin):
         if not term:
             return queryset, False
         kinds = ("job", "failure", "queue", "pump", "limit_key", "schedule", "workflow", "job_type")
-        return queryset.filter(target_kind__in=kinds, target=term), False
+        targets = {search_term, term, str(as_id(term) or term)}
+        return queryset.filter(target_kind__in=kinds, target__in=targets), False
 
     @admin.display(description=gettext_lazy("when"))
     def at_text(self, entry: OperatorAction) -> SafeString | str:

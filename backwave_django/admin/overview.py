@@ -8,16 +8,17 @@ from django.contrib.admin.utils import quote
 from django.urls import reverse
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
 
 from backwave_django import monitor
 from backwave_django.admin import cells
 from backwave_django.admin.charts import activity_chart, hours_chart, runs_chart
-from backwave_django.admin.rights import APP, may
+from backwave_django.admin.rights import APP, may, sees_sensitive
 from backwave_django.core.states import JobState
 from backwave_django.monitor.patience import TookTooLong, patience
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from django.http import HttpRequest
 
@@ -71,10 +72,24 @@ def panel(request: HttpRequest) -> dict[str, Any]:
         return {"sees": {}}
     try:
         with patience():
-            found = monitor.overview(clock=monitor.database_clock())
+            found = monitor.overview(
+                clock=monitor.database_clock(), sensitive=sees_sensitive(request)
+            )
     except TookTooLong:
         return {"sees": sees, "timed_out": True}
     return {"sees": sees, **_Panel(request, found, sees).context()}
+
+
+def _hidden(alerts: Sequence[Alert]) -> AlertRow:
+    """Return the row that stands for alerts which the person may not see."""
+    text = ngettext(
+        "%(count)d problem is hidden from you.",
+        "%(count)d problems are hidden from you.",
+        len(alerts),
+    )
+    advice = _("Ask somebody with more permissions to look at this page.")
+    bad = any(alert.severe for alert in alerts)
+    return AlertRow(text % {"count": len(alerts)}, advice, remedy="", bad=bad, links=())
 
 
 class _Panel:
@@ -87,18 +102,17 @@ class _Panel:
 
     def context(self) -> dict[str, Any]:
         found, clock = self._found, self._found.clock
-        rows = [
-            self._alert(alert)
-            for alert in found.alerts
-            if alert.about is None or self._sees[alert.about[0]]
-        ]
+        rows = [self._alert(alert) for alert in found.alerts if self._may_see(alert)]
+        if hidden := [alert for alert in found.alerts if not self._may_see(alert)]:
+            rows.append(_hidden(hidden))
+        marks = [mark for mark in found.marks if self._sees[mark.source]]
         causes = self._url("failuregroup", "changelist")
         return {
             "found": found,
             "alerts": rows[:MOST_ALERTS],
             "more_alerts": rows[MOST_ALERTS:],
             "tiles": list(self._tiles()),
-            "chart": activity_chart(found.activity, found.marks),
+            "chart": activity_chart(found.activity, marks),
             "day": hours_chart(found.day),
             "failures": [
                 (row, f"{causes}#failure-{row.key}", cells.instant(row.last_at, now=clock))
@@ -132,6 +146,11 @@ class _Panel:
             ],
             "actions": [(cells.instant(entry.at, now=clock), entry) for entry in found.actions],
         }
+
+    def _may_see(self, alert: Alert) -> bool:
+        if alert.code == "unreadable":  # names a queue or a limit key
+            return self._sees["queue"] and may(self._request, "view_limit")
+        return alert.about is None or self._sees[alert.about[0]]
 
     def _alert(self, alert: Alert) -> AlertRow:
         headline, stop, text = alert.text.partition(". ")

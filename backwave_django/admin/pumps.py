@@ -13,6 +13,7 @@ from backwave_django.admin import cells
 from backwave_django.admin.acting import ActingAdmin
 from backwave_django.admin.actions import About, Action, Told, unchanged
 from backwave_django.admin.pages import OnePageAdmin, RowlessAdmin
+from backwave_django.admin.rights import sees_sensitive
 from backwave_django.jobs.ids import as_id
 
 if TYPE_CHECKING:
@@ -52,6 +53,8 @@ class PumpAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     def listed(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return every pump, those that claim jobs first."""
         views = sorted(monitor.pump_views(clock=clock), key=lambda view: not view.claims)
+        if not sees_sensitive(request):
+            monitor.hide_problems(views)
         claiming = [view for view in views if view.claims]
         rows = [
             (

@@ -20,7 +20,9 @@ class Verbatim(str):
 
 class _Output(OutputWrapper):
     def write(self, msg: str = "", *args: Any, **kwargs: Any) -> None:
-        super().write(msg if isinstance(msg, Verbatim) else printable(msg), *args, **kwargs)
+        text = msg if isinstance(msg, Verbatim) else printable(msg)
+        encoding = getattr(self, "encoding", None) or "utf-8"
+        super().write(text.encode(encoding, "backslashreplace").decode(encoding), *args, **kwargs)
 
 
 class _Style:

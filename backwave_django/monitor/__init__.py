@@ -50,7 +50,7 @@ from backwave_django.monitor.limits import (
 from backwave_django.monitor.overview import Overview, overview
 from backwave_django.monitor.policies import own_policy
 from backwave_django.monitor.preflight import Stranded, stranded
-from backwave_django.monitor.pumps import Pulse, PumpView, pump_of, pump_views
+from backwave_django.monitor.pumps import Pulse, PumpView, hide_problems, pump_of, pump_views
 from backwave_django.monitor.queues import (
     QueueView,
     known_queues,
@@ -133,6 +133,7 @@ __all__ = [
     "failures",
     "group_health",
     "have_saved",
+    "hide_problems",
     "job_counts",
     "jobs_about",
     "kind_label",

@@ -14,6 +14,7 @@ from backwave_django.monitor.activity import activity
 from backwave_django.monitor.alerts import alerts, look
 from backwave_django.monitor.counts import Capped, job_counts
 from backwave_django.monitor.job_types import last_day
+from backwave_django.monitor.pumps import hide_problems
 from backwave_django.monitor.queues import worst_first
 
 if TYPE_CHECKING:
@@ -39,6 +40,8 @@ class Mark(NamedTuple):
 
     at: datetime
     text: str
+    #: Where the text is from: ``log`` or ``pump``.
+    source: str = "log"
 
 
 class Overview(NamedTuple):
@@ -61,10 +64,15 @@ class Overview(NamedTuple):
     actions: Sequence[OperatorAction]
 
 
-def overview(*, clock: datetime) -> Overview:
-    """Return how things are at ``clock``, the database's time."""
+def overview(*, clock: datetime, sensitive: bool = True) -> Overview:
+    """Return how things are at ``clock``, the database's time.
+
+    Without ``sensitive``, the alerts do not quote the errors of pumps.
+    """
     alias = get_config().database
     seen = look(clock=clock)
+    if not sensitive:
+        hide_problems(seen.pumps)
     ticking = [view for view in seen.schedules if view.next_at is not None]
     oldest = (view.counts.oldest_due for view in seen.queues)
     log = OperatorAction.objects.using(alias).filter(part_of__isnull=True)
@@ -101,7 +109,7 @@ def _marks(
     for at, number in starts.items():
         if at >= since:
             text = ngettext("%(count)d pump started", "%(count)d pumps started", number)
-            yield Mark(at, text % {"count": number})
+            yield Mark(at, text % {"count": number}, "pump")
 
 
 def _longest(alias: str) -> list[Lease]:

@@ -95,6 +95,13 @@ def pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
     return views if gone else [each for each in views if each.claims]
 
 
+def hide_problems(views: Sequence[PumpView]) -> None:
+    """Replace the texts of the pumps' errors, because they can quote the data of jobs."""
+    for each in views:
+        if each.pump.problem:
+            each.pump.problem = str(_("The details need “Can view sensitive job data”."))
+
+
 def pump_of(pump_id: UUID, *, clock: datetime) -> PumpView | None:
     """Return one pump, or ``None`` when its registry row was purged."""
     pump = Pump.objects.using(get_config().database).filter(pk=pump_id).first()

@@ -31,7 +31,7 @@ def test_page_shows_pumps_that_live_first_with_their_health(person):
     PumpFactory.create(hostname="gone-1", seen_at=now - timedelta(hours=2))
     PumpFactory.create(hostname="late-1", seen_at=now - timedelta(seconds=50), executing=3)
     PumpFactory.create(hostname="live-1", seen_at=now, executing=2, succeeded=12345)
-    text = text_of(person().get(PUMPS))
+    text = text_of(person("view_pump", "view_job_sensitive").get(PUMPS))
     assert "2 pumps running" in text
     assert "5 of 40 slots in use" in text
     for words in ("no such column", "leases expire", "12,345", "halted", "gone", "late"):

@@ -95,3 +95,18 @@ def test_a_file_that_is_none_is_refused(path):
         run(path)
     with pytest.raises(CommandError, match="cannot be read"):
         run(path.parent)
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-8-sig"])
+def test_a_manifest_that_an_editor_saved_still_matches(path, encoding):
+    run(path)
+    text = path.read_text().replace('"version": 1,', '"version": "1",')
+    path.write_text(text, encoding, newline="\r\n")
+    assert run(path, "--check")[1] == 0
+
+
+@pytest.mark.parametrize("entry", [{"version": None}, {"aliases": "old"}, {"parameters": [1]}])
+def test_a_wrong_value_in_the_manifest_is_named(path, entry):
+    path.write_text(json.dumps({"shop.charge": entry}))
+    with pytest.raises(CommandError, match=f"{next(iter(entry))} of shop.charge=.*must be"):
+        run(path, "--check")

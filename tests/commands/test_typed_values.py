@@ -3,7 +3,7 @@
 import json
 import logging
 from datetime import UTC, datetime, timedelta
-from io import StringIO
+from io import BytesIO, StringIO, TextIOWrapper
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -193,6 +193,13 @@ def test_stored_control_characters_are_spelled_out_in_the_terminal(colour):
     with pytest.raises(CommandError) as refusal:
         run("backwave_cancel", "--since", FORGED)
     assert SHOWN in str(refusal.value)
+
+
+@pytest.mark.django_db
+def test_a_terminal_without_unicode_gets_escapes():
+    out = TextIOWrapper(BytesIO(), "ascii", write_through=True)
+    call_command("backwave_why", str(JobFactory.create(wire_name="zoë").pk), stdout=out)
+    assert out.buffer.getvalue().startswith(rb"zo\xeb ")
 
 
 def test_values_cannot_forge_a_line_of_the_log(caplog):

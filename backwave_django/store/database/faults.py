@@ -129,7 +129,11 @@ def translated(error: Exception) -> StoreError:
     """Return the store error that ``error`` means."""
     kind = StoreUnavailable if is_transient(error) else StoreBroken
     state = sqlstate(error)
-    words = " ".join(str(error).split()) or type(_origin(error)).__name__
+    text = str(error)
+    if state and state[:2] in {"22", "23"}:
+        # After its first line, PostgreSQL quotes the refused row, which has a job's arguments.
+        text = text.partition("\n")[0]
+    words = " ".join(text.split()) or type(_origin(error)).__name__
     if state:
         words += f" [{state}]{_ADVICE.get(state, '')}"
     elif any(each in words for each in _SQLITE_UNMIGRATED):
