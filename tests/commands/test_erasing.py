@@ -63,7 +63,7 @@ def test_nothing_about_a_customer_is_left_in_any_table():
         ("request 881", {"tag": "customer"}, {"done": number}) for number in (3, 1)
     ]
     assert str(failed.id) not in everything_stored()
-    with pytest.raises(CommandError, match="no job matches"):
+    with pytest.raises(CommandError, match="No job matches"):
         run(*chosen, "--number=0")
 
 
