@@ -6,15 +6,19 @@ To use them, wrap the application in ``wsgi.py`` or ``asgi.py`` in ``with_pumps`
 from __future__ import annotations
 
 import atexit
+import concurrent.futures.process
+import concurrent.futures.thread  # noqa: F401 - See _stop_at_exit().
 import os
 import threading
-from inspect import iscoroutinefunction
+from inspect import currentframe, iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from asgiref.sync import sync_to_async
+from django.db import Error as DatabaseError
 from django.db import connections
 
 from backwave_django.conf import get_config
+from backwave_django.core.errors import ConfigurationError
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
@@ -28,6 +32,9 @@ logger = SafeLogger("backwave.pump")
 A = TypeVar("A", bound="Callable[..., Any]")
 
 _JOIN_SECONDS: Final = 5.0
+#: How long to wait for the database or its tables, and after pumps have given up.
+_RETRY_SECONDS: Final = 2.0
+_RESTART_SECONDS: Final = 60.0
 
 
 def with_pumps(application: A, *, groups: tuple[str, ...] = ("default",)) -> A:
@@ -53,19 +60,51 @@ def with_pumps(application: A, *, groups: tuple[str, ...] = ("default",)) -> A:
 
 def _asgi(application: Callable[..., Awaitable[None]], pumps: _Pumps) -> Callable[..., Any]:
     async def serve(scope: Message, receive: Any, send: Any) -> None:
-        if scope["type"] != "lifespan":
+        if scope["type"] == "lifespan":
+            await _Lifespan(pumps, receive, send).run(application, scope)
+        else:
             pumps.start()
             await application(scope, receive, send)
-            return
-        # Django's own application does not speak this protocol.
-        await receive()
-        pumps.start()
-        await send({"type": "lifespan.startup.complete"})
-        await receive()
-        await sync_to_async(pumps.stop, thread_sensitive=False)()
-        await send({"type": "lifespan.shutdown.complete"})
 
     return serve
+
+
+class _Lifespan:
+    """Runs the pumps inside the application's lifespan, so that jobs can use what it opens."""
+
+    def __init__(self, pumps: _Pumps, receive: Any, send: Any) -> None:
+        self._pumps = pumps
+        self._receive_from_server = receive
+        self._send_to_server = send
+        self._received: list[str] = []
+        self._has_answered = False
+
+    async def run(self, application: Callable[..., Awaitable[None]], scope: Message) -> None:
+        try:
+            await application(scope, self._receive, self._send)
+        except Exception:
+            if self._has_answered:
+                raise
+            # An application that does not speak this protocol raises, as Django's does.
+            logger.debug("the application has no lifespan", exc_info=True)
+        if not self._has_answered:
+            for step in ("lifespan.startup", "lifespan.shutdown"):
+                if step not in self._received:
+                    await self._receive()
+                await self._send({"type": f"{step}.complete"})
+
+    async def _receive(self) -> Message:
+        message: Message = await self._receive_from_server()
+        self._received.append(message["type"])
+        if message["type"] == "lifespan.shutdown":
+            await sync_to_async(self._pumps.stop, thread_sensitive=False)()
+        return message
+
+    async def _send(self, message: Message) -> None:
+        self._has_answered = True
+        if message["type"] == "lifespan.startup.complete":
+            self._pumps.start()
+        await self._send_to_server(message)
 
 
 class _Pumps:
@@ -82,6 +121,7 @@ class _Pumps:
         self._process: int | None = None
         self._node: Node | None = None
         self._thread: threading.Thread | None = None
+        self._stopping = threading.Event()
 
     def start(self) -> None:
         """Start the pumps, unless this process has done so."""
@@ -89,32 +129,89 @@ class _Pumps:
             if self._process == os.getpid():
                 return
             self._process = os.getpid()
+            self._node, self._stopping = None, threading.Event()
             self._thread = threading.Thread(target=self._run, name="backwave-web", daemon=True)
             self._thread.start()
-            atexit.register(self.stop)
+            _stop_at_exit(self.stop)
+            _warn_of_only_worker()
 
     def stop(self) -> None:
         """Let running jobs finish within their ``SHUTDOWN_TIMEOUT``; return when all is over."""
-        if self._process != os.getpid() or self._node is None or self._thread is None:
+        if self._process != os.getpid() or self._thread is None or self._stopping.is_set():
             return
-        self._node.drain()
+        self._stopping.set()
+        if self._node is not None:
+            self._node.drain()
         self._thread.join(self._patience_seconds)
 
     def _run(self) -> None:
-        from backwave_django.pumps.nodes import Node  # noqa: PLC0415 - as above
-        from backwave_django.pumps.sole_pump import refuse_other_pumps  # noqa: PLC0415 - as above
-
+        """Run pumps until the process ends. Requests are served whatever happens here."""
         names = ", ".join(group.name for group in self._plan.groups)
         logger.info("running pumps of %s in this web process, pid %d", names, os.getpid())
         try:
-            refuse_other_pumps(self._plan, processes=1, using=self._config.database)
-            self._node = Node(self._plan, config=self._config)
-            code = self._node.run()
-        except Exception:
-            # Requests are still served; jobs wait for another process.
-            logger.exception("the pumps of this web process could not start")
-        else:
-            if code:
+            while self._wait_for_database() and (code := self._run_node()):
                 logger.error("the pumps of this web process have ended with code %d", code)
+                self._stopping.wait(_RESTART_SECONDS)
+        except Exception:
+            logger.exception("the pumps of this web process could not start")
         finally:
             connections.close_all()
+
+    def _run_node(self) -> int:
+        from backwave_django.pumps.nodes import Node  # noqa: PLC0415 - as above
+        from backwave_django.pumps.own_process import open_own_processes  # noqa: PLC0415 - as above
+
+        processes = open_own_processes(by_command_line=False)
+        node = self._node = Node(self._plan, config=self._config, own_processes=processes)
+        return 0 if self._stopping.is_set() else node.run()
+
+    def _wait_for_database(self) -> bool:
+        """Wait until pumps can use the database. Return false if the process ends first."""
+        logged = ""
+        while not self._stopping.is_set():
+            problem = self._find_problem()
+            if not problem:
+                return True
+            if problem != logged:
+                logger.warning("the pumps of this web process are waiting: %s", problem)
+            logged = problem
+            self._stopping.wait(_RETRY_SECONDS)
+        return False
+
+    def _find_problem(self) -> str:
+        from backwave_django.monitor.migrations import unapplied  # noqa: PLC0415 - as above
+        from backwave_django.pumps.sole_pump import refuse_other_pumps  # noqa: PLC0415 - as above
+
+        try:
+            if unapplied(connections[self._config.database]):
+                return "the database lacks migrations of backwave; run manage.py migrate"
+            refuse_other_pumps(self._plan, processes=1, using=self._config.database)
+        except (ConfigurationError, DatabaseError) as error:
+            return " ".join(str(error).split())
+        finally:
+            connections.close_all()
+        return ""
+
+
+def _stop_at_exit(stop: Callable[[], None]) -> None:
+    """Call ``stop`` when the process ends, while running jobs can still use thread pools.
+
+    ``concurrent.futures`` refuses new work before ``atexit`` runs. It registers that with this
+    private function of ``threading``, which calls later registrations first.
+    """
+    getattr(threading, "_register_atexit", atexit.register)(stop)
+
+
+def _warn_of_only_worker() -> None:
+    """Warn if gunicorn replaces its only worker, whose methods have called this function."""
+    frame = currentframe()
+    while frame is not None:
+        if frame.f_globals.get("__name__", "").startswith("gunicorn.workers."):
+            options = getattr(frame.f_locals.get("self"), "cfg", None)
+            if options is not None and options.max_requests and options.workers == 1:
+                logger.warning(
+                    "gunicorn has --max-requests and one worker, so the site is down while that "
+                    "worker waits for its running jobs: use more workers, or run runpumps instead"
+                )
+                return
+        frame = frame.f_back

@@ -6,19 +6,23 @@ from django.core import checks
 
 from backwave_django.checks.settings import TAG
 from backwave_django.jobs.registry import registry
-from backwave_django.pumps.own_process import IS_POSSIBLE
+from backwave_django.pumps.own_process import IS_LINUX, IS_POSSIBLE
 
 
 @checks.register(TAG)
 def check_own_process(**_kwargs: object) -> list[checks.CheckMessage]:
     """Warn where job types want a process of their own and cannot get one."""
-    wanting = [job_type.wire_name for job_type in registry.all() if job_type.own_process]
-    if not wanting or IS_POSSIBLE:
+    wanting = [
+        job_type.wire_name
+        for job_type in registry.all()
+        if (job_type.own_process and not IS_POSSIBLE) or (job_type.memory_limit and not IS_LINUX)
+    ]
+    if not wanting:
         return []
     return [
         checks.Warning(
-            f"{wanting[0]!r} has own_process=True, which needs Linux. Here, its jobs run beside "
-            "others, without a memory limit, and a timeout cannot end them.",
+            f"{wanting[0]!r} cannot be isolated here: own_process needs Linux or macOS, and "
+            "memory_limit needs Linux. Its jobs run without them.",
             hint="Run the pumps on Linux.",
             id="backwave.W009",
         )

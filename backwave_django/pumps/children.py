@@ -7,10 +7,13 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from django.utils.autoreload import get_child_arguments
+
+from backwave_django.pumps.messages import Line
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,6 +21,7 @@ if TYPE_CHECKING:
 #: The hidden option that tells a child which of its files ends when its parent does.
 CHILD_OPTION: Final = "--child-of"
 _KILL_SECONDS: Final = 1.0
+_LISTEN_SECONDS: Final = 0.2
 
 
 class Child:
@@ -40,6 +44,11 @@ class Child:
         #: The exit code that it announced. A job function can end its process with any code, also
         #: with one that has a meaning, but it announces none.
         self.announced: int | None = None
+        #: Whether its pumps have started.
+        self.is_ready = False
+        #: A file of its code that has changed, under ``--reload``.
+        self.changed = ""
+        self._heard_at = time.perf_counter()
         self._ended = ended
         self._thread = threading.Thread(target=self._wait, name="backwave-child", daemon=True)
         self._thread.start()
@@ -53,6 +62,11 @@ class Child:
     def code(self) -> int | None:
         """Its exit code: negative for a signal that killed it, ``None`` while it runs."""
         return self._process.returncode
+
+    @property
+    def silent_seconds(self) -> float:
+        """How long ago it last said that it is alive, or was started."""
+        return time.perf_counter() - self._heard_at
 
     def drain(self) -> None:
         """Ask it to drain. Asking again changes nothing."""
@@ -80,11 +94,16 @@ class Child:
         self._thread.join(seconds)
 
     def _wait(self) -> None:
-        self._process.wait()
-        with suppress(OSError), self._socket:
+        line, is_over = Line(self._socket), False
+        with self._socket:
             # Whatever it left running may have the other end, so there may be no end to wait for.
-            self._socket.settimeout(0)
-            self.announced = next(iter(self._socket.recv(1)), None)
+            while not is_over:
+                is_over = self.wait(seconds=_LISTEN_SECONDS)
+                for message in line.heard():
+                    self._heard_at = time.perf_counter()
+                    self.is_ready = message.get("ready", self.is_ready)
+                    self.changed = message.get("changed", self.changed)
+                    self.announced = message.get("exit", self.announced)
         self._ended(self)
 
 
@@ -103,6 +122,23 @@ class ParentProcess:
         # A duplicate is closed in the jobs' own children.
         self._socket: Final = socket.socket(fileno=os.dup(descriptor))
         os.close(descriptor)
+        self._line = Line(self._socket)
+
+    def ready(self) -> None:
+        """Say that all pumps are running."""
+        self._line.offer(ready=True)
+
+    def stopping(self) -> None:
+        """Say that this process shuts down."""
+        self._line.offer(ready=False)
+
+    def alive(self) -> None:
+        """Say that this process still looks after its pumps."""
+        self._line.offer()
+
+    def report_change(self, path: str) -> None:
+        """Say that a file of this process's code has changed."""
+        self._line.offer(changed=path)
 
     def follow(self, *, drain: Callable[[], object]) -> None:
         """Call ``drain``, on a thread of its own, when the parent asks for it or is gone."""
@@ -119,5 +155,4 @@ class ParentProcess:
 
     def announce(self, code: int) -> None:
         """Say that this process ends with ``code`` because it is done, and not by a job's doing."""
-        with suppress(OSError):  # the parent is gone
-            self._socket.send(bytes([code]))
+        self._line.tell(exit=code)

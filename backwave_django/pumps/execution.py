@@ -129,7 +129,7 @@ class Execution:
                     reason=Unroutable.NEWER_VERSION,
                     failure=describe(error),
                 )
-            case Released():
+            case _ if isinstance(error, Released) or self._is_interpreter_exiting(error):
                 return e.AttemptReleased(
                     lease_id=job.lease_id,
                     started_at=self.started_at,
@@ -148,6 +148,11 @@ class Execution:
                 )
             case _:
                 return self._failed(error, tags=tags)
+
+    def _is_interpreter_exiting(self, error: BaseException) -> bool:
+        """Tell whether Python has refused a thread or a fork, because the web server is ending."""
+        is_refusal = self.assignment.signals.stopping and isinstance(error, RuntimeError)
+        return is_refusal and "interpreter shutdown" in str(error)
 
     def tell_success(self) -> None:
         """Tell the listener of the job type that the body has succeeded, if that counts."""

@@ -3,6 +3,41 @@
 from __future__ import annotations
 
 import os
+import signal
+from contextlib import contextmanager
+from functools import cache
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+#: One entry for each node or attempt of this process that runs jobs.
+_running: Final[list[None]] = []
+
+
+@contextmanager
+def default_sigterm_in_forks() -> Iterator[None]:
+    """Let SIGTERM end the children that are forked inside, as ``multiprocessing`` expects.
+
+    They would inherit the handler of the pump or the web server, which does not end them.
+    """
+    _register_at_fork()
+    _running.append(None)
+    try:
+        yield
+    finally:
+        _running.pop()
+
+
+@cache
+def _register_at_fork() -> None:
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=_reset_sigterm)
+
+
+def _reset_sigterm() -> None:
+    if _running:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 def end_if_forked(process: int) -> None:

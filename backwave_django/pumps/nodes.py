@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from django.conf import settings
 from django.db import connections
 from django.db.utils import Error as DatabaseError
+from django.urls import get_resolver
 from django.utils.module_loading import import_string
 
 from backwave_django.core.errors import ConfigurationError
@@ -28,6 +29,7 @@ from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.deaths import dead_pumps
 from backwave_django.pumps.event_loop.errands import Errands, ErrandThreads
 from backwave_django.pumps.event_loop.loops import EventLoops
+from backwave_django.pumps.forks import default_sigterm_in_forks
 from backwave_django.pumps.hints import HintSource
 from backwave_django.pumps.identity import this_process
 from backwave_django.pumps.inbox import Inbox
@@ -40,6 +42,7 @@ from backwave_django.pumps.scope import Scopes
 from backwave_django.pumps.sessions.carried import CarriedConnections
 from backwave_django.pumps.sessions.connections import AttemptConnections
 from backwave_django.pumps.sessions.stacks import Sessions
+from backwave_django.pumps.sessions.threads import close_with_threads
 from backwave_django.pumps.shutdown import ABANDONED, DRAINED, HALTED, Shutdown, StopSignals
 from backwave_django.pumps.systemd import ServiceManager
 from backwave_django.pumps.tally import Tally
@@ -60,6 +63,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.identity import Identity
     from backwave_django.pumps.own_process import OwnProcesses
     from backwave_django.pumps.plans import NodePlan
+    from backwave_django.pumps.systemd import Manager
 
 logger = SafeLogger("backwave.pump")
 
@@ -74,12 +78,19 @@ _JOIN_SECONDS: Final = 5.0
 class Node:
     """The pumps of one process. ``run`` once, from the main thread if signals are to be heard.
 
-    Without ``own_processes``, all attempts run in this process.
+    Without ``own_processes``, all attempts run in this process. ``manager`` hears that the pumps
+    run, instead of systemd.
     """
 
     def __init__(
-        self, plan: NodePlan, *, config: Config, own_processes: OwnProcesses | None = None
+        self,
+        plan: NodePlan,
+        *,
+        config: Config,
+        own_processes: OwnProcesses | None = None,
+        manager: Manager | None = None,
     ) -> None:
+        import_urls()
         self._plan = plan
         self._config = config
         self._own_processes = own_processes
@@ -100,7 +111,7 @@ class Node:
         self._restarts: list[tuple[float, Pump]] = []
         self._gave_up = False
         self._clock = SystemClock()
-        self._manager = ServiceManager()
+        self._manager = manager or ServiceManager()
         self._shutdown = Shutdown(self.pumps, clock=self._clock)
         #: Asks all pumps to finish what they run and to end. Safe in a signal handler.
         self.drain = self._shutdown.begin
@@ -111,8 +122,9 @@ class Node:
         With ``ends_process`` no signal is heard after that: the caller ends with this code.
         """
         keep_log_lines()
+        close_with_threads()
         self._find_dead_pumps()
-        with ExitStack() as stack:
+        with default_sigterm_in_forks(), ExitStack() as stack:
             signals = StopSignals(first=self.drain, ends_process=ends_process)
             stack.enter_context(signals)
             if self._config.hints:
@@ -228,7 +240,7 @@ class Node:
                 observers=[tally, Tracing(group=group.name)],
                 own_process=None
                 if processes is None
-                else partial(processes.run, config=config, clock=clock, progress=progress),
+                else partial(processes.run, clock=clock, progress=progress),
             ),
             inbox=inbox,
             progress=progress,
@@ -292,6 +304,15 @@ def make_attempts(
         own_process=own_process,
         new_errands=new_errands,
     )
+
+
+def import_urls() -> None:
+    """Import the URLconf, because the modules of views may connect receivers that jobs need."""
+    try:
+        if getattr(settings, "ROOT_URLCONF", None):
+            get_resolver().url_patterns  # noqa: B018 - Reading it imports them.
+    except Exception:
+        logger.warning("could not import ROOT_URLCONF, running jobs without it", exc_info=True)
 
 
 def load_middleware(paths: Sequence[str]) -> tuple[Any, ...]:

@@ -1,30 +1,36 @@
 """Attempts that have a process to themselves, as their pump sees them.
 
-A node starts a *template* when the first such attempt comes: a process with the node's own command
-line, which forks a child for each attempt. A worker waits for the child, passes on what its pump
-tells job functions, and has it ended if it does not listen. A pump never forks itself, because it
-has threads. See ``template`` for the other side.
+A node starts a fork server when the first such attempt comes, because a pump has threads and cannot
+fork itself. A worker waits for the child, passes on what its pump tells job functions, and has it
+ended if it does not listen. See ``forkserver`` and ``job_process`` for the other side.
 """
 
 from __future__ import annotations
 
+import os
 import platform
 import selectors
 import signal
 import socket
 import subprocess
+import sys
 import threading
 import time
 from contextlib import ExitStack, suppress
+from pathlib import Path
 from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, Final
 
+from django.conf import settings
+from django.core import mail
+from django.db import connections
 from django.utils.autoreload import get_child_arguments
 
 from backwave_django import telemetry
 from backwave_django.core import events as e
 from backwave_django.core.checkpoints import Setbacks
 from backwave_django.core.commands import CancelReason
+from backwave_django.core.outcomes import Failure, Unroutable
 from backwave_django.jobs.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.activity import fields_of
@@ -32,21 +38,23 @@ from backwave_django.pumps.failures import crash, cut
 from backwave_django.pumps.messages import Line, job_fields, read_event
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from datetime import timedelta
     from typing import IO
 
-    from backwave_django.core.groups import DriverConfig
     from backwave_django.pumps.attempts import Assignment
     from backwave_django.pumps.clock import Clock
     from backwave_django.pumps.progress import ProgressBoard
 
 logger = SafeLogger("backwave.job")
 
-#: Forking is done by the rules of this system alone.
-IS_POSSIBLE: Final = platform.system() == "Linux"
-#: The hidden option that makes a process the template of another one.
-TEMPLATE_OPTION: Final = "--template-of"
-#: What the template is asked for through the line of a child.
+IS_POSSIBLE: Final = os.name == "posix"
+#: Only Linux is forked, and only there is memory limited.
+IS_LINUX: Final = platform.system() == "Linux"
+#: The hidden options that make a process the fork server of another one, or that of one attempt.
+FORKSERVER_OPTION: Final = "--forkserver-of"
+ATTEMPT_OPTION: Final = "--attempt-of"
+#: What the fork server is asked for through the line of a child.
 ABORT, KILL = b"a", b"k"
 #: Groups for async jobs have more slots than a machine has room for processes.
 MOST_ASYNC_SUSPECTS: Final = 20
@@ -67,19 +75,74 @@ _MARGIN_SECONDS: Final = 0.75
 _TRACE_CHARS: Final = 8_000
 
 
+_NO_PROCESS: Final = Failure(
+    "backwave_django.core.errors.ConfigurationError",
+    "the job needs a process of its own, and none could be started: see the log of the pump",
+)
+
+
+def open_own_processes(*, by_command_line: bool) -> OwnProcesses | None:
+    """Return what gives attempts a process, or ``None`` if they all have to run in this one.
+
+    ``by_command_line`` says that this process was started by ``runpumps``.
+    """
+    # A new process would lack the test database, and would send real mail.
+    is_test = not by_command_line and hasattr(mail, "outbox")
+    if IS_POSSIBLE and not is_test:
+        return OwnProcesses(by_command_line=by_command_line)
+    if names := sorted(registry.own_process()):
+        where = "in a test" if is_test else "on Windows"
+        logger.warning("%s, these jobs get no process of their own: %s", where, ", ".join(names))
+    return None
+
+
+def database_addresses() -> dict[str, str]:
+    """Return where each alias leads. A job's process must agree with its pump on this."""
+    return {
+        alias: "{HOST}:{PORT}/{NAME}".format_map(connections.settings[alias])
+        for alias in settings.DATABASES
+    }
+
+
+def kill_group(pid: int) -> None:
+    """End the programs that the process of an attempt has started."""
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(pid, signal.SIGKILL)
+
+
 class OwnProcesses:
     """Gives attempts a process each. Used by all workers of a node."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, by_command_line: bool) -> None:
+        self._by_command_line = by_command_line
         self._lock = threading.Lock()
         self._async_suspects = threading.Semaphore(MOST_ASYNC_SUSPECTS)
-        self._template: subprocess.Popen[bytes] | None = None
+        self._server: subprocess.Popen[bytes] | None = None
         self._requests: socket.socket | None = None
 
     def run(
-        self, assignment: Assignment, *, config: DriverConfig, clock: Clock, progress: ProgressBoard
+        self, assignment: Assignment, *, clock: Clock, progress: ProgressBoard
     ) -> e.AttemptEnded | None:
-        """Run an attempt in a process of its own; ``None`` if there is none to be had."""
+        """Run an attempt in a process of its own; ``None`` if it may run in this one instead."""
+        job, signals = assignment.job, assignment.signals
+        event = self._run(assignment, clock=clock, progress=progress)
+        job_type = registry.declared(job.wire_name)
+        if event or signals.stopping or signals.cancel_reason:
+            return event
+        if job_type is None or not job_type.own_process:
+            return None
+        return e.AttemptUnroutable(
+            lease_id=job.lease_id,
+            started_at=clock.now(),
+            reason=Unroutable.UNKNOWN_TYPE,
+            failure=_NO_PROCESS,
+        )
+
+    def _run(
+        self, assignment: Assignment, *, clock: Clock, progress: ProgressBoard
+    ) -> e.AttemptEnded | None:
+        config = assignment.config
+        assert config is not None, "a pump has claimed the job"
         with ExitStack() as stack:
             if not self._wait_for_room(assignment, stack):
                 return None
@@ -90,27 +153,31 @@ class OwnProcesses:
                 return None
             far_talk.close()
             far_life.close()
-            Line(talk).tell(
-                job=job_fields(assignment.job),
-                group=config.name,
-                span=telemetry.current() if telemetry.get_tracer() else None,
-                pump_id=assignment.pump_id,
-                now=clock.now(),
-                mark=clock.mark(),
-            )
+
+            def send_job() -> None:
+                Line(talk).tell(
+                    job=job_fields(assignment.job),
+                    group=config.name,
+                    span=telemetry.current() if telemetry.get_tracer() else None,
+                    pump_id=assignment.pump_id,
+                    now=clock.now(),
+                    mark=clock.mark(),
+                )
+
             child = _Child(assignment, talk=talk, life=life, progress=progress)
-            if not child.watch(timeout=config.timeout_of(assignment.job)):
+            if not child.begin(send_job):
                 return None
+            child.watch(timeout=config.timeout_of(assignment.job))
             return child.ending(clock=clock, trace=trace)
 
     def close(self) -> None:
-        """End the template, and with it all that still runs."""
+        """End the fork server, and with it all that still runs."""
         with self._lock:
             if self._requests is not None:
                 self._requests.close()
-            if self._template is not None:
+            if self._server is not None:
                 with suppress(subprocess.TimeoutExpired):
-                    self._template.wait(1.0)
+                    self._server.wait(1.0)
 
     def _wait_for_room(self, assignment: Assignment, stack: ExitStack) -> bool:
         """Let an async suspect wait for its turn. Return false if it has to stop meanwhile."""
@@ -124,10 +191,10 @@ class OwnProcesses:
         return not (signals.stopping or signals.cancel_reason)
 
     def _ask(self, talk: socket.socket, life: socket.socket, trace: IO[bytes]) -> bool:
-        """Ask the template for a child that gets these files; start one if there is none."""
+        """Ask the fork server for a child that gets these files; start one if there is none."""
         files = [talk.fileno(), life.fileno(), trace.fileno()]
         with self._lock:
-            for _ in range(2):  # the template may have died since the last time
+            for _ in range(2):  # the fork server may have died since the last time
                 try:
                     if self._requests is None:
                         self._start()
@@ -142,14 +209,24 @@ class OwnProcesses:
 
     def _start(self) -> None:
         ours, theirs = socket.socketpair()
+        command, environ = (get_child_arguments(), None) if self._by_command_line else _runpumps()
         with theirs:
-            number = str(theirs.fileno())
-            self._template = subprocess.Popen(  # noqa: S603 - our own command line
-                [*get_child_arguments(), "--skip-checks", TEMPLATE_OPTION, number],
+            self._server = subprocess.Popen(  # noqa: S603 - our own command line
+                [*command, "--skip-checks", FORKSERVER_OPTION, str(theirs.fileno())],
+                env=environ,
                 pass_fds=(theirs.fileno(),),
                 process_group=0,
             )
         self._requests = ours
+
+
+def _runpumps() -> tuple[list[str], dict[str, str]]:
+    """Return a command line and an environment that load the project as this process has."""
+    python = Path(sys.executable)
+    if not python.name.lower().startswith(("python", "pypy")):  # uWSGI names itself there
+        python = Path(sys.exec_prefix, "bin", "python3")
+    environ = {**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
+    return [str(python), "-m", "django", "runpumps"], environ
 
 
 class _Child:
@@ -174,11 +251,37 @@ class _Child:
         self._asked_at: float | None = None
         self._aborted_at: float | None = None
         self._event: e.AttemptEnded | None = None
-        self._began_at: float | None = None
+        self._pid = 0
+        self._began_at = 0.0
         self._code: int | None = None
 
-    def watch(self, *, timeout: timedelta | None) -> bool:
-        """Wait for the end of the child; false if there never was one."""
+    def begin(self, send_job: Callable[[], None]) -> bool:
+        """Wait for the child, and send it the job. Return false if the job has not begun."""
+        ready, signals = None, self._assignment.signals
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._talk, selectors.EVENT_READ)
+            while ready is None:
+                selector.select(_LOOK_SECONDS)
+                ready = next(self._talk.heard(), None)
+                if signals.stopping or signals.cancel_reason:
+                    return False
+                if self._talk.closed:
+                    logger.warning("the process for a job ended while it loaded the project")
+                    return False
+        if ready["databases"] != database_addresses():
+            logger.error(
+                "a new process finds other DATABASES than this one, so it cannot run a job: "
+                "set them in the module that DJANGO_SETTINGS_MODULE names"
+            )
+            return False
+        self._pid, self._began_at = ready["ready"], time.perf_counter()
+        assert self._assignment.began is not None, "it wanted a process"
+        self._assignment.began()
+        send_job()
+        return True
+
+    def watch(self, *, timeout: timedelta | None) -> None:
+        """Wait for the end of the child."""
         with selectors.DefaultSelector() as selector:
             selector.register(self._talk, selectors.EVENT_READ)
             selector.register(self._life, selectors.EVENT_READ)
@@ -187,7 +290,7 @@ class _Child:
                 is_alive, was_open = self._is_alive(), not self._talk.closed
                 self._hear()  # whatever a child has said is there when its end is told
                 if not is_alive or self._delays_outcome(timeout):
-                    return self._began_at is not None
+                    return
                 if was_open and self._talk.closed:
                     selector.unregister(self._talk)  # it would be ready for ever
                 self._pass_on()
@@ -226,7 +329,7 @@ class _Child:
 
         The process may still be sending telemetry. A slow collector must not make a job run again.
         """
-        if self._event is None or self._began_at is None:
+        if self._event is None:
             return False
         if self._assignment.signals.cancel_reason is CancelReason.DRAIN:
             return True
@@ -234,19 +337,13 @@ class _Child:
         return timeout is not None and used + _MARGIN_SECONDS >= timeout.total_seconds()
 
     def _is_alive(self) -> bool:
-        """Take in what the template says of the child."""
+        """Take in what the fork server says of the child."""
         for message in self._life.heard():
-            if "ended" in message:
-                self._code = int(message["ended"])
-                return False
-            if "began" in message:
-                self._began_at = time.perf_counter()
-                assert self._assignment.began is not None, "it wanted a process"
-                self._assignment.began()
-            else:
-                logger.warning("%s", message.get("refused"))
-                return False
-        return not self._life.closed  # if the template dies, so do its children
+            self._code = int(message["ended"])
+            return False
+        if self._life.closed:  # The fork server has died, and cannot end the child's programs.
+            kill_group(self._pid)
+        return not self._life.closed
 
     def _hear(self) -> None:
         for message in self._talk.heard():

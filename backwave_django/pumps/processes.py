@@ -31,6 +31,8 @@ MOST_DEATHS: Final = 5
 WINDOW_SECONDS: Final = 60.0
 _BURIAL_SECONDS: Final = 5.0
 _LOOK_SECONDS: Final = 1.0
+#: Children say every second that they are alive.
+_SILENT_SECONDS: Final = 3.0
 #: Ends that a child chose itself: it was told to drain, or had a rule when to stop.
 _ORDERLY: Final = frozenset({DRAINED, ABANDONED})
 
@@ -78,8 +80,7 @@ class Parent:
         with StopSignals(first=put, again=put, ends_process=ends_process):
             while True:
                 self._start_due()
-                self._manager.ready()
-                self._manager.alive()
+                self._tell_manager()
                 if not any(place.child or place.start_at is not None for place in self._places):
                     for child in self._dead:
                         child.join(seconds=_BURIAL_SECONDS)
@@ -96,6 +97,13 @@ class Parent:
     def pids(self) -> tuple[int, ...]:
         """Return the ids of the running processes. Safe from any thread."""
         return tuple(child.pid for child in self._living())
+
+    def _tell_manager(self) -> None:
+        """Speak for the children: systemd must not hear that all is well while they hang."""
+        if all(place.child and place.child.is_ready for place in self._places):
+            self._manager.ready()
+        if all(child.silent_seconds < _SILENT_SECONDS for child in self._living()):
+            self._manager.alive()
 
     def _start_due(self) -> None:
         for place in self._places:

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import threading
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
-from django.utils.autoreload import iter_all_python_module_files
+from django.utils.autoreload import (
+    StatReloader,
+    autoreload_started,
+    file_changed,
+    iter_all_python_module_files,
+)
 
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.children import Child, end_all
+from backwave_django.pumps.event_loop.families import LIBRARY_PATHS
 from backwave_django.pumps.shutdown import ABANDONED, DRAINED, StopSignals, code_of
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
 logger = SafeLogger("backwave.pump")
@@ -20,14 +28,37 @@ LOOK_SECONDS: Final = 1.0
 
 
 def snapshot() -> dict[Path, float]:
-    """Return when each file that this process has imported was last changed."""
+    """Return when each imported file was last changed, and each module beside the project's.
+
+    A child that cannot start may have failed in a module that this process has never imported.
+    """
+    paths = set(iter_all_python_module_files())
+    folders = {path.parent for path in paths if not str(path).startswith(LIBRARY_PATHS)}
+    paths.update(path for folder in folders for path in folder.glob("*.py"))
     found: dict[Path, float] = {}
-    for path in iter_all_python_module_files():
+    for path in paths:
         try:
             found[path] = path.stat().st_mtime
         except OSError:
             continue  # gone, or being replaced by an editor right now
     return found
+
+
+def watch_files(report: Callable[[str], None]) -> None:
+    """Watch the files of this process as ``runserver`` does, and report what needs a restart.
+
+    The parent does not know the modules that job functions import while they run.
+    """
+
+    class Watcher(StatReloader):
+        def notify_file_changed(self, path: Path) -> None:
+            # Django reloads templates and translations without a restart.
+            if not any(done for _, done in file_changed.send(sender=self, file_path=path)):
+                report(str(path))
+
+    watcher = Watcher()
+    autoreload_started.send(sender=watcher)
+    threading.Thread(target=watcher.run_loop, name="backwave-reload", daemon=True).start()
 
 
 class Reloader:
@@ -83,6 +114,8 @@ class Reloader:
         files = snapshot()
         changed = sorted(str(path) for path, at in files.items() if self._files.get(path, at) != at)
         self._files = files
+        if self._child is not None and self._child.changed and not self._stale:
+            changed.append(self._child.changed)
         if not changed or self._draining:
             return
         logger.info("%s changed, restarting", changed[0])

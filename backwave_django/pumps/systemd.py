@@ -5,6 +5,20 @@ from __future__ import annotations
 import os
 import socket
 from contextlib import suppress
+from typing import Protocol
+
+
+class Manager(Protocol):
+    """Hears how the pumps of a process are: systemd, or the parent process."""
+
+    def ready(self) -> None:
+        """Hear that all pumps are running."""
+
+    def stopping(self) -> None:
+        """Hear that the process shuts down."""
+
+    def alive(self) -> None:
+        """Hear, every second, that the process still looks after its pumps."""
 
 
 class ServiceManager:

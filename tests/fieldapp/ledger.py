@@ -26,7 +26,7 @@ class Entry(NamedTuple):
 def pump_pid() -> int:
     """The process of the pump that runs the calling job, which may have one of its own below it."""
     pid = os.getpid()
-    while b"--template-of" in Path(f"/proc/{pid}/cmdline").read_bytes():
+    while b"--forkserver-of" in Path(f"/proc/{pid}/cmdline").read_bytes():
         stat = Path(f"/proc/{pid}/stat").read_text()
         pid = int(stat.rpartition(")")[2].split()[1])
     return pid

@@ -207,8 +207,8 @@ class Run:
             # Nobody edits jobs here, so a repair would hide a bug.
             if b"was changed by hand" in log.read_bytes():
                 violations.append(Violation("lease-iff-leased", f"a repair in {log.name}"))
-            if re.search(rb'template\.py", line \d+, in serve', log.read_bytes()):
-                violations.append(Violation("pumps-go-on", f"a template died, see {log.name}"))
+            if re.search(rb'forkserver\.py", line \d+, in serve', log.read_bytes()):
+                violations.append(Violation("pumps-go-on", f"a fork server died, see {log.name}"))
         bodies = found.by_kind.get("body.started", ())
         others = {entry.pid for entry in found.by_kind.get("release.started", ())}
         of_others = sum(body.pid in others for body in bodies)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import logging
 import os
+import socket
 import sys
 import threading
 from contextlib import ExitStack, contextmanager, suppress
@@ -27,11 +28,11 @@ from backwave_django.pumps.children import CHILD_OPTION, ParentProcess
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.deaths import bury
 from backwave_django.pumps.nodes import Node
-from backwave_django.pumps.own_process import IS_POSSIBLE, TEMPLATE_OPTION, OwnProcesses
+from backwave_django.pumps.own_process import ATTEMPT_OPTION, FORKSERVER_OPTION, open_own_processes
 from backwave_django.pumps.plans import NodePlan, plan_node
 from backwave_django.pumps.probes import Probes, serving
 from backwave_django.pumps.processes import Parent
-from backwave_django.pumps.reload import Reloader
+from backwave_django.pumps.reload import Reloader, watch_files
 from backwave_django.pumps.shutdown import ABANDONED, DRAINED
 from backwave_django.pumps.sole_pump import refuse_other_pumps
 from backwave_django.pumps.timeouts import limit_waits
@@ -129,7 +130,8 @@ class Command(BaseCommand):
             help="check everything, print what would run, then exit",
         )
         parser.add_argument(CHILD_OPTION, type=int, dest="child_of", help=argparse.SUPPRESS)
-        parser.add_argument(TEMPLATE_OPTION, type=int, dest="template_of", help=argparse.SUPPRESS)
+        parser.add_argument(FORKSERVER_OPTION, type=int, help=argparse.SUPPRESS)
+        parser.add_argument(ATTEMPT_OPTION, type=int, nargs=2, help=argparse.SUPPRESS)
 
     def check(self, *args: Any, **kwargs: Any) -> None:
         """Look for the database before the checks: some ask it, and would end in a traceback."""
@@ -141,16 +143,12 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Run; end with one of the exit codes above."""
+        if options["forkserver_of"] is not None:
+            _serve_own_processes(options["forkserver_of"], attempt=options["attempt_of"])
+            return
         try:
             config = get_config()
             plan = _plan(config, options)
-            if options["template_of"] is not None:
-                # Windows lacks modules that it needs.
-                from backwave_django.pumps.template import serve  # noqa: PLC0415
-
-                _show_log()
-                serve(options["template_of"], plan=plan, config=config)
-                return
             _check_database(config)
             code = self._run(plan, config, options)
         except ConfigurationError as error:
@@ -160,12 +158,7 @@ class Command(BaseCommand):
     def _run(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
         _show_log()
         if options["child_of"] is not None:
-            node = self._node(plan, config)
-            parent = ParentProcess(options["child_of"])
-            parent.follow(drain=node.drain)
-            code = node.run(ends_process=self._is_whole_process())
-            parent.announce(code)
-            return code
+            return self._run_as_child(plan, config, options)
         for option, is_given in (
             ("--reload", options["reload"]),
             ("--processes", options["processes"] > 1),
@@ -194,9 +187,19 @@ class Command(BaseCommand):
                 stack.enter_context(serving(probes, options["http_bind"]))
             return runner.run(ends_process=self._is_whole_process())
 
-    def _node(self, plan: NodePlan, config: Config) -> Node:
-        can_start = IS_POSSIBLE and self._is_whole_process()  # by this very command line
-        return Node(plan, config=config, own_processes=OwnProcesses() if can_start else None)
+    def _run_as_child(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
+        parent = ParentProcess(options["child_of"])
+        node = self._node(plan, config, parent=parent)
+        if options["reload"]:
+            watch_files(parent.report_change)
+        parent.follow(drain=node.drain)
+        code = node.run(ends_process=self._is_whole_process())
+        parent.announce(code)
+        return code
+
+    def _node(self, plan: NodePlan, config: Config, *, parent: ParentProcess | None = None) -> Node:
+        processes = open_own_processes(by_command_line=self._is_whole_process())
+        return Node(plan, config=config, own_processes=processes, manager=parent)
 
     def _is_whole_process(self) -> bool:
         """Whether this process is here for this command, and ends with it."""
@@ -241,6 +244,19 @@ class Command(BaseCommand):
             os._exit(code)
         if code:
             raise SystemExit(code)
+
+
+def _serve_own_processes(descriptor: int, *, attempt: Sequence[int] | None) -> None:
+    """Be the fork server of a pump, or the new interpreter that it has started for an attempt."""
+    # Windows lacks modules that these need.
+    from backwave_django.pumps import forkserver, job_process  # noqa: PLC0415
+
+    _show_log()
+    if attempt is None:
+        forkserver.serve(descriptor)
+    else:
+        job_process.load_project()
+        job_process.run_and_exit(socket.socket(fileno=attempt[0]), trace=attempt[1])
 
 
 def _show_log() -> None:
