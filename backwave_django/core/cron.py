@@ -76,6 +76,8 @@ class _Field:
         if text == "?" and self in {_MONTH_DAY, _WEEK_DAY}:
             return "*"
         short = re.sub("[A-Z]+", lambda word: short_name(word[0], self.names), text)
+        if self is _WEEK_DAY:
+            short = re.sub(r"\b7-(?!7)", "0-", short)
         return ",".join(map(self._unwrapped, short.split(",")))
 
     def _unwrapped(self, item: str) -> str:

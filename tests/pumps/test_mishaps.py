@@ -84,7 +84,7 @@ def failing_hook(_ctx: backwave.JobContext) -> None:
 #: What a job function does, and the cause that its job ends with.
 CASES: dict[str, tuple[Callable[[backwave.JobContext], object], str]] = {
     "own RetryAfter with seconds": (lambda _: throw(Throttled(0)), "failed"),
-    "own RetryAfter with a header's text": (lambda _: throw(Throttled("120")), "failed"),
+    "own RetryAfter with a header's text": (lambda _: throw(Throttled("Fri, 1 Jan")), "failed"),
     "own RetryAfter without a delay": (lambda _: throw(Forgetful()), "failed"),
     "own Snooze for ever": (lambda _: throw(NotYet(timedelta.max)), "failed"),
     "Snooze that is changed": (lambda _: throw(backwave.Snooze(1), delay=None), "failed"),

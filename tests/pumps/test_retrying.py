@@ -97,7 +97,7 @@ def test_what_a_job_function_says_goes_before_the_computed_wait():
     [
         (lambda _attempt, _error: None, None),
         (lambda _attempt, _error: 1 / 0, "ZeroDivisionError"),
-        (lambda _attempt, _error: "soon", "retry_delay='soon': must be a timedelta"),
+        (lambda _attempt, _error: "soon", "retry_delay='soon': use 90"),
     ],
     ids=["none", "raises", "text"],
 )
