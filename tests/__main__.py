@@ -73,6 +73,7 @@ LONG = (
     "tests/store/test_rates.py",
     "tests/store/test_rotation.py",
     "tests/test_release.py",
+    "tests/test_remedies.py",
     "tests/test_tidy.py",
     "tests/testing/test_harness_limits.py",
     "tests/torture",

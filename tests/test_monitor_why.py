@@ -300,7 +300,7 @@ def test_a_job_type_that_pumps_do_not_import_says_where_to_import_it():
     text = first(JobFactory.create(wire_name="why.declared_here"))
     assert "Pumps do not import tests.test_monitor_why, which declares it." in text
     known = first(JobFactory.create(wire_name="shop.charge"))
-    assert known.endswith("Deploy the code that declares it, then restart the pumps.")
+    assert known.endswith("Then restart the pumps.")
 
 
 def test_a_task_needs_no_pump_that_has_heard_of_it():

@@ -16,6 +16,7 @@ from backwave_django.admin.charts import activity_chart, hours_chart, runs_chart
 from backwave_django.admin.rights import APP, may, sees_sensitive
 from backwave_django.core.states import JobState
 from backwave_django.monitor.patience import TookTooLong, patience
+from backwave_django.monitor.remedies import group_for
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
 
 #: Alerts that are in sight; the others are one click away.
 MOST_ALERTS: Final = 5
+#: Alerts about jobs that wait for a requeue.
+_ENDED: Final = frozenset({"failing", "quarantined"})
 #: The permission to see what an alert is about, by the kind of that.
 _VIEW: Final = {
     "jobs": "view_job",
@@ -155,12 +158,15 @@ class _Panel:
     def _alert(self, alert: Alert) -> AlertRow:
         headline, stop, text = alert.text.partition(". ")
         links = tuple(self._links(alert))
-        acts = any(link.action or alert.code == "paused" for link in links[:1])
+        # These remedies say no more than their buttons.
+        acts = alert.code in {"failing", "paused"} and any(
+            link.action or alert.code == "paused" for link in links[:1]
+        )
         return AlertRow(
             headline=headline + stop.rstrip(),
             text=text,
             remedy="" if acts else alert.remedy,
-            bad=alert.severe or alert.code == "failing",
+            bad=alert.severe or alert.code in _ENDED,
             links=links,
         )
 
@@ -169,7 +175,7 @@ class _Panel:
         kind, key = alert.about or ("", "")
         if kind == "jobs":
             jobs = f"{self._url('job', 'changelist')}?{key}"
-            if alert.code == "failing" and may(self._request, "requeue_job"):
+            if alert.code in _ENDED and may(self._request, "requeue_job"):
                 yield Link(_("Requeue jobs…"), jobs, action="requeue")
             yield Link(_("Show jobs"), jobs)
         elif kind == "queue":
@@ -184,8 +190,10 @@ class _Panel:
             yield Link(_("Resume queue…"), self._url("queue", "resume", queue))
         if not queue:
             yield Link(_("Show queues"), self._url("queue", "changelist"))
-        elif self._sees["jobs"]:
-            yield Link(_("Show jobs"), self._jobs(state="scheduled", queue=queue))
+        elif jobs := self._jobs(state="scheduled", queue=queue):
+            if code == "unserved" and group_for(queue) is None and may(self._request, "move_job"):
+                yield Link(_("Change queue…"), jobs, action="move")
+            yield Link(_("Show jobs"), jobs)
 
     def _tiles(self) -> Iterator[Tile]:
         found = self._found

@@ -12,9 +12,10 @@ from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.models import Lease
+from backwave_django.monitor import remedies
 from backwave_django.monitor.clock import moment, span
 from backwave_django.monitor.failures import failures
-from backwave_django.monitor.fleet import GroupHealth, group_health, halted_pumps
+from backwave_django.monitor.fleet import GroupHealth, group_health, missed_pumps
 from backwave_django.monitor.limits import unreadable
 from backwave_django.monitor.pumps import Pulse, pump_views
 from backwave_django.monitor.queues import queue_views
@@ -38,8 +39,6 @@ JUST_NOW = timedelta(minutes=10)
 MOST_FAILURES = 5
 #: Queues without a pump that have an alert each. More of them have one together.
 MOST_QUEUES = 3
-#: How long ago a pump may have been lost and still be news. Its row is deleted at this age.
-LOST_FOR = timedelta(days=1)
 
 
 class Alert(NamedTuple):
@@ -93,11 +92,10 @@ def alerts(*, clock: datetime, seen: Sights | None = None) -> tuple[Alert, ...]:
 
 
 def _queue_alerts(queues: Iterable[QueueView]) -> Iterator[Alert]:
-    unserved: defaultdict[str, list[QueueView]] = defaultdict(list)
+    unserved: defaultdict[str | None, list[QueueView]] = defaultdict(list)
     for view in queues:
         if view.unserved:
-            group = view.groups[0] if view.groups else "..."
-            unserved[f"python manage.py runpumps --group {group}"].append(view)
+            unserved[remedies.group_for(view.name)].append(view)
         elif view.paused and view.counts.due and view.switches is not None:
             text = ngettext(
                 "%(paused)s %(due)s job is due.",
@@ -107,10 +105,11 @@ def _queue_alerts(queues: Iterable[QueueView]) -> Iterator[Alert]:
             paused = paused_text(view.switches, clock=view.clock)
             text %= {"paused": paused, "due": view.counts.due}
             remedy = _("Resume the queue when it can work again: %(command)s")
-            remedy %= {"command": f"python manage.py backwave_resume {view.name} --reason ..."}
+            remedy %= {"command": remedies.command("backwave_resume", view.name)}
             yield Alert("paused", text, remedy, severe=False, about=("queue", view.name))
-    for command, views in unserved.items():
-        yield from _unserved_alerts(views, _("Start a pump: %(command)s") % {"command": command})
+    for group, views in unserved.items():
+        start = _("Start a pump: %(command)s") % {"command": remedies.start_command(group)}
+        yield from _unserved_alerts(views, start if group else remedies.no_group_remedy())
 
 
 def _unserved_alerts(views: Sequence[QueueView], remedy: str) -> Iterator[Alert]:
@@ -135,57 +134,81 @@ def _unserved_alerts(views: Sequence[QueueView], remedy: str) -> Iterator[Alert]
 
 def _limit_alerts() -> Iterator[Alert]:
     for text, command in unreadable():
-        words = {"command": f"python manage.py {command} --reason ..."}
+        words = {"command": f"python manage.py {command}"}
         yield Alert("unreadable", text, _("Set a valid value: %(command)s") % words)
 
 
 def _failure_alerts(types: Sequence[FailureRow], clock: datetime) -> Iterator[Alert]:
     for each in types[:MOST_FAILURES]:
+        dead = each.dead._replace(number=each.dead.number - each.quarantined.number)
         words = {
             "type": each.wire_name,
             "error": each.error.rpartition(".")[2],
-            "dead": each.dead,
+            "dead": dead,
+            "quarantined": each.quarantined,
             "retrying": each.retrying,
             "first": moment(each.first_at, now=clock),
             "last": span(clock - each.last_at),
         }
-        if clock - each.last_at < JUST_NOW:
-            text = _("%(type)s is failing with %(error)s.")
-        else:
-            text = _("%(type)s failed with %(error)s.")
-        sentences = [text if each.error else _("%(type)s failed.")]
-        code, remedy = "retrying", _("Fix the cause. The jobs are retried automatically.")
-        chosen = {"type": each.wire_name, "fingerprint": each.fingerprint, "state": "scheduled"}
-        if each.dead:
+        if each.quarantined:
             text = ngettext(
-                "%(dead)s job was dead-lettered %(last)s ago.",
-                "%(dead)s jobs were dead-lettered, the first %(first)s, the last %(last)s ago.",
-                each.dead.number,
+                "Pumps could not run %(type)s. %(quarantined)s job is quarantined.",
+                "Pumps could not run %(type)s. %(quarantined)s jobs are quarantined.",
+                each.quarantined.number,
             )
-            sentences.append(text)
-            code, remedy = "failing", _("Fix the cause, then requeue the jobs: %(command)s")
-            chosen["state"] = "dead-lettered"
-        options = " ".join(f"--{name} {value}" for name, value in chosen.items())
-        words["command"] = f"python manage.py backwave_requeue {options}"
-        if each.retrying:
-            text = ngettext(
-                "%(retrying)s job is waiting for its next attempt.",
-                "%(retrying)s jobs are waiting for their next attempt.",
-                each.retrying.number,
+            about, command = _requeue(each, "quarantined")
+            then = _("Finally, requeue the jobs: %(command)s") % {"command": command}
+            remedy = f"{remedies.unknown_type_remedy(each.wire_name)} {then}"
+            yield Alert("quarantined", text % words, remedy, severe=False, about=about)
+        text = " ".join(_failure_sentences(each, dead=dead.number, clock=clock)) % words
+        if dead:
+            about, command = _requeue(each, "dead-lettered")
+            remedy = _("Fix the cause, then requeue the jobs: %(command)s") % {"command": command}
+            yield Alert("failing", text, remedy, severe=False, about=about)
+        elif each.retrying:
+            remedy = _("Fix the cause. The jobs are retried automatically.")
+            yield Alert(
+                "retrying", text, remedy, severe=False, about=_requeue(each, "scheduled")[0]
             )
-            sentences.append(text)
-        text, about = " ".join(sentences) % words, ("jobs", urlencode(chosen))
-        yield Alert(code, text, remedy % words, severe=False, about=about)
+
+
+def _failure_sentences(row: FailureRow, *, dead: int, clock: datetime) -> Iterator[str]:
+    if not row.error:
+        yield _("%(type)s failed.")
+    elif clock - row.last_at < JUST_NOW:
+        yield _("%(type)s is failing with %(error)s.")
+    else:
+        yield _("%(type)s failed with %(error)s.")
+    if dead:
+        yield ngettext(
+            "%(dead)s job was dead-lettered %(last)s ago.",
+            "%(dead)s jobs were dead-lettered, the first %(first)s, the last %(last)s ago.",
+            dead,
+        )
+    if row.retrying:
+        yield ngettext(
+            "%(retrying)s job is waiting for its next attempt.",
+            "%(retrying)s jobs are waiting for their next attempt.",
+            row.retrying.number,
+        )
+
+
+def _requeue(row: FailureRow, state: str) -> tuple[tuple[str, str], str]:
+    """Return the jobs of a failure in one state, as ``Alert.about`` and as a command."""
+    chosen = {"type": row.wire_name, "fingerprint": row.fingerprint, "state": state}
+    options = (word for name, value in chosen.items() for word in (f"--{name}", value))
+    return ("jobs", urlencode(chosen)), remedies.command("backwave_requeue", *options)
 
 
 def _pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
     health = group_health(pumps)
-    for view in halted_pumps(pumps):
+    for view in missed_pumps(pumps, Pulse.HALTED):
         about = ("pump", str(view.pump.pk))
         text = _("Pump %(pump)s halted: %(problem)s")
         words = {"pump": view.pump, "problem": view.pump.problem or "-"}
         severe = health[view.pump.group] is GroupHealth.HALTED
-        remedy = _("Fix the problem, then restart the pump.")
+        remedy = _("Fix the problem, then restart the pump: %(command)s")
+        remedy %= {"command": remedies.start_command(view.pump.group)}
         yield Alert("halted", text % words, remedy, severe=severe, about=about)
     for view in pumps:
         about = ("pump", str(view.pump.pk))
@@ -201,20 +224,16 @@ def _pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
             yield Alert("degraded", text, remedy, about=about)
         elif view.pulse is Pulse.LATE:
             text = _("No heartbeat from pump %(pump)s for %(silent)s. The leases expire %(end)s.")
-            remedy = _("Check that its process is running.")
+            remedy = _("Check that its process is running. If it has ended, run: %(command)s")
+            remedy %= {"command": remedies.start_command(view.pump.group)}
             yield Alert("late", text % words, remedy, severe=False, about=about)
 
 
 def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
     """Tell of pumps that ended without a word, unless another one took their place since then."""
-    started: defaultdict[str, datetime] = defaultdict(lambda: clock - LOST_FOR)
-    for view in pumps:
-        if view.claims:
-            started[view.pump.group] = max(started[view.pump.group], view.pump.started_at)
     lost: defaultdict[str, list[PumpView]] = defaultdict(list)
-    for view in pumps:
-        if view.pulse is Pulse.GONE and view.pump.seen_at > started[view.pump.group]:
-            lost[view.pump.group].append(view)
+    for view in missed_pumps(pumps, Pulse.GONE):
+        lost[view.pump.group].append(view)
     for group, views in lost.items():
         text = ngettext(
             "Pump %(pump)s is gone. Its last heartbeat was %(seen)s.",
@@ -225,7 +244,7 @@ def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Al
         words = {"pump": last, "count": len(views), "group": group}
         words["seen"] = moment(last.seen_at, now=clock)
         remedy = _("Find out why its process ended, then start it again: %(command)s")
-        remedy %= {"command": f"python manage.py runpumps --group {group}"}
+        remedy %= {"command": remedies.start_command(group)}
         about = ("pump", str(last.pk))
         yield Alert("gone", text % words, remedy, severe=False, about=about)
 
@@ -239,7 +258,8 @@ def _lease_alerts(clock: datetime) -> Iterator[Alert]:
             "%(count)d expired leases have not been recovered yet.",
             count,
         )
-        remedy = _("A running pump recovers them within seconds. If none is running, start one.")
+        remedy = _("A running pump recovers them. If none is running, start one: %(command)s")
+        remedy %= {"command": remedies.start_command()}
         yield Alert("lapsed", text % {"count": count}, remedy, severe=False)
 
 
@@ -254,5 +274,7 @@ def _schedule_alerts(schedules: Iterable[ScheduleView], clock: datetime) -> Iter
         elif view.standing is Standing.OVERDUE and view.schedule.next_at is not None:
             words["at"] = moment(view.schedule.next_at, now=clock)
             text = _("Schedule %(schedule)s is overdue. It was due %(at)s.") % words
-            remedy = _("Start a pump that knows job type %(name)s.")
-            yield Alert("overdue", text, remedy % {"name": view.schedule.wire_name}, about=about)
+            remedy = _("Start a pump that knows job type %(name)s: %(command)s")
+            command = remedies.start_command(remedies.group_for(view.schedule.queue))
+            remedy %= {"name": view.schedule.wire_name, "command": command}
+            yield Alert("overdue", text, remedy, about=about)

@@ -36,6 +36,7 @@ TRIAL: Final = 10
 _MOST_ACTIONS: Final = 50
 #: What is read of a traceback, from its end.
 _TAIL: Final = 4_000
+_NONE: Final = Capped(0, more=False)
 
 
 class FailureRow(NamedTuple):
@@ -60,6 +61,8 @@ class FailureRow(NamedTuple):
     acknowledged_at: datetime | None
     acknowledged_by: str
     note: str
+    #: Those of ``dead`` that no pump could begin.
+    quarantined: Capped = _NONE
 
     @property
     def came_back(self) -> bool:
@@ -107,6 +110,7 @@ class _Part(NamedTuple):
     hour: int
     number: int
     dead: int
+    quarantined: int
     last_at: datetime
 
 
@@ -123,6 +127,7 @@ SELECT j.state, j.failed_at FROM {{job}} j WHERE {_ALIKE}
 ORDER BY j.failed_at DESC LIMIT {CAP + 1}"""  # noqa: S608 - constants
 _COUNTS: Final = """count(*) AS number,
   sum(CASE WHEN n.state IN ('dead_lettered', 'quarantined') THEN 1 ELSE 0 END) AS dead,
+  sum(CASE WHEN n.state = 'quarantined' THEN 1 ELSE 0 END) AS quarantined,
   max(n.failed_at) AS last_at"""
 PARTS: Final = Statement(
     f"""
@@ -257,6 +262,7 @@ def _row(group: FailureGroup, parts: Sequence[_Part]) -> FailureRow:
         acknowledged_at=group.acknowledged_at,
         acknowledged_by=group.acknowledged_by,
         note=group.note,
+        quarantined=_part(sum(part.quarantined for part in parts), of=number),
     )
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
+from django.db.models import Exists, OuterRef
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
@@ -16,12 +17,13 @@ from backwave_django.conf import get_config
 from backwave_django.core.jobs import EdgeMode
 from backwave_django.core.limits import keys_of
 from backwave_django.core.states import REQUEUEABLE, TERMINAL, Cause, JobState
+from backwave_django.core.workflows import TRIAL_TYPE
 from backwave_django.jobs.declared import declared
 from backwave_django.jobs.names import is_found
 from backwave_django.jobs.ports import Reason
 from backwave_django.jobs.registry import registry
 from backwave_django.models import Dependency, Job, Lease, Outcome, Queue
-from backwave_django.models.choices import TERMINAL_STATES
+from backwave_django.monitor import remedies
 from backwave_django.monitor.causes import ending
 from backwave_django.monitor.checkpoints import saved_at
 from backwave_django.monitor.clock import moment, span
@@ -35,12 +37,14 @@ from backwave_django.monitor.limits import (
 from backwave_django.monitor.pumps import ENDED, PumpView, pump_of
 from backwave_django.monitor.queues import is_paused
 from backwave_django.monitor.surroundings import MOST_HOLDERS, Surroundings
+from backwave_django.store.databases import database_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
     from datetime import datetime
     from uuid import UUID
 
+    from backwave_django.models import Pump
     from backwave_django.monitor.limits import LimitView
 
 #: Parents that are named before the rest is summed up.
@@ -116,7 +120,12 @@ def explain(job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
 def _ended(job: Job) -> Iterator[Reason]:
     yield Reason("ended", ending(job, _last_outcome(job)), blocks=False)
     if job.cause == Cause.PARENT:
-        yield from _failed_parents(job)
+        yield from _cancelled_by_parents(job)
+    if job.state == JobState.QUARANTINED:
+        then = _("Finally, requeue the job: %(command)s") % {"command": _requeue(job.pk)}
+        yield Reason(
+            "quarantined", f"{remedies.unknown_type_remedy(job.wire_name)} {then}", blocks=False
+        )
     if job.state == JobState.SUCCEEDED and _last_loss(job) is not None:
         text = _("An earlier attempt was lost with its process. That used no attempt.")
         yield Reason("lost", text, blocks=False)
@@ -130,22 +139,43 @@ def _ended(job: Job) -> Iterator[Reason]:
             yield Reason("duplicate", text % words, blocks=False)
 
 
+def _requeue(job_id: UUID) -> str:
+    return remedies.command("backwave_requeue", job_id)
+
+
+def _cancelled_by_parents(job: Job) -> Iterator[Reason]:
+    failed = list(_failed_parents(job))
+    yield from failed
+    if not failed and job.wire_name != TRIAL_TYPE:
+        text = _("That parent has been requeued since. Requeue this job too: %(command)s")
+        yield Reason("stranded", text % {"command": _requeue(job.pk)}, blocks=False)
+
+
 def _failed_parents(job: Job) -> Iterator[Reason]:
     """Name the parents because of which a job was cancelled."""
     using = get_config().database
     edges = Dependency.objects.using(using).filter(child_id=job.pk, mode=EdgeMode.ON_SUCCESS.value)
-    parents = list(edges.order_by("id").values_list("parent_id", flat=True)[:MOST_PARENTS])
-    found = Job.objects.using(using).only("id", "wire_name", "state").in_bulk(parents)
+    sound = Job.objects.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE)
+    failed = edges.filter(~Exists(sound)).order_by("id")
+    parents = list(failed.values_list("parent_id", flat=True)[:MOST_PARENTS])
+    found = Job.objects.using(using).only("id", "wire_name", "state", "cause").in_bulk(parents)
     for parent_id in parents:
         parent = found.get(parent_id)
         words = {"parent": str(parent_id)}
         if parent is None:
             text = _("Parent job %(parent)s no longer exists.")
             yield Reason("parent", text % words, blocks=False)
-        elif parent.state in TERMINAL_STATES and parent.state != JobState.SUCCEEDED:
+        else:
             words |= {"type": parent.wire_name, "state": parent.get_state_display()}
             text = _("Parent %(type)s %(parent)s did not succeed (%(state)s).")
             yield Reason("parent", text % words, blocks=False)
+    # A parent that was cancelled because of another one cannot be requeued by itself.
+    causes = {parent.cause for parent in found.values()}
+    is_curable = len(found) == len(parents) < MOST_PARENTS and Cause.PARENT not in causes
+    if parents and is_curable and job.wire_name != TRIAL_TYPE:
+        text = _("This job comes back if you requeue what it needs: %(command)s")
+        command = remedies.command("backwave_requeue", *parents)
+        yield Reason("requeue_parents", text % {"command": command}, blocks=False)
 
 
 def _suspected(job: Job, clock: datetime) -> Iterator[Reason]:
@@ -255,12 +285,16 @@ def _held_by(text: str, holders: Sequence[UUID]) -> str:
 
 def _pump_reasons(job: Job, pumps: Sequence[PumpView]) -> Iterator[Reason]:
     serving = [pump for pump in pumps if pump.serves(job.queue)]
-    if not serving:
+    if not serving and remedies.group_for(job.queue) is None:
+        text = _("No pump serves queue %(queue)s.") % {"queue": job.queue}
+        yield Reason("no_pump", f"{text} {remedies.no_group_remedy()}")
+    elif not serving:
         if pumps:
             text = _("No pump serves queue %(queue)s. Start one: %(command)s")
         else:
             text = _("No pump is running. Start one: %(command)s")
-        yield Reason("no_pump", text % {"queue": job.queue, "command": _command(job.queue)})
+        command = remedies.start_command(remedies.group_for(job.queue))
+        yield Reason("no_pump", text % {"queue": job.queue, "command": command})
     elif not (
         any(pump.knows(job.wire_name, job.payload_version) for pump in serving)
         or _is_found_by_name(job.wire_name)
@@ -282,17 +316,12 @@ def _how_pumps_learn(wire_name: str) -> str:
     """Return what to do about a job type that no pump knows."""
     known = registry.declared(wire_name)
     if known is None or is_found(known.module):
-        return _("Deploy the code that declares it, then restart the pumps.")
+        return remedies.unknown_type_remedy(wire_name)
     text = _(
         "Pumps do not import %(module)s, which declares it. Import that module in the jobs or "
         "tasks module of an installed app."
     )
     return text % {"module": known.module}
-
-
-def _command(queue: str) -> str:
-    groups = [group.name for group in get_config().groups.values() if queue in group.queues]
-    return f"python manage.py runpumps --group {groups[0] if groups else '...'}"
 
 
 def _waits_its_turn(job: Job, around: Surroundings) -> Reason:
@@ -307,10 +336,19 @@ def _waits_its_turn(job: Job, around: Surroundings) -> Reason:
             slots,
         )
         more = _("Wait, or start another pump: %(command)s")
-        words = {"slots": slots, "queue": job.queue, "command": _command(job.queue)}
+        if _must_be_alone(serving[0]):
+            more = _("Wait, or raise POOL_SIZE and restart the pump: %(command)s")
+        command = remedies.start_command(serving[0].group)
+        words = {"slots": slots, "queue": job.queue, "command": command}
         return Reason("busy", f"{text} {more}" % words)
     text = _("Nothing blocks this job. It is waiting its turn in queue %(queue)s.")
     return Reason("claimable", text % {"queue": job.queue}, blocks=False)
+
+
+def _must_be_alone(pump: Pump) -> bool:
+    """Return whether ``runpumps`` refuses a second pump, as it does for atomic jobs on SQLite."""
+    atomic = (each.wire_name in pump.wire_names for each in registry.all() if each.atomic)
+    return database_of(get_config().database).has_one_writer and any(atomic)
 
 
 def _turns(job: Job, clock: datetime) -> Iterator[Reason]:

@@ -6,12 +6,13 @@ harm: the lease is the fence, and the outcome of a body that runs on after all i
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from django.db import connections
 from django.db.utils import Error as DatabaseError
 
 from backwave_django.core.errors import StoreError
+from backwave_django.core.leases import DIED
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.clock import database_clock
 from backwave_django.pumps.identity import is_gone, this_process
@@ -23,9 +24,6 @@ if TYPE_CHECKING:
     from uuid import UUID
 
 logger = SafeLogger("backwave.pump")
-
-#: What the registry says of a pump that could not say good-bye.
-GONE: Final = "its process has died"
 
 
 def dead_pumps(*, using: str, gone: Callable[[int], bool] = is_gone) -> tuple[UUID, ...]:
@@ -48,7 +46,7 @@ def bury(pid: int, *, using: str) -> None:
         count = store.dispose(pumps=pumps, now=now).count
         for pump_id in pumps:
             # Only now: as long as their leases stand, the next node must find them as well.
-            store.retire(pump_id=pump_id, problem=GONE, now=now)
+            store.retire(pump_id=pump_id, problem=DIED, now=now)
         logger.warning(
             "recovered %d %s from dead process %d", count, "job" if count == 1 else "jobs", pid
         )

@@ -9,10 +9,9 @@ from backwave_django.core import commands as c
 from backwave_django.core import events as e
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import StoreBroken, StoreUnavailable, TurnFailed
-from backwave_django.core.leases import Beat, LeaseHealth, PumpStatus
+from backwave_django.core.leases import DIED, Beat, LeaseHealth, PumpStatus
 from backwave_django.core.outcomes import Verdict
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.deaths import GONE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -240,7 +239,7 @@ class Exchange:
         answer = self._store.dispose(pumps=command.pumps, now=now)
         for pump_id in command.pumps:
             # Only now: as long as their leases stand, the next node must find them as well.
-            self._store.retire(pump_id=pump_id, problem=GONE, now=now)
+            self._store.retire(pump_id=pump_id, problem=DIED, now=now)
         return e.Disposed(answer=self._heard(answer, sent_at=sent_at))
 
     def _heard(self, answer: Answer, *, sent_at: float) -> Answer:

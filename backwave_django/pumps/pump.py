@@ -49,6 +49,8 @@ job_logger = SafeLogger("backwave.job")
 
 #: How many jobs a log line names.
 _MOST_NAMED: Final = 10
+_MUST_NOT_REPEAT: Final = "they are at_most_once and will be dead-lettered"
+_MAY_REPEAT: Final = "they will run again unless they are at_most_once"
 #: How long a pump that ends waits for jobs whose ends do not count any more.
 _LAST_SECONDS: Final = 0.5
 
@@ -218,18 +220,19 @@ class Pump:
 
     def log_left(self) -> None:
         """Say which jobs are cut off, and which have ended without a database to record it."""
-        left = {job.job_id: f"{job.wire_name} {job.job_id}" for job in self._workers.jobs()}
-        if self.driver is not None:
-            left = {job_id: str(job_id) for job_id in self.driver.unrecorded} | left
-        names, count = list(left.values()), len(left)
-        more = f" and {count - _MOST_NAMED} more" if count > _MOST_NAMED else ""
-        logger.warning(
-            "%s: stopped without the results of %d jobs; they will run again: %s%s",
-            self.name,
-            count,
-            ", ".join(names[:_MOST_NAMED]),
-            more,
-        )
+        running = {job.job_id: job for job in self._workers.jobs()}
+        fates: dict[str, list[str]] = {}
+        for job_id, job in running.items():
+            fate = _MUST_NOT_REPEAT if job.at_most_once else "they will run again"
+            fates.setdefault(fate, []).append(f"{job.wire_name} {job_id}")
+        for job_id in self.driver.unrecorded if self.driver is not None else ():
+            if job_id not in running:
+                fates.setdefault(_MAY_REPEAT, []).append(str(job_id))
+        for fate, names in fates.items():
+            count = len(names)
+            more = f" and {count - _MOST_NAMED} more" if count > _MOST_NAMED else ""
+            text = "%s: stopped without the results of %d jobs; %s: %s%s"
+            logger.warning(text, self.name, count, fate, ", ".join(names[:_MOST_NAMED]), more)
 
     def _halt(self, exchange: Exchange, problem: str) -> None:
         """Stop at once: bodies are asked to end, leases lapse, the registry says why."""

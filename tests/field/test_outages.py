@@ -172,6 +172,6 @@ def test_f091_a_shutdown_under_a_hanging_server_is_in_time_and_names_the_jobs(
         assert process.wait(seconds=2 + 5) == 4
     finally:
         own_server.resume()
-    (line,) = [line for line in process.log.splitlines() if "they will run again" in line]
-    assert str(running.id) in line
-    assert str(ended.id) in line
+    cut_off, unrecorded = [e for e in process.log.splitlines() if "they will run again" in e]
+    assert str(running.id) in cut_off
+    assert str(ended.id) in unrecorded

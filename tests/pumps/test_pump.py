@@ -292,3 +292,18 @@ def test_short_jobs_that_suddenly_wait_for_each_other_all_get_a_worker(monkeypat
         for _ in range(3):  # from the second round on, the workers are asleep
             handles = job.options(max_attempts=1).enqueue_many([()] * 4)
             assert {handle.wait(60).state for handle in handles} == {"succeeded"}
+
+
+@backwave.job("pump.hang_once", at_most_once=True)
+def hang_once() -> None:
+    BEGUN.set()
+    GO.wait(60)
+
+
+def test_shutdown_does_not_promise_that_an_at_most_once_job_runs_again(caplog):
+    handle = hang_once.enqueue()
+    with RunningNode(SHUTDOWN_TIMEOUT=0.1):
+        until(BEGUN.is_set)
+    assert handle.refresh().state == "dead_lettered"
+    assert f"will be dead-lettered: pump.hang_once {handle.id}" in caplog.text
+    assert "run again" not in caplog.text

@@ -1,0 +1,41 @@
+"""Commands and advice that several alerts and reasons print. People copy them as they are."""
+
+from __future__ import annotations
+
+from django.utils.translation import gettext as _
+
+from backwave_django.conf import get_config
+from backwave_django.core.texts import shell_word
+
+
+def command(name: str, *words: object) -> str:
+    """Return a line for a shell that runs a management command."""
+    return " ".join(["python manage.py", name, *(shell_word(str(word)) for word in words)])
+
+
+def group_for(queue: str) -> str | None:
+    """Return the first worker group of the settings that serves a queue, if there is one."""
+    groups = get_config().groups.values()
+    return next((group.name for group in groups if queue in group.queues), None)
+
+
+def start_command(group: str | None = None) -> str:
+    """Return the command that starts a group's pumps; without a group, those of the first one."""
+    return command("runpumps", "--group", group or next(iter(get_config().groups)))
+
+
+def no_group_remedy() -> str:
+    """Return what to do about jobs in a queue that no group serves."""
+    return _(
+        'No group in BACKWAVE["GROUPS"] has this queue. If its name is wrong, change the queue of '
+        "the jobs in the admin. Otherwise, add it to the QUEUES of a group and restart the pumps."
+    )
+
+
+def unknown_type_remedy(wire_name: str) -> str:
+    """Return what to do about jobs that no pump can run."""
+    text = _(
+        "Deploy code that can run this job type. If you renamed it, declare it with "
+        'aliases=["%(type)s"]. Then restart the pumps.'
+    )
+    return text % {"type": wire_name}
