@@ -101,7 +101,7 @@ class JobChangeList(KeysetChangeList):
         errors = monitor.errors_of(self.page.rows)
         for job in self.page.rows:
             job.error = errors.get(job.pk, "")
-        if "arguments" in self.list_display:
+        if "call" in self.list_display:
             payloads = short_payloads([job.pk for job in self.page.rows])
             for job in self.page.rows:
                 job.preview = preview_of(payloads.get(job.pk))

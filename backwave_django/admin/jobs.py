@@ -87,11 +87,9 @@ class JobAdmin(ActingAdmin):
         return super().get_queryset(request).only(*LISTED)
 
     def get_list_display(self, request: HttpRequest) -> list[Any]:
-        """Add the arguments for people who may see them."""
-        columns: list[Any] = list(super().get_list_display(request))
-        if sees_sensitive(request):
-            columns.insert(2, "arguments")
-        return columns
+        """Put the arguments below the type, for people who may see them."""
+        instead: dict[Any, str] = {"wire_name": "call"} if sees_sensitive(request) else {}
+        return [instead.get(column, column) for column in super().get_list_display(request)]
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
         """Read pages by key."""
@@ -214,10 +212,11 @@ class JobAdmin(ActingAdmin):
         text = str(job.pk)
         return format_html('<span class="bw-id" title="{}">{}…{}</span>', text, text[:8], text[-4:])
 
-    @admin.display(description=gettext_lazy("arguments"))
-    def arguments(self, job: Job) -> str:
-        """Return the start of the job's arguments."""
-        return getattr(job, "preview", "") or cells.NOTHING
+    @admin.display(description=gettext_lazy("type and arguments"))
+    def call(self, job: Job) -> SafeString:
+        """Return the job's type, and the start of its arguments."""
+        preview = getattr(job, "preview", "")
+        return format_html('{}<div class="bw-note">{}</div>', job.wire_name, preview)
 
     @admin.display(description=gettext_lazy("state"))
     def state_badge(self, job: Job) -> SafeString:

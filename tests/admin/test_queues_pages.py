@@ -193,3 +193,8 @@ def test_rows_are_neither_added_nor_deleted(admin_client):
     url = reverse("admin:backwave_queue_delete", args=["mail"])
     assert admin_client.post(url, {"post": "yes"}).status_code == 403
     assert Queue.objects.exists()
+
+
+def test_pause_form_loads_the_styles_of_its_date_and_time_pickers(admin_client):
+    url = reverse("admin:backwave_queue_pause", args=["default"])
+    assert "admin/css/widgets.css" in text_of(admin_client.get(url))

@@ -66,6 +66,9 @@ def searches() -> dict[str, str]:
     """Return lists of jobs. Many match nothing, because such a search has most to read."""
     queries = (
         "state=scheduled",
+        "state=scheduled&timing=due",
+        "state=scheduled&timing=delayed",
+        "state=scheduled&timing=retrying",
         "state=succeeded",
         "state=dead_lettered",
         "state=dead_lettered&error=KeyError",
