@@ -17,7 +17,6 @@ from backwave_django.core.errors import InvalidOption, StoreError
 from backwave_django.core.texts import printable, same_word, trimmed
 from backwave_django.jobs.ids import read_id
 from backwave_django.management.terminal import TerminalCommand
-from backwave_django.monitor.patience import TookTooLong
 from backwave_django.store.database.faults import guarded
 
 if TYPE_CHECKING:
@@ -40,7 +39,7 @@ class DatabaseCommand(TerminalCommand):
         except StoreError as error:
             text = f"Cannot use the database: {printable(' '.join(str(error).split()))}"
             raise CommandError(text, returncode=self.outage_code) from error
-        except (InvalidOption, TookTooLong) as error:
+        except InvalidOption as error:
             raise CommandError(str(error)) from error
         except UnicodeEncodeError as error:
             raise CommandError(f"{error.object!a} is not valid {error.encoding}") from error

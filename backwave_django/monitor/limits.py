@@ -9,6 +9,7 @@ from django.db.models import Count, Q
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
+from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits import (
     OPERATOR,
     PATTERN,
@@ -28,7 +29,7 @@ from backwave_django.core.windows import UnreadableWindow, stored_window
 from backwave_django.jobs.declared import declared
 from backwave_django.models import Bucket, Job, Lease, Limit, Queue
 from backwave_django.monitor.clock import moment
-from backwave_django.monitor.patience import patience
+from backwave_django.monitor.patience import TookTooLong, patience
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -113,9 +114,12 @@ def read_limit_key(text: str, *, undo: bool = False) -> str:
         return text
     if undo and Limit.objects.using(alias).filter(pk=text).exists():
         return text
-    with patience():
-        jobs = Job.objects.using(alias).filter(state="scheduled", limit_key=text)
-        return text if jobs.exists() else trimmed(text)
+    try:
+        with patience():
+            jobs = Job.objects.using(alias).filter(state="scheduled", limit_key=text)
+            return text if jobs.exists() else trimmed(text)
+    except TookTooLong:
+        raise InvalidOption("key", text, "remove the blanks around it") from None
 
 
 def limited_queues() -> set[str]:
