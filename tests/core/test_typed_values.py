@@ -157,3 +157,8 @@ def test_a_shell_reads_a_quoted_word_as_the_text():
         ["/bin/bash", "-c", rf"printf '%s\0' {words}"], capture_output=True, check=True
     )
     assert done.stdout.decode().split("\0")[:-1] == texts
+
+
+def test_a_window_that_outgrows_its_limit_when_it_is_printed_is_refused():
+    with pytest.raises(InvalidOption, match="use fewer spans"):
+        Window.parse(";".join(["Mon-Sat 8:00-9:00"] * 20) + " UTC")
