@@ -91,6 +91,11 @@ class Driver:
         return tuple(outcome.job_id for outcome in self._held.outcomes())
 
     @property
+    def timeout_at(self) -> datetime | None:
+        """At or before the next timeout of a running job; ``None`` if none has one."""
+        return self._bodies.look_at
+
+    @property
     def wake_at(self) -> datetime | None:
         """When to send ``Ticked`` if nothing else happens before; ``None`` for never."""
         return None if self._over else min(self._deadlines(), default=None)

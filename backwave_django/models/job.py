@@ -135,6 +135,11 @@ class Job(models.Model):
                 fields=["deadline"],
                 condition=Q(state="scheduled", deadline__isnull=False),
             ),
+            models.Index(
+                name="backwave_job_unroutable",
+                fields=["queue", "due_at"],
+                condition=Q(state="scheduled", unroutable_since__isnull=False),
+            ),
             models.Index(name="backwave_job_leased", fields=["id"], condition=Q(state="leased")),
             models.Index(
                 name="backwave_job_terminal",

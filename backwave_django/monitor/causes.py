@@ -44,7 +44,7 @@ KIND_LABELS: dict[OutcomeKind, StrPromise] = {
     OutcomeKind.OUTPUT_REFUSED: gettext_lazy("output refused"),
     OutcomeKind.CANCELLED: gettext_lazy("cancelled"),
     OutcomeKind.SNOOZED: gettext_lazy("snoozed"),
-    OutcomeKind.RELEASED: gettext_lazy("released at shutdown"),
+    OutcomeKind.RELEASED: gettext_lazy("released"),
     OutcomeKind.UNROUTABLE: gettext_lazy("released, unknown job type, version or arguments"),
     OutcomeKind.UNDECODABLE: gettext_lazy("payload cannot be decoded"),
     OutcomeKind.EXPIRED: gettext_lazy("deadline passed"),

@@ -23,6 +23,7 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.failures import describe
 from backwave_django.pumps.progress import ProgressBoard
 from backwave_django.store.database.faults import is_refused_data, is_transient, sqlstate
+from backwave_django.store.opening import project_transaction
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -76,7 +77,7 @@ class Transactions:
         store = self.open_store()
         committed: list[bool] = []
         try:
-            with store.executor.transaction():
+            with project_transaction(store.executor):
                 # The first of all hooks: those of the body may raise, and it is committed then.
                 transaction.on_commit(lambda: committed.append(True), using=store.executor.using)
                 self._record(store, assignment, body(), failed=failed)

@@ -6,9 +6,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from django.db import Error as DatabaseError
-from django.db import transaction
 
 from backwave_django.core.errors import InsideTransaction, StoreError
+from backwave_django.store.opening import project_transaction
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -51,17 +51,14 @@ class LeasedShelf:
 
     @contextmanager
     def _durable_transaction(self) -> Iterator[None]:
-        executor = self._store.executor
         with ExitStack() as stack:
             try:
-                stack.enter_context(transaction.atomic(using=executor.using, durable=True))
+                stack.enter_context(project_transaction(self._store.executor, durable=True))
             except RuntimeError as error:
                 raise InsideTransaction(
                     "checkpoints and remembered calls commit by themselves: use them outside "
                     "transaction.atomic(), and not in a job with atomic=True"
                 ) from error
-            if executor.database.take_write_lock is not None:
-                executor.execute(executor.database.take_write_lock, {})
             yield
 
     def load(self, name: str) -> Checkpoint | None:

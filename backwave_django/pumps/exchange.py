@@ -40,6 +40,12 @@ class PumpStore(Store, Protocol):
     def drop(self) -> None:
         """Forget a connection that may be broken; the next call opens a new one."""
 
+    def limit_lock_wait(self, seconds: float | None) -> None:
+        """Wait no longer than this for a lock that a job may hold; ``None`` ends the limit."""
+
+    def retry_unroutable(self, queues: Sequence[str], *, now: datetime) -> None:
+        """Make the jobs of ``queues`` due that wait because no pump could run them."""
+
     def add_attempts(self, counts: Iterable[AttemptCount]) -> None:
         """Add to the counts of ended attempts."""
 
@@ -90,6 +96,7 @@ class Exchange:
     def greet(self) -> None:
         """Register, and say once what a starting process has to say. Raises ``StoreError``."""
         self.register()
+        self._store.retry_unroutable(self._info.queues, now=self._clock.now())
         if self._greeting is not None:
             self._greeting(self._store, self._clock.now())
             self._greeting = None
@@ -137,6 +144,10 @@ class Exchange:
         """Note in the registry that the pump ended. Raises ``StoreError``."""
         self._store.retire(pump_id=self._info.id, problem=problem, now=self._clock.now())
         self._count_attempts()
+
+    def limit_lock_wait(self, seconds: float | None) -> None:
+        """Let the next commands wait no longer than this for a lock that a job may hold."""
+        self._store.limit_lock_wait(seconds)
 
     def drop(self) -> None:
         """Forget the connection; the next command opens a new one."""

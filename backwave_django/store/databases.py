@@ -66,6 +66,8 @@ class Database(ABC):
 
     #: Forbids writing in the rest of a transaction. Empty where there is no such statement.
     read_only: ClassVar[str] = ""
+    #: Lets a transaction see what others commit meanwhile, whatever the project or the server sets.
+    read_committed: ClassVar[Statement[Any] | None] = None
 
     #: Insert rows of jobs; return the ids of those whose unique keys were free.
     insert = staticmethod(insert.insert_one_by_one)
@@ -142,6 +144,7 @@ class PostgreSQL(Database):
     has_now = True
     notify = Statement("SELECT pg_notify(%(channel)s, %(payload)s)")
     read_only = "SET TRANSACTION READ ONLY"
+    read_committed = Statement("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
 
     insert = staticmethod(insert.insert_at_once)
     claim = staticmethod(claim_postgresql.claim)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from django.db import connections, transaction
 
@@ -21,14 +21,9 @@ if TYPE_CHECKING:
 
     from backwave_django.conf import Config
     from backwave_django.core.contract import StoreSettings
-    from backwave_django.store.database.executor import Query
+    from backwave_django.store.database.executor import Executor, Query
 
 R = TypeVar("R", bound=tuple[Any, ...])
-
-#: REPEATABLE READ and SERIALIZABLE, as psycopg counts. Who looks for a row that another transaction
-#: has just committed would not find it.
-_HIGHER_LEVELS: Final = (3, 4)
-_READ_COMMITTED: Final = Statement("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
 
 
 class DjangoExecutor:
@@ -44,15 +39,14 @@ class DjangoExecutor:
     @contextmanager
     def transaction(self) -> Iterator[None]:
         """A transaction, or a savepoint in the caller's."""
-        wrapper = connections[self.using]
-        outermost = not wrapper.in_atomic_block
-        is_ours = outermost and wrapper.get_autocommit()
-        with transaction.atomic(using=self.using):
-            if outermost and self.database.take_write_lock is not None:
-                self.execute(self.database.take_write_lock, {})
-            if is_ours and getattr(wrapper, "isolation_level", None) in _HIGHER_LEVELS:
-                self.execute(_READ_COMMITTED, {})
+        is_ours = connections[self.using].get_autocommit()
+        with project_transaction(self):
+            if is_ours and self.database.read_committed is not None:
+                self.execute(self.database.read_committed, {})
             yield
+
+    def limit_lock_wait(self, seconds: float | None) -> None:
+        """Nothing: the project has set how long its connection waits."""
 
     def relax(self) -> None:
         """Nothing: no setting was made."""
@@ -121,6 +115,16 @@ class DjangoExecutor:
     def drop(self) -> None:
         """Close Django's connection; Django opens a new one when it is next used."""
         self.close()
+
+
+@contextmanager
+def project_transaction(executor: Executor, *, durable: bool = False) -> Iterator[None]:
+    """A transaction on Django's connection, at the isolation level that the project has."""
+    outermost = not connections[executor.using].in_atomic_block
+    with transaction.atomic(using=executor.using, durable=durable):
+        if outermost and executor.database.take_write_lock is not None:
+            executor.execute(executor.database.take_write_lock, {})
+        yield
 
 
 #: A store on a pump's own connection; ``close`` ends it, ``drop`` forgets a broken connection.

@@ -8,7 +8,7 @@ from backwave_django.store.database.faults import guarded
 from backwave_django.store.database.session import Session
 from backwave_django.store.enqueue import enqueue
 from backwave_django.store.operators import delete, jobs, limits, move, queues, requeue, workflows
-from backwave_django.store.report import atomic, report
+from backwave_django.store.report import atomic, hand_backs, report
 from backwave_django.store.schedules import actions, mint
 from backwave_django.store.upkeep import deadlines, expired, heartbeat, purge
 
@@ -42,6 +42,7 @@ class DatabaseStore(Session):
     purge = guarded(purge.purge)
 
     # Beside the contract:
+    retry_unroutable = guarded(hand_backs.retry_unroutable)
     add_attempts = guarded(attempt_counts.add_attempts)
     count_dependents = guarded(requeue.count_dependents)
 

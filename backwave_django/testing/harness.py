@@ -17,11 +17,13 @@ from backwave_django.conf import get_config
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.tasks import as_job
+from backwave_django.logs import SafeLogger
 from backwave_django.monitor.horizon import next_instant, queues_in_use, waiting
 from backwave_django.monitor.why import explain
 from backwave_django.store.opening import DjangoExecutor, observed
 from backwave_django.store.store import DatabaseStore
 from backwave_django.testing.clock import VirtualClock
+from backwave_django.testing.commit_hooks import CommitHooks
 from backwave_django.testing.inline import InlineAttempts
 from backwave_django.testing.turns import Round, Run
 
@@ -34,6 +36,8 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs import Enqueued, LeasedJob, NewJob
     from backwave_django.core.workflows import NewWorkflow, RetryScope
 
+logger = SafeLogger("backwave")
+
 
 class Harness:
     """Runs jobs in a test, over virtual time.
@@ -41,6 +45,9 @@ class Harness:
     Use it as ``with Harness() as harness:``, and open only one at a time. Virtual time stands still
     until you call ``advance``, or a job function calls ``ctx.wait``. It begins at ``now``, or at
     the current time. Timeouts do not apply: each job function runs until it returns.
+
+    Inside a ``TestCase``, the harness runs the ``on_commit`` callbacks that are registered while it
+    is open: before it looks for jobs, and after each attempt.
 
     If a job function raises an exception, the harness records the failure, and then raises the
     exception in your test. To test retries and dead letters, set ``raises`` to ``False``.
@@ -60,9 +67,11 @@ class Harness:
             hints=False,
             fixed_clock=self._clock.now,
         )
-        self._attempts = InlineAttempts(clock=self._clock, store=self._store)
+        self._hooks = CommitHooks()
+        self._attempts = InlineAttempts(clock=self._clock, store=self._store, hooks=self._hooks)
         self._wired: ports.Ports | None = None
         self._is_running = False
+        self._has_run = False
 
     def __enter__(self) -> Self:
         self._wired = ports.wired()
@@ -76,6 +85,7 @@ class Harness:
                 advance=self._advance,
             )
         )
+        self._hooks.open()
         return self
 
     def __exit__(
@@ -84,6 +94,7 @@ class Harness:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self._hooks.close()
         ports.wire(self._wired)
         self._wired = None
 
@@ -98,8 +109,14 @@ class Harness:
         This includes jobs that these jobs enqueue, if they are due now too. Raises ``RuntimeError``
         if jobs enqueue each other without end, and the first exception of a job function.
         """
-        self._check_open()
+        self._commit()
         done = self._round(self._attempts.run)
+        if not (done or self._has_run) and self._hooks.count_earlier():
+            logger.warning(
+                "the harness found no job, and does not run on_commit callbacks from before it was "
+                "opened: open it before the code that enqueues, or use captureOnCommitCallbacks"
+            )
+        self._has_run = True
         errors = self._attempts.take_errors()
         if errors and self.raises:
             errors[0].add_note("A job raised this. To let jobs fail, use Harness(raises=False).")
@@ -129,7 +146,7 @@ class Harness:
 
     def enqueued(self, job: Any = None) -> list[ports.JobRecord]:
         """Return the waiting jobs, soonest first. ``job`` selects one job type."""
-        self._check_open()
+        self._commit()
         wire_name = None if job is None else _wire_name(job)
         return waiting(wire_name, using=self._using)
 
@@ -155,8 +172,14 @@ class Harness:
 
         To run them again, ``advance`` by more than ``LEASE_DURATION``. They use no attempt.
         """
-        self._check_open()
+        self._commit()
         return self._round(_die)
+
+    def _commit(self) -> None:
+        """Run the ``on_commit`` callbacks of the test, which may enqueue jobs."""
+        self._check_open()
+        for error in () if self._is_running else self._hooks.run():
+            raise error
 
     def _round(self, run: Run) -> int:
         queues = queues_in_use(using=self._using)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from contextvars import copy_context
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from django.db import DatabaseError, connections
+from django.utils import timezone, translation
 
 from backwave_django.conf import get_config
 from backwave_django.core import events as e
@@ -25,6 +27,7 @@ from backwave_django.pumps.nodes import load_middleware
 from backwave_django.pumps.progress import ProgressBoard
 from backwave_django.pumps.retrying import decide
 from backwave_django.pumps.scope import Scopes
+from backwave_django.testing.event_loop import CallingThread
 from backwave_django.testing.turns import harness_group
 
 if TYPE_CHECKING:
@@ -39,6 +42,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.retrying import Decision
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock
+    from backwave_django.testing.commit_hooks import CommitHooks
 
 logger = SafeLogger("backwave.job")
 
@@ -125,8 +129,10 @@ class _Assignment(Assignment):
 class InlineAttempts:
     """Runs one job after the other, on the thread that calls it."""
 
-    def __init__(self, *, clock: VirtualClock, store: DatabaseStore) -> None:
+    def __init__(self, *, clock: VirtualClock, store: DatabaseStore, hooks: CommitHooks) -> None:
         self._clock = clock
+        self._hooks = hooks
+        self._thread = CallingThread()
         self._errors = _Errors()
         self.progress = ProgressBoard()
         self._attempts = Attempts(
@@ -139,6 +145,7 @@ class InlineAttempts:
             ),
             middleware=load_middleware(get_config().middleware),
             activity=self._errors,
+            new_errands=self._thread.new_errands,
         )
         self._failures: dict[str, list[BaseException]] = {}
         self._stops: dict[str, list[int]] = {}
@@ -170,13 +177,25 @@ class InlineAttempts:
         self._pass_time(assignment, timedelta(0))  # jobs of the same claim may have waited
         inside = [wrapper for wrapper in connections.all() if wrapper.in_atomic_block]
         savepoints = [(wrapper, wrapper.savepoint()) for wrapper in inside]
-        ended = self._attempts.run(assignment)
+        ended = copy_context().run(self._run_attempt, assignment)
         for wrapper, savepoint in savepoints:
             _leave(wrapper, savepoint)
         raised = self._errors.raised
+        for error in self._hooks.run():
+            raised.append(error)
+            if isinstance(ended, e.AttemptSucceeded):  # Its function would have raised this.
+                ended = self._failed(job, error)
         if raised and isinstance(raised[-1], KeyboardInterrupt):
             raise raised.pop()
         return (*told, ended)
+
+    def _run_attempt(self, assignment: Assignment) -> e.AttemptEnded:
+        # A pump knows nothing of what the test, or its last request, has activated.
+        translation.deactivate()
+        timezone.deactivate()
+        if self._attempts.are_tasks(assignment.job):
+            return self._thread.run(self._attempts, assignment)
+        return self._attempts.run(assignment)
 
     def _pass_time(self, assignment: Assignment, duration: timedelta) -> None:
         """Move the time, and renew the lease as heartbeats would."""

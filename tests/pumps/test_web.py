@@ -1,7 +1,14 @@
 """Pumps in a web process never cost a request."""
 
-import pytest
+import asyncio
+import threading
 
+import pytest
+from django.core.asgi import get_asgi_application
+from django.db import connection
+from django.db.migrations.recorder import MigrationRecorder
+
+from backwave_django.models import Pump
 from backwave_django.web import with_pumps
 from tests.pumps.waiting import until
 
@@ -13,3 +20,58 @@ def test_requests_are_served_although_pumps_cannot_start(settings, caplog):
     assert application({"PATH_INFO": "/orders"}, None) == ["/orders"]
     until(lambda: "pumps of this web process could not start" in caplog.text)
     assert "nowhere.to_be_found" in caplog.text
+
+
+def lifespan(application, events):
+    """Let a server start and end ``application``; note each of its answers in ``events``."""
+    messages = ["lifespan.startup", "lifespan.shutdown"]
+
+    async def receive():
+        if len(messages) == 1:
+            await asyncio.to_thread(until, lambda: any(map(is_pump, threading.enumerate())))
+        return {"type": messages.pop(0)}
+
+    async def send(message):
+        events.append(message["type"])
+
+    asyncio.run(with_pumps(application)({"type": "lifespan"}, receive, send))
+
+
+def is_pump(thread):
+    return thread.name == "backwave-default-1"
+
+
+@pytest.mark.django_db(transaction=True)
+def test_pumps_run_inside_the_lifespan_of_the_application():
+    events = []
+
+    async def application(_scope, receive, send):
+        for _ in range(2):
+            step = (await receive())["type"]
+            events.append(any(map(is_pump, threading.enumerate())))
+            await send({"type": f"{step}.complete"})
+
+    lifespan(application, events)
+    assert events == [False, "lifespan.startup.complete", False, "lifespan.shutdown.complete"]
+    assert Pump.objects.get().health == "stopped"
+
+
+@pytest.mark.django_db(transaction=True)
+def test_pumps_wait_for_their_migrations(caplog):
+    applied = MigrationRecorder.Migration.objects.filter(app="backwave").latest("name")
+    MigrationRecorder.Migration.objects.filter(pk=applied.pk).delete()
+    events = []
+
+    def migrate():
+        try:
+            until(lambda: "lacks migrations" in caplog.text)
+            events.append(Pump.objects.count())
+        finally:
+            applied.save()
+            connection.close()
+
+    thread = threading.Thread(target=migrate)
+    thread.start()
+    lifespan(get_asgi_application(), events)
+    thread.join()
+    assert events == ["lifespan.startup.complete", 0, "lifespan.shutdown.complete"]

@@ -19,12 +19,15 @@ LEVEL = Statement("SELECT current_setting('transaction_isolation')")
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("level", [3, 4], ids=["repeatable read", "serializable"])
+@pytest.mark.parametrize("level", [3, 4, 0], ids=["repeatable read", "serializable", "server"])
 def test_enqueues_under_the_same_keys_find_each_other(
     level: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     connection.close()
-    monkeypatch.setitem(connection.settings_dict["OPTIONS"], "isolation_level", level)
+    if level:
+        monkeypatch.setitem(connection.settings_dict["OPTIONS"], "isolation_level", level)
+    else:
+        monkeypatch.setenv("PGOPTIONS", r"-c default_transaction_isolation=repeatable\ read")
     answers: list[Enqueued] = []
 
     def work(number: int) -> None:

@@ -17,6 +17,7 @@ from backwave_django.store.claim.survey import KEYS_AFTER, PLAIN, SHARES_AFTER
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.enqueue.unique_keys import LAST
 from backwave_django.store.report.applied import ANY_LEASE
+from backwave_django.store.report.hand_backs import RETRY_UNROUTABLE
 from backwave_django.store.report.postgresql import report_query
 from backwave_django.store.upkeep.deadlines import LATE
 from backwave_django.store.upkeep.expired import LAPSED, ORPHANS
@@ -250,6 +251,7 @@ def test_purge_steps_from_queue_to_queue(store: PumpStore) -> None:
         (CANDIDATES, "backwave_job_claim"),
         (KEYED_CANDIDATES, "backwave_job_claim_shares"),
         (LATE, "backwave_job_deadline"),
+        (RETRY_UNROUTABLE, "backwave_job_unroutable"),
         (ORPHANS, "backwave_job_leased"),
         (OLD, "backwave_job_retention"),
         (OLDEST, "backwave_job_retention"),
@@ -264,6 +266,12 @@ def test_sqlite_uses_the_partial_indexes(
     steps = sqlite_steps(store, statement)
     assert [step for step in steps if step in {"SCAN j", "SCAN l", "SCAN backwave_job"}] == []
     assert any(f"INDEX {index} " in f"{step} " for step in steps)
+
+
+@postgres
+def test_unroutable_jobs_are_found_without_the_others(backlog: PumpStore) -> None:
+    backlog.retry_unroutable(["default"], now=T0)
+    assert "backwave_job_unroutable" in indexes(kept_plan(backlog, RETRY_UNROUTABLE))
 
 
 @postgres

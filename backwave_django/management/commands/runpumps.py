@@ -27,6 +27,7 @@ from backwave_django.pumps import error_reports
 from backwave_django.pumps.children import CHILD_OPTION, ParentProcess
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.deaths import bury
+from backwave_django.pumps.memory_databases import memory_databases_in_files
 from backwave_django.pumps.nodes import Node
 from backwave_django.pumps.own_process import ATTEMPT_OPTION, FORKSERVER_OPTION, open_own_processes
 from backwave_django.pumps.plans import NodePlan, plan_node
@@ -180,7 +181,7 @@ class Command(BaseCommand):
             )
         else:
             runner = self._node(plan, config)
-        with ExitStack() as stack:
+        with memory_databases_in_files(plan.stop), ExitStack() as stack:
             if options["http_bind"] is not None:
                 pumps = options["processes"] * sum(group.pumps for group in plan.groups)
                 probes = Probes(pids=runner.pids, pumps=pumps)

@@ -14,7 +14,7 @@ from collections import deque
 from concurrent.futures import Executor, Future
 from functools import partial
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 
@@ -26,8 +26,6 @@ from backwave_django.store.database.connecting import log_fallback
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from backwave_django.pumps.sessions.carried import CarriedConnections
-
 logger = SafeLogger("backwave.pump")
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -37,6 +35,29 @@ _REST_SECONDS: Final = 1.0
 #: Calls that wait for longer are worth a warning, and how often there is one at most.
 _LONG_SECONDS: Final = 1.0
 _NEWS_SECONDS: Final = 60.0
+
+
+class Threads(Protocol):
+    """Where synchronous calls are made: ``ErrandThreads``, or the thread of a test."""
+
+    def ask(self, errands: Errands) -> None:
+        """Have the next call of an attempt made."""
+
+    def replace(self, errands: Errands) -> None:
+        """Give up the thread that a call of this attempt does not give back."""
+
+
+class AsyncConnections(Protocol):
+    """The connections of an attempt: ``CarriedConnections``, or those of a test."""
+
+    def arrive(self) -> None:
+        """Make the calling thread use them."""
+
+    def leave(self) -> bool:
+        """Tell whether the attempt is done with the calling thread."""
+
+    def end(self) -> None:
+        """End them, whatever is open."""
 
 
 class ErrandThreads:
@@ -130,7 +151,7 @@ class Errands(Executor):
     The attempt keeps its thread while a transaction or a cursor is open.
     """
 
-    def __init__(self, threads: ErrandThreads, connections: CarriedConnections) -> None:
+    def __init__(self, threads: Threads, connections: AsyncConnections) -> None:
         self._threads = threads
         self._connections = connections
         self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]]] = SimpleQueue()

@@ -41,18 +41,14 @@ _MACHINERY: Final = (str(Path(asyncio.__file__).parent), selectors.__file__)
 class EventLoop:
     """One event loop on a daemon thread, for the attempts of any number of pumps."""
 
-    def __init__(self, number: int) -> None:
+    def __init__(self, name: str) -> None:
         self._loop = asyncio.new_event_loop()
         self._loop.set_task_factory(make_task)
-        self._loop.set_default_executor(
-            _Calls(_CALL_THREADS, thread_name_prefix=f"backwave-loop-{number}-call")
-        )
+        self._loop.set_default_executor(_Calls(_CALL_THREADS, thread_name_prefix=f"{name}-call"))
         self._families: set[Family] = set()
         self._ends = False
         self._turned_at = self._told_at = time.perf_counter()
-        self._thread = threading.Thread(
-            target=self._run, name=f"backwave-loop-{number}", daemon=True
-        )
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
     def begin(
@@ -138,7 +134,7 @@ class EventLoops:
         """Return the loop for new attempts."""
         with self._lock:
             if not self._loops:
-                self._loops.append(EventLoop(1))
+                self._loops.append(EventLoop("backwave-loop-1"))
             return self._loops[-1]
 
     def replace_blocked(self) -> None:
@@ -154,7 +150,7 @@ class EventLoops:
                     "jobs block two event loops, so no async job can run: see the warnings about "
                     "blocked event loops"
                 )
-            self._loops.append(EventLoop(len(self._loops) + 1))
+            self._loops.append(EventLoop(f"backwave-loop-{len(self._loops) + 1}"))
         logger.error("the event loop is blocked; new async jobs run on another one")
 
     def warn_if_blocked(self) -> None:

@@ -41,6 +41,9 @@ class Executor(Protocol):
     def relax(self) -> None:
         """Let the planner plan for this transaction as the server is set up to."""
 
+    def limit_lock_wait(self, seconds: float | None) -> None:
+        """Wait no longer than this for a lock that a job may hold; ``None`` ends the limit."""
+
     def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
         """Run one statement and return its rows."""
 
@@ -117,6 +120,9 @@ class OwnConnection(ABC):
     def close(self) -> None:
         """Close the connection."""
         self.drop()
+
+    def limit_lock_wait(self, seconds: float | None) -> None:  # noqa: B027 - most need nothing
+        """Nothing: jobs lock rows, which pumps pass over."""
 
     @contextmanager
     def transaction(self) -> Iterator[None]:

@@ -104,6 +104,10 @@ class Session:
         """Forget a connection that may be broken; the next call opens a new one."""
         self.executor.drop()
 
+    def limit_lock_wait(self, seconds: float | None) -> None:
+        """Wait no longer than this for a lock that a job may hold; ``None`` ends the limit."""
+        self.executor.limit_lock_wait(seconds)
+
     def clock(self) -> datetime:
         """Return the database's clock."""
         if self.fixed_clock is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import sqlite3
 from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
@@ -90,6 +91,7 @@ class SqlitePump(OwnConnection):
     def __init__(self, using: str, database: Database, *, lease_duration: timedelta) -> None:
         super().__init__(using, database)
         self._patience = lease_duration.total_seconds() / 6
+        self._wait_seconds = self._patience
         self._connection: sqlite3.Connection | None = None
         self.values: Values = sqlite_values(connections[using].timezone)
 
@@ -99,6 +101,19 @@ class SqlitePump(OwnConnection):
 
     def relax(self) -> None:
         """Nothing: no setting was made."""
+
+    def limit_lock_wait(self, seconds: float | None) -> None:
+        """Wait no longer than this for the write lock, in steps of half a second."""
+        wait = self._patience
+        if seconds is not None:
+            wait = min(wait, max(math.ceil(seconds * 2), 1) / 2)
+        if wait != self._wait_seconds:
+            self._wait_seconds = wait
+            if self._connection is not None:
+                self._connection.execute(self._busy_timeout())
+
+    def _busy_timeout(self) -> str:
+        return f"PRAGMA busy_timeout = {int(self._wait_seconds * 1000)}"
 
     def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
         """Run one statement and return its rows."""
@@ -139,7 +154,7 @@ class SqlitePump(OwnConnection):
                 raise
             return False
         finally:
-            self.command(f"PRAGMA busy_timeout = {int(self._patience * 1000)}")
+            self.command(self._busy_timeout())
         return True
 
     def drop(self) -> None:
@@ -169,6 +184,6 @@ class SqlitePump(OwnConnection):
             "init_command": f"PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {commands}",
         }
         connection: sqlite3.Connection = connect_as_django(self.using, options)
-        connection.execute(f"PRAGMA busy_timeout = {int(self._patience * 1000)}")
+        connection.execute(self._busy_timeout())
         connection.row_factory = None
         return connection

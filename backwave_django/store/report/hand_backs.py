@@ -41,6 +41,18 @@ FROM {job} j JOIN {lease} l ON l.job_id = j.id WHERE j.id {any:jobs}
 """,
     _HandedBack,
 )
+RETRY_UNROUTABLE: Final = Statement(
+    """
+UPDATE {job} SET due_at = %(now)s WHERE id IN (
+  SELECT j.id FROM {job} j WHERE j.state = 'scheduled' AND j.unroutable_since IS NOT NULL
+    AND j.due_at > %(now)s AND j.queue {any:queues} {skip_locked:j})
+"""
+)
+
+
+def retry_unroutable(session: Session, queues: Sequence[str], *, now: datetime) -> None:
+    """Make the jobs due that no pump could run, because a pump with new code may have started."""
+    session.executor.execute(RETRY_UNROUTABLE, {"queues": list(queues), "now": now})
 
 
 @dataclass(slots=True)

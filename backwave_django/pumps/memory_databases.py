@@ -1,0 +1,65 @@
+"""SQLite databases in memory, which Django's tests use by default.
+
+Their connections lock whole tables and never wait for each other, so jobs on threads would fail.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any
+
+from django.db import connections
+
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.groups import StopRule
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+@contextmanager
+def memory_databases_in_files(stop: StopRule) -> Iterator[None]:
+    """Keep each database in memory in a temporary file, and copy it back at the end.
+
+    Raises ``ConfigurationError`` if pumps have no rule when to ``stop``: the test would use the
+    database beside them.
+    """
+    with ExitStack() as stack:
+        for wrapper in filter(_is_open_in_memory, connections.all(initialized_only=True)):
+            if stop == StopRule():
+                raise ConfigurationError(
+                    f"Database {wrapper.alias!r} is in memory, where pumps cannot run beside "
+                    "other code.",
+                    f'Pass drain=True, or set DATABASES["{wrapper.alias}"]["TEST"]["NAME"] to a '
+                    "file.",
+                )
+            stack.enter_context(_in_file(wrapper))
+        yield
+
+
+def _is_open_in_memory(wrapper: Any) -> bool:
+    is_open = wrapper.connection is not None and not wrapper.in_atomic_block
+    return is_open and wrapper.vendor == "sqlite" and wrapper.is_in_memory_db()
+
+
+@contextmanager
+def _in_file(wrapper: Any) -> Iterator[None]:
+    name, memory = wrapper.settings_dict["NAME"], wrapper.connection
+    with TemporaryDirectory(ignore_cleanup_errors=True) as folder:
+        path = str(Path(folder, "database.sqlite3"))
+        with closing(sqlite3.connect(path)) as file:
+            memory.backup(file)
+            # Other threads must get an error for a write that the copy would overwrite.
+            memory.execute("BEGIN IMMEDIATE")
+            # The connections of all threads share these settings.
+            wrapper.settings_dict["NAME"], wrapper.connection = path, None
+            try:
+                yield
+            finally:
+                wrapper.close()
+                wrapper.settings_dict["NAME"], wrapper.connection = name, memory
+                memory.execute("ROLLBACK")
+                file.backup(memory)

@@ -1,0 +1,84 @@
+"""``on_commit`` callbacks inside a ``TestCase``, whose transaction never commits."""
+
+from __future__ import annotations
+
+from functools import partial, update_wrapper
+from typing import TYPE_CHECKING, Any
+
+from django.db import connections
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
+
+class _Once:
+    """A callback that runs once, although ``captureOnCommitCallbacks`` may call it too."""
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        self.function = function
+        self.has_run = False
+        update_wrapper(self, function, updated=())
+
+    def __call__(self) -> object:
+        if self.has_run:
+            return None
+        self.has_run = True
+        return self.function()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.function, name)
+
+
+class CommitHooks:
+    """Runs the callbacks that are registered while a harness is open, as a commit would."""
+
+    def __init__(self) -> None:
+        self._wrappers: list[BaseDatabaseWrapper] = []
+
+    def open(self) -> None:
+        """Take the callbacks of each connection that is inside a test's transaction."""
+        self._wrappers = [each for each in connections.all() if _is_only_in_test(each)]
+        for wrapper in self._wrappers:
+            vars(wrapper)["on_commit"] = partial(_register, wrapper.on_commit)
+
+    def close(self) -> None:
+        """Leave new callbacks to Django again."""
+        for wrapper in self._wrappers:
+            vars(wrapper).pop("on_commit", None)
+
+    def run(self) -> Iterator[Exception]:
+        """Run the waiting callbacks. Yield what those raise that are not ``robust``."""
+        for wrapper in filter(_is_only_in_test, self._wrappers):
+            # Django has removed those of savepoints that were rolled back. Callbacks may add more.
+            while waiting := [each for each in wrapper.run_on_commit if _is_waiting(each[1])]:
+                for _savepoints, callback, is_robust in waiting:
+                    try:
+                        callback()
+                    except Exception as error:
+                        if not is_robust:
+                            yield error
+
+    def count_earlier(self) -> int:
+        """Count the project's callbacks from before ``open``. Nothing tells whether they ran."""
+        return sum(
+            not isinstance(callback, _Once)
+            and not str(getattr(callback, "__module__", "")).startswith("backwave_django.store.")
+            for wrapper in self._wrappers
+            for _savepoints, callback, _is_robust in wrapper.run_on_commit
+        )
+
+
+def _register(on_commit: Callable[..., None], func: Any, robust: bool = False) -> None:  # noqa: FBT001, FBT002 - Django's signature
+    on_commit(_Once(func) if callable(func) else func, robust)
+
+
+def _is_waiting(callback: object) -> bool:
+    return isinstance(callback, _Once) and not callback.has_run
+
+
+def _is_only_in_test(wrapper: BaseDatabaseWrapper) -> bool:
+    """Tell whether a transaction is open, and production would have committed it by now."""
+    blocks = wrapper.atomic_blocks
+    return bool(blocks) and all(getattr(block, "_from_testcase", False) for block in blocks)

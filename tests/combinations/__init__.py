@@ -1,0 +1,4 @@
+"""Ordinary job bodies, as each kind of job, on each host that runs jobs.
+
+To add a feature, add one entry to ``BODIES`` or ``KINDS`` in ``jobs.py``.
+"""

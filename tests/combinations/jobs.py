@@ -1,0 +1,142 @@
+"""Each body, as each kind of job. A body has worked if it has created the group ``cell``, once."""
+
+import asyncio
+import os
+import socket
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache, partial
+
+from asgiref.sync import sync_to_async
+from django.contrib.auth.models import Group
+from django.contrib.contenttypes.models import ContentType
+from django.core.cache import cache as django_cache
+from django.db import transaction
+from django.dispatch import Signal
+
+import backwave_django as backwave
+from tests.tasks.framework import task
+
+happened = Signal()
+ONCE = backwave.Retry(max_attempts=1)
+
+
+@backwave.job("combinations.follow_up", retry=ONCE)
+def follow_up(cell):
+    orm(cell)
+
+
+def orm(cell):
+    with transaction.atomic():
+        Group.objects.create(name=cell)
+
+
+def on_commit(cell):
+    with transaction.atomic():
+        transaction.on_commit(partial(follow_up.enqueue, cell))
+
+
+def threads(cell):
+    with ThreadPoolExecutor(1) as pool:
+        assert pool.submit(ContentType.objects.exists).result()
+    orm(cell)
+
+
+def subprocesses(cell):
+    orm(subprocess.check_output(["/bin/echo", cell], text=True).strip())
+
+
+@cache
+def _client():
+    return socket.create_connection(("127.0.0.1", os.environ["ECHO_PORT"])).makefile("rw")
+
+
+_client_lock = threading.Lock()
+
+
+def shared_client(cell):
+    with _client_lock:
+        print(cell, file=_client(), flush=True)
+        answer = _client().readline()
+    orm(answer.strip())
+
+
+_streams, _streams_lock = [], asyncio.Lock()
+
+
+async def async_shared_client(cell):
+    async with _streams_lock:
+        if not _streams:
+            _streams.extend(await asyncio.open_connection("127.0.0.1", os.environ["ECHO_PORT"]))
+        reader, writer = _streams
+        writer.write(f"{cell}\n".encode())
+        answer = await reader.readline()
+    await Group.objects.acreate(name=answer.decode().strip())
+
+
+def signals(cell):
+    happened.send(None, cell=cell)
+
+
+def caching(cell):
+    django_cache.set(cell, cell)
+    orm(django_cache.get(cell))
+
+
+def chunks(cell):
+    letters = []
+    for half in (cell[:5], cell[5:]):
+        for chunk in backwave.current().chunks(half, size=9):
+            with chunk as rows:
+                letters += rows
+    orm("".join(letters))
+
+
+BODIES = (orm, on_commit, threads, subprocesses, shared_client, signals, caching, chunks)
+#: Bodies that async jobs write in another way. They call the others with ``sync_to_async``.
+ASYNC_BODIES = {shared_client: async_shared_client}
+
+
+def as_function(name, body, **options):
+    return backwave.job(name, retry=ONCE, **options)(lambda cell: body(cell))  # noqa: PLW0108
+
+
+def as_class(name, body):
+    class Job:
+        def run(self, cell):
+            body(cell)
+
+    return backwave.job(name, retry=ONCE)(Job)
+
+
+def as_async(name, body):
+    async def run(cell):
+        await ASYNC_BODIES.get(body, sync_to_async(body))(cell)
+
+    return backwave.job(name, retry=ONCE)(run)
+
+
+def as_task(name, body):
+    def run(cell):
+        body(cell)
+
+    run.__name__ = run.__qualname__ = name.replace(".", "_")
+    return task(backwave.job_options(name, retry=ONCE)(run))
+
+
+KINDS = {
+    "function": as_function,
+    "class": as_class,
+    "async": as_async,
+    "atomic": partial(as_function, atomic=True),
+    "own_process": partial(as_function, own_process=True),
+    "task": as_task,
+}
+
+JOB_TYPES = {
+    f"{kind}.{body.__name__}": declare(f"{kind}.{body.__name__}", body)
+    for kind, declare in KINDS.items()
+    for body in BODIES
+    if kind != os.environ.get("WITHOUT_KIND")
+}

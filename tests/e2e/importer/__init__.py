@@ -1,0 +1,1 @@
+"""An app that does on import what ordinary projects do."""

@@ -1,0 +1,94 @@
+"""What a user's tests see under the harness is what a pump would do."""
+
+import asyncio
+from functools import partial
+
+import pytest
+from asgiref.sync import async_to_sync, sync_to_async
+from django.contrib.auth.models import Group
+from django.db import transaction
+from django.utils import timezone, translation
+
+import backwave_django as backwave
+from backwave_django.testing import Harness
+
+pytestmark = pytest.mark.django_db
+
+
+@backwave.job("production.add")
+def add(name: str) -> None:
+    Group.objects.create(name=name)
+
+
+@backwave.job("production.loop")
+async def loop() -> int:
+    await Group.objects.acreate(name=str(backwave.current().job_id))
+    return id(asyncio.get_running_loop())
+
+
+@backwave.job("production.surroundings")
+def surroundings() -> list[str]:
+    return [translation.get_language(), timezone.get_current_timezone_name()]
+
+
+@backwave.job("production.broken_hook", retry=backwave.Retry(max_attempts=1))
+def broken_hook() -> None:
+    transaction.on_commit(partial(int, "x"))
+
+
+def names():
+    return sorted(Group.objects.values_list("name", flat=True))
+
+
+def test_jobs_that_a_view_enqueues_on_commit_run_unless_it_rolls_back():
+    with Harness() as harness:
+        add.on_commit("ours")
+        transaction.on_commit(partial(add.enqueue, "django's"))
+        with transaction.atomic():
+            add.on_commit("rolled back")
+            assert harness.run_until_idle() == 0, "nothing has been committed yet"
+            transaction.set_rollback(True)
+        assert harness.run_until_idle() == 2
+    assert names() == ["django's", "ours"]
+
+
+def test_callback_runs_once_although_the_test_captures_it(django_capture_on_commit_callbacks):
+    with Harness() as harness:
+        with django_capture_on_commit_callbacks(execute=True):
+            transaction.on_commit(partial(add.enqueue, "once"))
+        assert harness.run_until_idle() == 1
+
+
+def test_harness_says_why_it_finds_no_job_of_an_older_callback(caplog):
+    add.on_commit("too early")
+    with Harness() as harness:
+        assert harness.run_until_idle() == 0
+    assert "open it before the code that enqueues" in caplog.text
+
+
+def test_callback_that_raises_fails_its_job():
+    with Harness() as harness:
+        handle = broken_hook.enqueue()
+        with pytest.raises(ValueError, match="invalid literal"):
+            harness.run_until_idle()
+    assert handle.refresh().state == "dead_lettered"
+
+
+def test_async_jobs_of_all_tests_share_one_loop_and_use_the_connection_of_the_test():
+    async def async_test(harness):
+        await sync_to_async(harness.run_until_idle)()
+
+    handles = []
+    for run in (Harness.run_until_idle, async_to_sync(async_test)):
+        with Harness() as harness:
+            handles += [loop.enqueue(), loop.enqueue()]
+            run(harness)
+    assert (len({handle.refresh().output for handle in handles}), len(names())) == (1, 4)
+
+
+def test_job_does_not_see_the_language_and_time_zone_of_the_test(settings):
+    with Harness() as harness, translation.override("de"), timezone.override("Asia/Tokyo"):
+        handle = surroundings.enqueue()
+        harness.run_until_idle()
+        assert translation.get_language() == "de"
+    assert handle.refresh().output == [settings.LANGUAGE_CODE, settings.TIME_ZONE]
