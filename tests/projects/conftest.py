@@ -1,0 +1,14 @@
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.projects.projects import ROOT, run
+
+
+@pytest.fixture(scope="session")
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    place = tmp_path_factory.mktemp("wheel")
+    run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", place, cwd=ROOT)
+    (built,) = place.glob("*.whl")
+    return built
