@@ -1,12 +1,14 @@
-"""``python -m tests``: the whole suite, on SQLite and on PostgreSQL.
+"""``python -m tests``: the suite, on SQLite and on PostgreSQL.
 
 Arguments are handed to pytest, except these:
 
 - ``--database sqlite|postgresql`` uses only one database.
 - ``--short`` leaves out real processes and searches through many cases.
 - ``--quick`` leaves out more, to end within a minute. It uses SQLite unless you name a database.
-- ``--all`` runs each test on both. Otherwise, only the tests of the store and of the pumps do, and
-  each of the others runs on one of them.
+- ``--field`` runs only ``tests/field``, which other runs leave out. Each of its tests puts real
+  processes through one fault, and mostly waits.
+- ``--all`` runs each test on both, ``tests/field`` too. Otherwise, only the tests of the store and
+  of the pumps run on both, and each of the others runs on one of them.
 
 PostgreSQL is a private server out of a wheel, unless ``DATABASE_URL`` names one.
 """
@@ -34,6 +36,7 @@ SHARES = "TESTS_SHARE_DATABASES"
 #: Set in the environment of a quick run.
 QUICK = "TESTS_QUICK"
 WORKERS = 3
+FIELD = "tests/field"
 
 # What touches no database needs no second run.
 DATABASE_FREE = (
@@ -109,12 +112,18 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--database", choices=DATABASES, action="append")
     parser.add_argument("--short", action="store_true")
     parser.add_argument("--quick", action="store_true")
+    parser.add_argument("--field", action="store_true")
     parser.add_argument("--all", action="store_true")
     options, rest = parser.parse_known_args(arguments)
     databases = options.database or (("sqlite",) if options.quick else DATABASES)
     # Named tests run on both, for whoever works on them.
-    shares = len(databases) > 1 and not options.all and not any(map(_names_tests, rest))
-    too_long = LONG + NOT_QUICK if options.quick else LONG if options.short else ()
+    is_unabridged = options.all or any(map(_names_tests, rest))
+    shares = len(databases) > 1 and not is_unabridged
+    too_long: tuple[str, ...] = LONG + NOT_QUICK if options.quick else LONG if options.short else ()
+    if options.field:
+        rest.append(FIELD)
+    elif not is_unabridged:
+        too_long += (FIELD,)
     if options.quick:
         os.environ[QUICK] = "yes"
     results: dict[str, tuple[int, float]] = {}

@@ -19,7 +19,7 @@ def kinds(job_id):
     )
 
 
-def test_f001_a_job_of_a_killed_process_runs_again_at_once_on_its_host(field, ledger):
+def test_f001_f008_a_job_of_a_killed_process_runs_again_at_once_on_its_host(field, ledger):
     handle = jobs.until.enqueue(str(field.gate))
     first = field.runpumps(LEASE_DURATION=600)
     field.until(lambda: ledger.of("start"))

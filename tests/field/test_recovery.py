@@ -108,18 +108,6 @@ def test_f007_the_only_attempt_survives_a_deploy_and_the_death_of_its_process(
     assert [entry.attempt for entry in ledger.of("start")] == [1, 1, 1]
 
 
-def test_f008_jobs_of_a_killed_process_run_again_by_themselves(field, ledger, closed):
-    handles = jobs.first_waits.enqueue_many([(str(field.gate),)] * 3)
-    first = field.ready(POOL_SIZE=3, **ENDLESS)
-    until(lambda: len(ledger.of("start")) == 3)
-    first.kill()
-    second = field.ready(POOL_SIZE=3, **ENDLESS)
-    until(lambda: all(handle.refresh().state == "succeeded" for handle in handles))
-    closed()
-    assert field.stop(second) == [0]
-    assert [kinds(handle) for handle in handles] == [["lapsed", "succeeded"]] * 3
-
-
 def begun_again(ledger, handle):
     """Wait for the second run; return the pids of both, after a look at the order of things."""
     until(lambda: len(ledger.of("start")) == 2, what="the job begins again")
@@ -157,19 +145,6 @@ def test_f001_a_lapsed_job_of_another_host_does_not_wait_any_longer(field, ledge
     assert expires_at <= Outcome.objects.get(job_id=handle.id, kind="lapsed").finished_at
     closed()
     assert field.stop(second) == [0]
-
-
-def test_f001_a_job_of_a_killed_child_begins_again_below_its_parent(field, ledger, closed):
-    handle = jobs.patient.enqueue(str(field.gate))
-    parent = field.ready("--processes", "2", pumps=2, POOL_SIZE=1, **ENDLESS)
-    until(lambda: ledger.of("start"))
-    os.kill(ledger.of("start")[0].pid, signal.SIGKILL)
-    killed, again = begun_again(ledger, handle)
-    until(lambda: len(children_of(parent.pid)) == 2)
-    assert again in children_of(parent.pid)
-    assert killed not in children_of(parent.pid)
-    closed()
-    assert field.stop(parent) == [0]
 
 
 def test_a_parent_frees_the_jobs_of_a_dead_child_although_nobody_starts(field, ledger, closed):

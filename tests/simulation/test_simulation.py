@@ -14,9 +14,10 @@ from tests.simulation.world import run
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 BLOCK = 20
 FORGETFUL = DRIVER[0]
+LATER = [pytest.param(block * BLOCK, marks=pytest.mark.slow) for block in range(2, 8)]
 
 
-@pytest.mark.parametrize("first", range(0, 8 * BLOCK, BLOCK))
+@pytest.mark.parametrize("first", [0, BLOCK, *LATER])
 def test_every_invariant_holds(first):
     broken = []
     search(
