@@ -115,6 +115,7 @@ def test_f125_indexes_are_built_beside_writers_and_again_after_an_interruption()
 
 
 def test_indexes_that_exist_are_kept() -> None:
+    migrated("0023_indexes_of_jobs")
     executor = MigrationExecutor(connection)
     executor.migrate([("backwave", "0022_last_lines_and_former_pumps")], fake=True)
     migrated("0023_indexes_of_jobs")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 
+import django
 from django.apps import apps
 from django.core import checks
 
@@ -16,8 +17,9 @@ BACKPORT = "django_tasks"
 @checks.register(TAG)
 def check_backport(**_kwargs: object) -> list[checks.CheckMessage]:
     """Report a backport of Django's tasks that uses our backend, but is not an installed app."""
-    stores_tasks = registry.resolver is not None
-    if not stores_tasks or BACKPORT not in sys.modules or apps.is_installed(BACKPORT):
+    # From Django 6 on, Django itself checks TASKS.
+    is_needed = django.VERSION < (6, 0) and registry.resolver is not None
+    if not is_needed or BACKPORT not in sys.modules or apps.is_installed(BACKPORT):
         return []
     return [
         checks.Warning(

@@ -28,7 +28,7 @@ from django.db import connection, transaction
         (["backwave_pause", "q", "--reason", "r", "--for", "9999999d"], "is not a duration"),
         (["backwave_pause", "\udcff", "--reason", "r"], "is not valid utf-8"),
         (["backwave_cancel", "--type", "a.b", "--reason", "r" * 5_000], "must have at most"),
-        (["backwave_enqueue", "a.b", "--args", "[" * 5_000], "nested too deeply"),
+        (["backwave_enqueue", "a.b", "--args", "[" * 500_000], "nested too deeply"),
     ],
 )
 def test_a_wrong_argument_says_what_to_write(arguments, told):

@@ -26,9 +26,9 @@ def free_port() -> int:
 def answers(port: int) -> bool:
     """Whether the site answers, be it that it has no such page."""
     try:
-        urllib.request.urlopen(f"http://127.0.0.1:{port}/nothing", timeout=5)
-    except urllib.error.HTTPError:
-        return True
+        urllib.request.urlopen(f"http://127.0.0.1:{port}/nothing", timeout=5).close()
+    except urllib.error.HTTPError as error:
+        error.close()
     except OSError:
         return False
     return True

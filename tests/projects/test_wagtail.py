@@ -13,6 +13,10 @@ WAGTAIL = "wagtail==8.1.*"
 SETTINGS = """
 INSTALLED_APPS += ["backwave_django", "django_tasks"]
 TASKS = {"default": {"BACKEND": "backwave_django.tasks.BackwaveBackend"}}
+DATABASES["default"]["OPTIONS"] = {
+    "transaction_mode": "IMMEDIATE",
+    "init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;",
+}
 """
 PUBLISH = """
 from home.models import HomePage

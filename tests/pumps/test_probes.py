@@ -26,7 +26,8 @@ def answer(port, path):
         with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=30) as found:
             return found.status, found.read().decode()
     except HTTPError as error:
-        return error.code, error.read().decode()
+        with error:
+            return error.code, error.read().decode()
 
 
 @pytest.mark.django_db(transaction=True)

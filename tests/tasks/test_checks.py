@@ -59,6 +59,7 @@ def test_queues_of_all_groups_may_be_used_unless_some_are_named():
 
 
 def test_a_backport_that_is_no_app_is_a_warning(monkeypatch):
+    monkeypatch.setattr("django.VERSION", (5, 2, 0, "final", 0))
     monkeypatch.setitem(sys.modules, "django_tasks", sys)
     monkeypatch.setattr(apps, "is_installed", lambda name: name != "django_tasks")
     (message,) = check_backport()
