@@ -108,10 +108,10 @@ def test_f125_indexes_are_built_beside_writers_and_again_after_an_interruption()
         writer.execute("COMMIT")
         # Only a build that needs no lock against writers gets this far.
         assert writer.execute(invalid).fetchone() == (1,)
-        migrated("0023_indexes_of_jobs")
+        job = migrated("0023_indexes_of_jobs").get_model("backwave", "Job")
         assert writer.execute(invalid).fetchone() == (0,)
         found = other.introspection.get_constraints(writer, "backwave_job")
-    assert {index.name for index in Job._meta.indexes} <= set(found)
+    assert {index.name for index in job._meta.indexes} <= set(found)
 
 
 def test_indexes_that_exist_are_kept() -> None:

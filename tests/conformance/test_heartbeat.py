@@ -225,7 +225,8 @@ def test_beat_that_does_not_renew_only_exchanges_news(store: Store, observe: Obs
 def test_progress_of_an_outcome_stays_with_the_job(store: Store, observe: Observe) -> None:
     store.enqueue([new_job(1), new_job(2)])
     first, second = store.claim(claim_request(), now=T0).jobs
-    store.report([succeeded(first)._replace(progress='[7, 7, ""]'), succeeded(second)], now=T0)
+    last = Progress(lease_id=first.lease_id, done=7, total=7).encode()
+    store.report([succeeded(first)._replace(progress=last), succeeded(second)], now=T0)
     assert [observe().jobs[uid(number)]["progress"] for number in (1, 2)] == ['[7, 7, ""]', None]
 
 
