@@ -8,6 +8,7 @@ process (``threading.local``, the environment, the working directory) is shared 
 
 from __future__ import annotations
 
+import decimal
 import os
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Protocol, TypeVar
@@ -134,6 +135,8 @@ class Scopes:
                 await errands.end()
 
     def _inside(self, call: Callable[[Services], T]) -> T:
+        # A main thread may have a decimal context already, and all copies would share it.
+        decimal.setcontext(decimal.Context())
         services = Services(self._new_container)
         try:
             return call(services)

@@ -1,6 +1,7 @@
 """What a user's tests see under the harness is what a pump would do."""
 
 import asyncio
+import decimal
 from functools import partial
 
 import pytest
@@ -24,6 +25,12 @@ def add(name: str) -> None:
 async def loop() -> int:
     await Group.objects.acreate(name=str(backwave.current().job_id))
     return id(asyncio.get_running_loop())
+
+
+@backwave.job("production.precision")
+def change_precision() -> int:
+    found, decimal.getcontext().prec = decimal.getcontext().prec, 3
+    return found
 
 
 @backwave.job("production.surroundings")
@@ -92,3 +99,10 @@ def test_job_does_not_see_the_language_and_time_zone_of_the_test(settings):
         harness.run_until_idle()
         assert translation.get_language() == "de"
     assert handle.refresh().output == [settings.LANGUAGE_CODE, settings.TIME_ZONE]
+
+
+def test_job_and_test_do_not_share_a_decimal_context():
+    with Harness() as harness, decimal.localcontext(prec=5):
+        handle = change_precision.enqueue()
+        harness.run_until_idle()
+        assert (handle.refresh().output, decimal.getcontext().prec) == (28, 5)
