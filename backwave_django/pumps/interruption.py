@@ -35,10 +35,11 @@ from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 from backwave_django.core.commands import CancelReason
 from backwave_django.core.errors import JobTimedOut
-from backwave_django.core.signals import Cancelled, Released
+from backwave_django.core.signals import Cancelled
+from backwave_django.pumps.exception_groups import signal_of
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Callable
 
     from backwave_django.jobs.signals import Signals
 
@@ -96,11 +97,10 @@ class Interruption:
                 self._stop(error)
             raise
         except BaseExceptionGroup as group:
-            # A task group wraps what its tasks raise, also what they raise in order to stop.
-            stop = _reason_to_stop(group)
-            if stop is None:
+            signal = signal_of(group)
+            if signal is None:
                 raise
-            raise stop from None
+            raise signal from signal.__cause__
         finally:
             self._task = None
             for _ in range(self._cancels):
@@ -128,24 +128,6 @@ class Interruption:
         if self._task is not None:
             self._cancels += 1
             self._task.cancel()
-
-
-def _reason_to_stop(group: BaseExceptionGroup[BaseException]) -> Cancelled | None:
-    """Return what a group stands for in which all tasks have stopped as they should."""
-    _, failures = group.split((Cancelled, asyncio.CancelledError))
-    stops = [each for each in _leaves(group) if isinstance(each, Cancelled)]
-    if failures is not None or not stops:
-        return None
-    # A release keeps the job, so it counts more than a cancellation.
-    return next((each for each in stops if isinstance(each, Released)), stops[0])
-
-
-def _leaves(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:
-    for each in group.exceptions:
-        if isinstance(each, BaseExceptionGroup):
-            yield from _leaves(each)
-        else:
-            yield each
 
 
 def _raise_in(thread: int, bell: threading.Lock) -> None:

@@ -1,0 +1,46 @@
+"""What an exception group means for an attempt.
+
+A task group wraps whatever its tasks raise, also the exceptions that decide how an attempt ends.
+"""
+
+from __future__ import annotations
+
+from asyncio import CancelledError
+from typing import TYPE_CHECKING
+
+from backwave_django.core.signals import (
+    AttemptSignal,
+    Cancelled,
+    GiveUp,
+    Released,
+    RetryAfter,
+    Snooze,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+def leaves(error: BaseException) -> Iterator[BaseException]:
+    """Yield the exceptions in a group, at any depth. Any other exception is its own leaf."""
+    left = [error]
+    while left:
+        each = left.pop()
+        # This asks the type, because ``isinstance`` reads ``__class__``, which may raise.
+        if issubclass(type(each), BaseExceptionGroup):
+            left.extend(reversed(each.exceptions))  # type: ignore[attr-defined]
+        else:
+            yield each
+
+
+def signal_of(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
+    """Return the signal that a group stands for, or ``None`` if one of its tasks has failed."""
+    found = list(leaves(group))
+    if not all(isinstance(each, AttemptSignal | Cancelled | CancelledError) for each in found):
+        return None
+    # A job that gives up must not run again. A release keeps the job, unlike a cancellation.
+    for kind in (GiveUp, Released, Cancelled, RetryAfter, Snooze):
+        for each in found:
+            if isinstance(each, kind):
+                return each
+    return None
