@@ -1,8 +1,9 @@
 """Release the package: ``.venv/bin/python .ci/release.py 0.2.0``.
 
 The command sets the version, dates the "Unreleased" section of the changelog, builds the package,
-checks it, commits and tags. It publishes nothing: the last lines that it prints do. If anything
-fails, the tree stays as it was. Without a version, the command only builds and checks.
+checks it, records data for the upgrade tests of later releases, commits and tags. It publishes
+nothing: the last lines that it prints do. If anything fails, the tree stays as it was. Without a
+version, the command only builds and checks.
 """
 
 import argparse
@@ -25,6 +26,7 @@ ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = "backwave_django"
 PYPROJECT = ROOT / "pyproject.toml"
 CHANGELOG = ROOT / "docs" / "changelog.md"
+RELEASED = ROOT / "tests" / "released"
 DIST = ROOT / "dist"
 
 
@@ -71,9 +73,12 @@ def release(text: str) -> None:
         CHANGELOG.write_text(changelog)
         PYPROJECT.write_text(pyproject)
         files = build()
+        _run(sys.executable, "-m", "tests.released.record", str(version))
+        _git("add", "--", str(RELEASED))
         _git("commit", "--quiet", "--message", f"Release {version}", "--", *_changed())
     except BaseException:
-        _git("checkout", "--quiet", "HEAD", "--", *_changed())
+        _git("restore", "--quiet", "--staged", "--worktree", "--", *_changed())
+        _git("clean", "--quiet", "--force", "--", str(RELEASED))
         raise
     _git("tag", "--annotate", "--message", f"Release {version}", tag)
     _say(f"Committed and tagged {tag}. To publish it:")
@@ -143,8 +148,8 @@ def _project() -> dict[str, Any]:
     return project
 
 
-def _changed() -> tuple[str, str]:
-    return str(CHANGELOG), str(PYPROJECT)
+def _changed() -> tuple[str, ...]:
+    return str(CHANGELOG), str(PYPROJECT), str(RELEASED)
 
 
 def _git(*arguments: str) -> str:

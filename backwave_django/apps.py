@@ -18,6 +18,7 @@ from backwave_django.jobs import ports
 from backwave_django.jobs.names import JOB_MODULES
 from backwave_django.jobs.registry import registry
 from backwave_django.jobs.tasks import task_at
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs import Enqueued, NewJob
     from backwave_django.core.workflows import NewWorkflow, RetryScope
 
+logger = SafeLogger("backwave")
 
 #: Backends that need no look at.
 _DJANGOS_OWN: Final = ("django.tasks.", "django_tasks.")
@@ -110,9 +112,12 @@ def _import_jobs(app: AppConfig) -> None:
             try:
                 import_module(f"{app.name}.{name}")
             except ModuleNotFoundError as error:
-                # Many packages have tasks for projects with Celery. Without it there are none.
-                if (name, error.name) != ("tasks", "celery"):
+                if name != "tasks" or (registry.resolver is not None and error.name != "celery"):
                     raise
+                # Many packages have tasks for another queue, which the project does not use.
+                if error.name != "celery":
+                    text = "passed over %s.tasks, because it imports %s, which is not installed"
+                    logger.warning(text, app.name, error.name)
 
 
 # What follows connects what jobs ask for with the rooms that do it. Those import the models, so

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Unpack
 
 from django.db import transaction
 
+from backwave_django.compat.limits import old_setter
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.contract import ActionAnswer, ActionResult, Actor, ScheduleAnswer
@@ -215,6 +216,12 @@ def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChan
     key = _read_key(key, undo=all(value is None for value in change.values()))
     _check_reason(actor)
     default_store().set_limit(key, actor=actor, now=now, **change)
+
+
+limit_queue = old_setter(set_limit, "limit_queue")
+rate_queue = old_setter(set_limit, "rate_queue")
+limit_key = old_setter(set_limit, "limit_key")
+rate_key = old_setter(set_limit, "rate_key")
 
 
 def open_queue(queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:

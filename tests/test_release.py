@@ -62,11 +62,9 @@ class Project:
 @pytest.fixture
 def project(tmp_path: Path, need_program: Callable[[str], str]) -> Project:
     copy = Project(tmp_path, need_program("git"))
-    shutil.copytree(
-        ROOT / "backwave_django",
-        tmp_path / "backwave_django",
-        ignore=shutil.ignore_patterns("__pycache__"),
-    )
+    for folder in ("backwave_django", "tests/released"):
+        shutil.copytree(ROOT / folder, tmp_path / folder, ignore=shutil.ignore_patterns("*.pyc"))
+    (tmp_path / "tests/__init__.py").touch()
     for name in RELEASED:
         (tmp_path / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
@@ -82,6 +80,7 @@ def project(tmp_path: Path, need_program: Callable[[str], str]) -> Project:
     return copy
 
 
+@pytest.mark.slow
 def test_release_is_dated_built_committed_and_tagged(project):
     answer = project.release("7.1.0")
     assert answer.returncode == 0, answer.stdout + answer.stderr
@@ -89,6 +88,7 @@ def test_release_is_dated_built_committed_and_tagged(project):
     assert project.git("show", "--format=%s", "--name-only").split() == [
         *("Release", "7.1.0"),
         *("docs/changelog.md", "pyproject.toml"),
+        *(f"tests/released/data/7.1.0.{end}" for end in ("json", "postgresql.txt", "sqlite.txt")),
     ]
     assert 'version = "7.1.0"' in (project.root / "pyproject.toml").read_text()
     assert "\n## 7.1.0 (20" in (project.root / "docs/changelog.md").read_text()

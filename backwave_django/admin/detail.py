@@ -15,6 +15,7 @@ from backwave_django.admin.about import subject_url
 from backwave_django.admin.chosen import Chosen
 from backwave_django.admin.rights import may, sees_sensitive
 from backwave_django.admin.timeline import timeline
+from backwave_django.conf import get_config
 from backwave_django.core.limits import own_key
 from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.observers import MARK
@@ -191,7 +192,7 @@ class JobPage:
         view = sensitive.values_of if self._open else sensitive.shape_of
         return {
             name: None
-            if text is None
+            if text is None or not get_config().expose_sensitive
             else Value(view(text), sensitive.size_of(text), hidden=not self._open)
             for name, text in (("payload", job.payload), ("output", job.output))
         }

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from django.shortcuts import redirect
+from django.urls import path
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
@@ -14,6 +16,7 @@ from backwave_django.admin.actions import About, Button
 from backwave_django.admin.limit_actions import ADD, SET, SET_FOR_QUEUE
 from backwave_django.admin.pages import OnePageAdmin, RowlessAdmin
 from backwave_django.admin.rights import may
+from backwave_django.compat.deprecation import warn
 from backwave_django.core.limits import queue_of
 from backwave_django.models import Limit
 
@@ -21,7 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from datetime import datetime
 
-    from django.http import HttpRequest
+    from django.http import HttpRequest, HttpResponse
+    from django.urls import URLPattern
 
 
 class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
@@ -30,6 +34,16 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     acts = (SET,)
     adds = ADD
     kind = "limit_key"
+
+    def get_urls(self) -> list[URLPattern]:
+        """Keep the address that the form had in an earlier release."""
+        view = self.admin_site.admin_view(self._redirect_old_address)
+        return [path("set/", view, name="backwave_limit_set"), *super().get_urls()]
+
+    def _redirect_old_address(self, request: HttpRequest) -> HttpResponse:
+        warn("The admin's address limit/set/?key=KEY", "use limit/KEY/set/")
+        key = request.GET.get("key")
+        return redirect(self.url(SET.name, key) if key else self.url("add"))
 
     def listed(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return every limit, or those whose names begin with what is searched for."""

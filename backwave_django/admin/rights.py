@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from backwave_django.conf import get_config
+
 if TYPE_CHECKING:
     from django.http import HttpRequest
 
@@ -17,4 +19,4 @@ def may(request: HttpRequest, permission: str) -> bool:
 
 def sees_sensitive(request: HttpRequest) -> bool:
     """Tell whether the person may see payloads, outputs, messages and tracebacks."""
-    return may(request, "view_job_sensitive")
+    return get_config().expose_sensitive and may(request, "view_job_sensitive")

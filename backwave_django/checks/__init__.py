@@ -11,16 +11,19 @@ from backwave_django.checks.processes import check_own_process
 from backwave_django.checks.schedules import check_schedules
 from backwave_django.checks.settings import check_paths, check_queues, check_settings
 from backwave_django.checks.tasks import check_backport
+from backwave_django.checks.upgrades import check_old_settings, check_single_attempts
 
 __all__ = [
     "check_atomic",
     "check_backport",
     "check_databases",
     "check_event_loop",
+    "check_old_settings",
     "check_own_process",
     "check_paths",
     "check_queues",
     "check_schedules",
     "check_server",
     "check_settings",
+    "check_single_attempts",
 ]

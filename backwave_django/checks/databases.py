@@ -125,7 +125,7 @@ def _pooler_warnings(
     if not config.is_pooled:
         return
     where = f'DATABASES["{config.database}"]'
-    if config.hints and config.direct_database is None:
+    if config.hints and not (config.direct_database or config.direct_url):
         yield checks.Warning(
             f"{where} disables server-side cursors, as behind a transaction pooler. Pumps cannot "
             "listen for new jobs there and find them only at the next poll.",

@@ -16,9 +16,11 @@ from django.conf import settings
 from django.core.signals import setting_changed
 from django.dispatch import receiver
 
+from backwave_django.compat.deprecation import warn
+from backwave_django.compat.settings import translate
 from backwave_django.conf.config import Config
 from backwave_django.conf.reader import Place, Problem, Reader
-from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.groups import GroupSettings
 
 __all__ = ["Config", "GroupSettings", "Problem", "get_config", "problems", "read"]
@@ -53,9 +55,17 @@ def _forget(*, setting: str, **_kwargs: object) -> None:
 def read(given: object) -> tuple[Config | None, tuple[Problem, ...]]:
     """Return what ``given`` says, or ``None`` and what is wrong with it."""
     reader = Reader()
-    config = reader.section(Config, given, _TOP, defaults={})
+    try:
+        old = translate(given)
+    except InvalidOption as error:
+        reader.refuse(error, _TOP._replace(name=error.option))
+        return None, tuple(reader.problems)
+    for form in old.deprecated:
+        warn(*form)
+    config = reader.section(Config, old.settings, _TOP, defaults={})
     if config is None:
         return None, tuple(reader.problems)
+    config = replace(config, deprecated=tuple(old.deprecated), **old.fields)
     groups = {name: replace(group, name=name) for name, group in config.groups.items()}
     own = ((group.queues, group.retention) for group in groups.values())
     return replace(config, groups=groups, retention=config.retention.with_groups(own)), ()

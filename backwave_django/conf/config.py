@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -100,6 +100,16 @@ class Config(StoreSettings, JobDefaults):
         "only the [schedules](../how-to/schedules.md) of its own project.",
     )
 
+    # What keys of earlier releases have set. See ``compat.settings``.
+    pooler: str | None = None
+    direct_url: str | None = field(default=None, repr=False)
+    history: str = "detail"
+    expose_sensitive: bool = True
+    schedule_release: int | None = None
+    without_purge: tuple[str, ...] = ()
+    #: Each old form in the settings, with what to do instead.
+    deprecated: tuple[tuple[str, str], ...] = ()
+
     @cached_property
     def store_settings(self) -> StoreSettings:
         """The settings that a store obeys."""
@@ -115,7 +125,7 @@ class Config(StoreSettings, JobDefaults):
         without_cursors = connections[self.database].settings_dict.get(
             "DISABLE_SERVER_SIDE_CURSORS"
         )
-        return bool(without_cursors) and self.direct_database != self.database
+        return bool(self.pooler or (without_cursors and self.direct_database != self.database))
 
     @property
     def queues(self) -> frozenset[str]:

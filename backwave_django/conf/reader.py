@@ -73,7 +73,7 @@ class Reader:
             return section(**values)
         except InvalidOption as error:  # a value that is at odds with another one
             each = next(each for each in settings_of(section) if each.attribute == error.option)
-            self._refuse(error, place.below(each))
+            self.refuse(error, place.below(each))
             return None
 
     def _values(
@@ -113,7 +113,7 @@ class Reader:
         try:
             value = setting.read(given, place.name)
         except InvalidOption as error:
-            self._refuse(error, place._replace(name=error.option))
+            self.refuse(error, place._replace(name=error.option))
             return None
         if not isinstance(setting.read, NestedByName):
             return value
@@ -132,7 +132,8 @@ class Reader:
                 advice = f"Valid settings: {', '.join(valid)}."
                 self.problems.append(Problem(place.check, text, advice))
 
-    def _refuse(self, error: InvalidOption, place: Place) -> None:
+    def refuse(self, error: InvalidOption, place: Place) -> None:
+        """Note a value that its reader has refused."""
         valid = error.hint.removeprefix("must be ")
         advice = f"Set {valid}." if valid != error.hint else f"{valid[0].upper()}{valid[1:]}."
         self._note(place, error.value, advice)

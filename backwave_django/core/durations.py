@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
+from math import inf
 from typing import Final, TypeAlias
 
 from backwave_django.core.errors import InvalidOption
@@ -20,6 +21,8 @@ ZERO: Final = timedelta(0)
 ABOVE_ZERO: Final = timedelta.resolution
 #: Ten years. Longer ones are milliseconds by mistake, or would leave the calendar.
 MAX_DURATION: Final = timedelta(days=3660)
+#: A ``timedelta`` names its unit, so a delay may be longer that way: 1,000 years.
+_MAX_TIMEDELTA: Final = MAX_DURATION * 100
 
 _UNITS: Final = (
     (timedelta(days=1), "day", "days"),
@@ -57,6 +60,24 @@ def as_duration(
     if found is None or not least <= found <= most:
         raise InvalidOption(option, value, f"must be {valid_durations(least=least, most=most)}")
     return found
+
+
+def as_delay(value: object, *, option: str, least: timedelta = ZERO) -> timedelta:
+    """``as_duration`` for the time until a job is due, which a ``timedelta`` may make longer."""
+    most = _MAX_TIMEDELTA if isinstance(value, timedelta) else MAX_DURATION
+    return as_duration(value, option=option, least=least, most=most)
+
+
+def as_wait(value: object, *, option: str) -> timedelta:
+    """``as_delay`` for waits that code computes, such as ``reset_at - now``: one may be over."""
+    found = _converted(value)
+    return ZERO if found is not None and found < ZERO else as_delay(value, option=option)
+
+
+def as_timeout(value: object, *, option: str) -> timedelta:
+    """``as_wait`` for the time that a call blocks, which may be infinite."""
+    is_endless = value == inf or (isinstance(value, timedelta) and value > MAX_DURATION)
+    return MAX_DURATION if is_endless else as_wait(value, option=option)
 
 
 def unit_of(word: str) -> timedelta | None:

@@ -8,6 +8,7 @@
     │   ├── PayloadTooLarge        (ValueError) arguments, output or tags that are too large
     │   ├── WrongArguments         (TypeError) arguments that the job function does not take
     │   ├── InvalidOption          (ValueError) a wrong delay, priority, queue, tag, ...
+    │   │   └── InvalidOptionType  (TypeError) a wrong type in a retry policy
     │   ├── InvalidDeclaration     (TypeError) a decorator on something that cannot be a job
     │   ├── DuplicateWireName      (ValueError) two job types with the same wire name
     │   ├── UnknownJobType         (LookupError) no job type has this wire name
@@ -98,6 +99,10 @@ class InvalidOption(UsageError, ValueError):
         self.option = option
         self.value = value
         self.hint = hint
+
+
+class InvalidOptionType(InvalidOption, TypeError):
+    """An option of a retry policy has a value of the wrong type."""
 
 
 class InvalidDeclaration(UsageError, TypeError):

@@ -90,10 +90,19 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Declared:
-    """What the code and the settings of one process say: limits, and windows by queue."""
+    """What the code and the settings of one process say: limits, and windows by queue.
+
+    ``by_job_type`` are the limits of job types whose keys no pattern describes, by wire name.
+    """
 
     limits: Limits = field(default_factory=Limits)
     windows: Mapping[str, str] = field(default_factory=dict)
+    by_job_type: Mapping[str, Cap] = field(default_factory=dict)
+
+    def limits_of(self, job_types: Mapping[str, str]) -> Limits:
+        """Return the limits, with those of keys whose wire names are given."""
+        own = {key: self.by_job_type[name] for key, name in job_types.items()}
+        return Limits({**own, **self.limits.caps}) if own else self.limits
 
 
 def holding(key: str, *, chosen: Limits, declared: Limits) -> Holding:

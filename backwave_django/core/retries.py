@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from zlib import crc32
 
 from backwave_django.core.durations import in_words
+from backwave_django.core.errors import InvalidOption, InvalidOptionType
 from backwave_django.core.kinds import duration, number, whole
 from backwave_django.core.settings import Section, setting
 
@@ -73,6 +74,14 @@ class Retry(Section):
             maximum: timedelta | float = ...,
             jitter: float = ...,
         ) -> None: ...
+
+    def __post_init__(self) -> None:
+        try:
+            super().__post_init__()
+        except InvalidOption as error:
+            if isinstance(error.value, int | float | timedelta):
+                raise
+            raise InvalidOptionType(error.option, error.value, error.hint) from None
 
     def delay(self, *, job_id: UUID, attempt: int) -> timedelta:
         """Return the wait after ``attempt`` (1 is the first) of this job."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from backwave_django.core.durations import as_duration
+from backwave_django.core.durations import as_wait
 from backwave_django.core.errors import BackwaveError
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ class RetryAfter(AttemptSignal):
     """
 
     def __init__(self, delay: Duration, reason: str = "") -> None:
-        self.delay = as_duration(delay, option="delay")
+        self.delay = as_wait(delay, option="delay")
         super().__init__(reason or f"retry after {self.delay}")
 
 
@@ -33,7 +33,7 @@ class Snooze(AttemptSignal):
     """
 
     def __init__(self, delay: Duration) -> None:
-        self.delay = as_duration(delay, option="delay")
+        self.delay = as_wait(delay, option="delay")
         super().__init__(f"snoozed for {self.delay}")
 
 

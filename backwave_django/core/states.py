@@ -5,7 +5,18 @@ A job can change its state only as ``TRANSITIONS`` allows.
 
 from __future__ import annotations
 
+import warnings
 from enum import StrEnum
+from typing import Final
+
+#: What an earlier release called some causes, in code and in rows.
+_OLD_CAUSES: Final = {
+    "returned": "succeeded",
+    "attempts": "failed",
+    "timeout": "timed_out",
+    "output": "output_refused",
+    "deadline": "expired",
+}
 
 
 class JobState(StrEnum):
@@ -46,17 +57,30 @@ class Cause(StrEnum):
     SUPERSEDED = "superseded"
     JOB = "job"
 
+    # Deprecated names:
+    RETURNED = SUCCEEDED
+    ATTEMPTS = FAILED
+    TIMEOUT = TIMED_OUT
+    OUTPUT = OUTPUT_REFUSED
+    DEADLINE = EXPIRED
+
     @classmethod
     def _missing_(cls, value: object) -> Cause | None:
-        """Read the names that the release before has written into rows and events."""
-        earlier = {
-            "returned": cls.SUCCEEDED,
-            "attempts": cls.FAILED,
-            "timeout": cls.TIMED_OUT,
-            "output": cls.OUTPUT_REFUSED,
-            "deadline": cls.EXPIRED,
-        }
-        return earlier.get(str(value))
+        """Read the names that an earlier release has written into rows and events."""
+        return cls(_OLD_CAUSES[value]) if isinstance(value, str) and value in _OLD_CAUSES else None
+
+    def __eq__(self, other: object) -> bool:
+        if type(other) is str and str.__eq__(self, _OLD_CAUSES.get(other, "")):
+            text = f'The cause "{other}" is deprecated: use "{self}".'
+            warnings.warn(text, DeprecationWarning, stacklevel=2)
+            return True
+        return str.__eq__(self, other)
+
+    def __ne__(self, other: object) -> bool:
+        is_equal = self.__eq__(other)
+        return is_equal if is_equal is NotImplemented else not is_equal
+
+    __hash__ = str.__hash__
 
 
 TERMINAL = frozenset(

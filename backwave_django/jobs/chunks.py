@@ -157,7 +157,7 @@ def _order_by_key(rows: QuerySet[Any]) -> QuerySet[Any]:
     ):
         if is_refused:
             raise UsageError(f"chunks() cannot continue {problem}")
-    if not issubclass(rows._iterable_class, ModelIterable):  # type: ignore[attr-defined]  # noqa: SLF001 - nothing public tells
+    if not issubclass(rows._iterable_class, ModelIterable):  # noqa: SLF001 - nothing public tells
         raise UsageError("chunks() needs model instances: leave out values() and values_list()")
     return (rows if query.standard_ordering else rows.reverse()).order_by("pk")
 

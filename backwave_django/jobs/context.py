@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast, overload
 
 from asgiref.sync import sync_to_async
 
-from backwave_django.core.durations import as_duration
-from backwave_django.core.errors import UsageError
+from backwave_django.compat.deprecation import old_keyword, warn
+from backwave_django.core.durations import as_timeout
 from backwave_django.core.shapes import object_in
 from backwave_django.core.signals import Cancelled
 from backwave_django.jobs.ancestors import NoAncestors, StoredAncestors
@@ -178,6 +178,7 @@ class JobContext:
         if reason is not None:
             raise Cancelled(f"stop requested: {reason}")
 
+    @old_keyword("timeout", new="duration")
     def wait(self, duration: Duration) -> None:
         """Wait like ``time.sleep``, but raise ``Cancelled`` as soon as the attempt must stop.
 
@@ -185,11 +186,11 @@ class JobContext:
         would take too long, this also raises ``Cancelled``. The job then runs again later, without
         using an attempt. In async functions, use ``await ctx.asleep(duration)``.
         """
-        seconds = as_duration(duration, option="duration").total_seconds()
+        seconds = as_timeout(duration, option="duration").total_seconds()
         if _runs_event_loop():
-            raise UsageError(
-                "ctx.wait() would block the event loop, and all async jobs with it: "
-                "use `await ctx.asleep(duration)`"
+            warn(
+                "ctx.wait() in an async job, where it blocks all other async jobs,",
+                "use `await ctx.asleep(duration)`",
             )
         reason = self._signals.wait(seconds)
         if reason:
@@ -197,7 +198,7 @@ class JobContext:
 
     async def asleep(self, duration: Duration) -> None:
         """``wait`` for async job functions: like ``asyncio.sleep``, with the rules of ``wait``."""
-        seconds = as_duration(duration, option="duration").total_seconds()
+        seconds = as_timeout(duration, option="duration").total_seconds()
         reason = await self._signals.asleep(seconds)
         if reason:
             raise Cancelled(reason)

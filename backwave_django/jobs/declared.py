@@ -11,4 +11,6 @@ def declared() -> Declared:
     """Return what holds where no operator chose anything, as far as this process knows."""
     config = get_config()
     of_queues = {queue_key(queue): cap for queue, cap in config.limits.items()}
-    return Declared(Limits({**registry.limits(), **of_queues}), config.windows)
+    return Declared(
+        Limits({**registry.limits(), **of_queues}), config.windows, registry.limits_by_job_type()
+    )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import cache, lru_cache
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Unpack
 
 from asgiref.sync import sync_to_async
@@ -11,6 +12,7 @@ from django.core.exceptions import SynchronousOnlyOperation
 from django.db import transaction
 
 from backwave_django import telemetry
+from backwave_django.compat.deprecation import old_attribute
 from backwave_django.conf import get_config
 from backwave_django.core.errors import UsageError, WrongArguments
 from backwave_django.core.jobs import NewJob
@@ -125,6 +127,10 @@ class BoundOptions(Generic[P, R]):
     def wire_name(self) -> str:
         """The name that its jobs are stored under."""
         return self._target.wire_name
+
+    limit = old_attribute(
+        "BoundOptions.limit", "read the limit of the job type", attrgetter("_target.limit")
+    )
 
     def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R]:
         """Return a call to enqueue later, in a workflow or by a schedule."""

@@ -11,7 +11,7 @@ from asgiref.sync import sync_to_async
 from django.db import connections
 
 from backwave_django.conf import get_config
-from backwave_django.core.durations import as_duration, in_words
+from backwave_django.core.durations import as_timeout, in_words
 from backwave_django.core.errors import InsideTransaction, JobGone, WaitTimeout
 from backwave_django.core.states import TERMINAL, Cause, JobState
 from backwave_django.jobs import ports
@@ -198,7 +198,7 @@ class JobHandle(Generic[R_co]):
 
     def _looks(self, timeout: Duration) -> Iterator[float]:
         """Look whether the job has ended, and yield how long to wait until the next look."""
-        patience = as_duration(timeout, option="timeout")
+        patience = as_timeout(timeout, option="timeout")
         left = patience.total_seconds()
         pause = _FIRST_LOOK
         advance = ports.wired().advance

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 from dataclasses import dataclass, field
 from enum import StrEnum
+from operator import attrgetter
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -18,6 +19,7 @@ from typing import (
     cast,
 )
 
+from backwave_django.compat.deprecation import old_attribute
 from backwave_django.core.errors import InvalidDeclaration, WrongArguments
 from backwave_django.jobs import services
 from backwave_django.jobs.body import Body
@@ -182,6 +184,8 @@ class JobType(Generic[P, R]):
     def job_class(self) -> type[Any] | None:
         """The class that this job type was made of; ``None`` if it was a function."""
         return self._body.cls
+
+    cls = old_attribute("JobType.cls", "use job_class", attrgetter("job_class"))
 
     @property
     def is_named(self) -> bool:

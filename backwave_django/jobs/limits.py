@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from backwave_django.compat.limits import literal_key, translate_limit
 from backwave_django.core.bounds import MAX_CAP, MAX_LIMIT_KEY_CHARS
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits import Cap, is_pattern, queue_of
@@ -37,11 +38,12 @@ class Limit:
     rate: str | None = None
     by: Callable[..., str | int | UUID | None] | None = field(default=None, kw_only=True)
     cap: Cap = field(init=False, repr=False, compare=False)
+    #: Whether the numbers belong to the job type, whatever its keys are.
+    is_by_job_type: bool = field(default=False, init=False, repr=False)
 
     def __post_init__(self) -> None:
-        if callable(self.key):
-            hint = 'use a key with a * and by=: Limit("tenant:*", 2, by=lambda tenant_id: ...)'
-            raise InvalidOption("limit", self.key, hint)
+        for name, value in translate_limit(self.key, self.by).items():
+            object.__setattr__(self, name, value)
         _checked(self.key)
         if is_pattern(self.key) != callable(self.by):
             hint = "end the key with * and pass a function as by=, or do neither"
@@ -67,6 +69,8 @@ class Limit:
             return self.key
         hint = "return a text, a whole number, a UUID or None from by="
         name = as_name("limit", self.by(*args, **kwargs), hint=hint)
+        if name is not None and self.is_by_job_type:
+            name = literal_key(name)
         return None if name is None else _checked(f"{self.key[:-1]}{name}")
 
 

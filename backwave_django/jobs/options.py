@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypedDict
 from uuid import UUID
 
 from backwave_django.core.bounds import MAX_PRIORITY, MAX_UNIQUE_KEY_CHARS, MIN_PRIORITY
-from backwave_django.core.durations import ABOVE_ZERO, as_duration
+from backwave_django.core.durations import ABOVE_ZERO, as_delay, as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.jobs import EdgeMode, IfDuplicate
 from backwave_django.core.kinds import whole
@@ -142,7 +142,7 @@ def check_priority(value: object) -> int:
 
 
 def _delay(value: object) -> timedelta:
-    return as_duration(value, option="delay")
+    return as_delay(value, option="delay")
 
 
 def _due_at(value: object) -> datetime:
@@ -152,7 +152,7 @@ def _due_at(value: object) -> datetime:
 def _deadline(value: object) -> timedelta | datetime:
     if isinstance(value, datetime):
         return checked_instant("deadline", value)
-    return as_duration(value, option="deadline", least=ABOVE_ZERO)
+    return as_delay(value, option="deadline", least=ABOVE_ZERO)
 
 
 def check_timeout(value: object) -> timedelta:

@@ -125,7 +125,12 @@ class Registry:
     def limits(self) -> Mapping[str, Cap]:
         """Return the declared limits by key or pattern."""
         limits = [found.limit for _, found in self._named() if found.limit is not None]
-        return {limit.key: limit.cap for limit in limits}
+        return {limit.key: limit.cap for limit in limits if not limit.is_by_job_type}
+
+    def limits_by_job_type(self) -> Mapping[str, Cap]:
+        """Return the declared limits that no key or pattern stands for, by wire name and alias."""
+        limits = {name: found.limit for name, found in self._named()}
+        return {name: each.cap for name, each in limits.items() if each and each.is_by_job_type}
 
     def queues(self) -> frozenset[str]:
         """Return the queues that job types name as theirs."""
@@ -155,10 +160,10 @@ class Registry:
 
     def _refuse_other_cap(self, job_type: AnyJobType) -> None:
         limit = job_type.limit
-        if limit is None:
+        if limit is None or limit.is_by_job_type:
             return
         for other in self._by_name.values():
-            if other.label == job_type.label or other.limit is None:
+            if other.label == job_type.label or other.limit is None or other.limit.is_by_job_type:
                 continue
             if other.limit.key == limit.key and other.limit.cap != limit.cap:
                 raise InvalidDeclaration(

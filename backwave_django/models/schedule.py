@@ -45,6 +45,8 @@ class Schedule(models.Model):
     no_overlap = models.BooleanField(_("no overlap"), default=False)
     enabled = models.BooleanField(_("enabled"), default=True)
     owner = models.CharField(max_length=100, null=True)  # noqa: DJ001 - NULL: made in the admin
+    #: The number of the newest release that has declared it, if the project numbers them.
+    release = models.BigIntegerField(null=True)
     retired_at = models.DateTimeField(null=True)
     cursor = models.DateTimeField(null=True)
     next_at = models.DateTimeField(_("next tick"), null=True)

@@ -93,7 +93,15 @@ def cause_label(cause: str | None) -> str:
     """Return the words for a cause; for one that this version does not know, the cause."""
     if not cause:
         return ""
-    return str(CAUSE_LABELS[Cause(cause)]) if cause in set(Cause) else cause
+    known = _known_cause(cause)
+    return cause if known is None else str(CAUSE_LABELS[known])
+
+
+def _known_cause(stored: str | None) -> Cause | None:
+    try:
+        return Cause(stored or "")
+    except ValueError:
+        return None
 
 
 def ending(job: Job, last: Outcome | None) -> str:
@@ -108,9 +116,10 @@ def ending(job: Job, last: Outcome | None) -> str:
         "crashed": job.crashed,
         "lost": job.lost,
     }
-    if job.cause in _ENDINGS:
-        text = str(_ENDINGS[Cause(job.cause)])
-    elif job.cause in {Cause.FAILED, Cause.TIMED_OUT}:
+    cause = _known_cause(job.cause)
+    if cause is not None and cause in _ENDINGS:
+        text = str(_ENDINGS[cause])
+    elif cause in {Cause.FAILED, Cause.TIMED_OUT}:
         text = ngettext(
             "The job is %(state)s after %(spent)d attempt: %(cause)s.",
             "The job is %(state)s after %(spent)d attempts: %(cause)s.",
@@ -119,6 +128,6 @@ def ending(job: Job, last: Outcome | None) -> str:
     else:
         text = _("The job is %(state)s: %(cause)s.")
     sentence = text % words
-    if words["error"] and job.cause != Cause.CRASHED:
+    if words["error"] and cause is not Cause.CRASHED:
         sentence = f"{sentence} {_('The last attempt raised %(error)s.') % words}"
     return sentence

@@ -65,7 +65,7 @@ class LimitView(NamedTuple):
 
 def limit_views(keys: Sequence[str], *, clock: datetime) -> dict[str, LimitView]:
     """Return what holds for each of ``keys``. ``clock`` is the database's time."""
-    chosen, known = _chosen(keys), declared().limits
+    chosen, known = _chosen(keys), declared().limits_of(_job_types_of(keys))
     held = {key: holding(key, chosen=chosen, declared=known) for key in keys}
     running = _running(keys)
     full = _buckets([key for key, found in held.items() if found.cap.rate is not None])
@@ -82,6 +82,17 @@ def limit_views(keys: Sequence[str], *, clock: datetime) -> dict[str, LimitView]
             next_start=at if at > clock else None,
         )
     return views
+
+
+def _job_types_of(keys: Sequence[str]) -> dict[str, str]:
+    """Return the wire name of a waiting job of each key, if its type has the key's numbers."""
+    config, names, found = get_config(), declared().by_job_type, {}
+    waiting = Job.objects.using(config.database).filter(state="scheduled", queue__in=config.queues)
+    for key in keys if names else ():
+        first = waiting.filter(limit_key=key).values_list("wire_name", flat=True)[:1]
+        if first and first[0] in names:
+            found[key] = first[0]
+    return found
 
 
 def known_limits(beginning: str = "", *, clock: datetime) -> Sequence[LimitView]:

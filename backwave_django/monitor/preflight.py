@@ -10,15 +10,17 @@ from django.db import transaction
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
-from backwave_django.core.checkpoints import POSITION
+from backwave_django.core.checkpoints import LOOP_PREFIX, POSITION
 from backwave_django.core.signals import SavedByNewerVersion
 from backwave_django.core.states import JobState
 from backwave_django.jobs.checkpoints import check_version
+from backwave_django.jobs.declared import declared
 from backwave_django.jobs.payload import decode
 from backwave_django.jobs.routing import Refused, route
-from backwave_django.models import Checkpoint, Job, Schedule
+from backwave_django.models import Checkpoint, Job, Limit, Schedule
 from backwave_django.monitor.clock import connection
 from backwave_django.monitor.keyset import walk
+from backwave_django.monitor.migrations import unapplied
 from backwave_django.monitor.selection import segments_of
 from backwave_django.store.databases import database_of
 
@@ -72,6 +74,26 @@ def stranded() -> tuple[Counter[Stranded], int]:
     return found, read
 
 
+def limits_that_gain_a_rate() -> list[str]:
+    """Return the operators' limits without a rate to which ``migrate`` adds that of the code.
+
+    Before migration 0011, such a limit also removed the declared rate.
+    """
+    if Limit._meta.db_table not in connection().introspection.table_names():  # noqa: SLF001 - as above
+        return []
+    if "0011_one_kind_of_limit" not in unapplied(connection()):
+        return []
+    known = declared()
+    rated = [key.removesuffix("*") for key, cap in known.limits.caps.items() if cap.rate]
+    rated += [""] * any(cap.rate for cap in known.by_job_type.values())
+    rows = Limit.objects.using(get_config().database).filter(rate=None).exclude(source="code")
+    return [
+        key
+        for key in rows.order_by("key").values_list("key", flat=True)
+        if any(key.startswith(each) or each.startswith(key.removesuffix("*")) for each in rated)
+    ]
+
+
 def _waiting() -> Iterator[list[Job]]:
     for state in (JobState.LEASED, JobState.SCHEDULED, JobState.AWAITING):
         for segment in segments_of(state):
@@ -101,15 +123,16 @@ def _problem(call: Job | Schedule, saved: Iterable[Checkpoint] = ()) -> str | No
         return getattr(routed.error, "problem", "unknown type")
     job_type, _call = routed
     for each in saved:
+        is_position = each.name == POSITION or each.name.startswith(LOOP_PREFIX)
         try:
             check_version(each.version, known=job_type.version)
             value = decode(each.value)
-            if each.name == POSITION:
+            if is_position:
                 job_type.position_from(value, each.version)
         except SavedByNewerVersion as error:
             return str(error)
         except Exception as error:  # an upcaster is the project's code
-            what = "position" if each.name == POSITION else "answer"
+            what = "position" if is_position else "answer"
             return f"reading a saved {what} of version {each.version} raised {type(error).__name__}"
     return None
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
+from backwave_django.compat.outcomes import without_details
+from backwave_django.conf import get_config
 from backwave_django.core import commands as c
 from backwave_django.core import events as e
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import StoreBroken, StoreUnavailable, TurnFailed
 from backwave_django.core.leases import DIED, Beat, LeaseHealth, PumpStatus
-from backwave_django.core.outcomes import Verdict
+from backwave_django.core.outcomes import Outcome, Verdict
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
@@ -92,6 +94,7 @@ class Exchange:
         self._progress = progress
         self._tally = tally
         self._greeting = greeting
+        self._history = get_config().history
 
     def greet(self) -> None:
         """Register, and say once what a starting process has to say. Raises ``StoreError``."""
@@ -123,7 +126,7 @@ class Exchange:
     ) -> tuple[e.ReportReturned | e.StoreFaulted, e.Claimed | e.StoreFaulted | None]:
         """Carry a report and a claim; return what answers each, or one fault of both."""
         report, claim = turn.report, turn.claim
-        outcomes = self._progress.attach(report.outcomes)
+        outcomes = self._to_store(report.outcomes)
         sent_at, now = self._clock.mark(), self._clock.now()
         try:
             reported, claimed = self._store.turn(outcomes, claim.request, now=now)
@@ -157,6 +160,9 @@ class Exchange:
         """Close the connection for good."""
         self._store.close()
 
+    def _to_store(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
+        return without_details(self._progress.attach(outcomes), history=self._history)
+
     def _carried(self, command: c.StoreCommand) -> e.Event:
         sent_at, now = self._clock.mark(), self._clock.now()
         store = self._store
@@ -165,7 +171,7 @@ class Exchange:
                 claimed = store.claim(command.request, now=now)
                 return e.Claimed(answer=self._heard(claimed, sent_at=sent_at))
             case c.Report() | c.Release():
-                reported = store.report(self._progress.attach(command.outcomes), now=now)
+                reported = store.report(self._to_store(command.outcomes), now=now)
                 return e.ReportReturned(answer=self._heard(reported, sent_at=sent_at))
             case c.Heartbeat():
                 return self._beat(command, now=now, sent_at=sent_at)

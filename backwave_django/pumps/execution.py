@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from asgiref.sync import sync_to_async
 
 from backwave_django.core import events as e
-from backwave_django.core.durations import as_duration
+from backwave_django.core.durations import as_wait
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.outcomes import OutcomeKind, Unroutable
 from backwave_django.core.signals import Cancelled, Released, SavedByNewerVersion, Snooze
@@ -117,7 +117,7 @@ class Execution:
                     started_at=self.started_at,
                     finished_at=now,
                     # Checked again, because a subclass may set it by itself.
-                    delay=as_duration(error.delay, option="delay"),
+                    delay=as_wait(error.delay, option="delay"),
                     tags=tags,
                     output=self.context.stored_output,
                     log=self.log.text(),

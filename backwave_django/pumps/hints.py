@@ -98,6 +98,10 @@ class HintSource:
 def _listener(config: Config) -> Listener | None:
     if database_of(config.database).notify is None:
         return FileWatch.of(using=config.database)
-    if config.is_pooled and config.direct_database is None:
+    if config.is_pooled and not (config.direct_database or config.direct_url):
         return None  # a transaction pooler hands LISTEN to anybody
-    return PostgresListener(using=config.database, direct=config.direct_database)
+    return PostgresListener(
+        using=config.database,
+        direct=config.direct_database,
+        url=None if config.direct_database else config.direct_url,
+    )

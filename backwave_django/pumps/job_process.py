@@ -97,10 +97,10 @@ def _run(line: Line, said: dict[str, Any], *since: dict[str, Any]) -> None:
     config = get_config()
     clock, progress = SystemClock(), ProgressBoard()
     clock.adopt(datetime.fromisoformat(said["now"]), sent_at=said["mark"], received_at=said["mark"])
-    assignment = Assignment(
+    assignment: Assignment = Assignment(
         read_job(said["job"]),
         pump_id=UUID(said["pump_id"]),
-        tell=lambda saved: line.tell(setbacks=saved.setbacks),
+        tell=lambda _progress: line.tell(setbacks=assignment.job.setbacks),
     )
     attempts = make_attempts(
         config.group(said["group"]),

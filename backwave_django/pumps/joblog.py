@@ -18,6 +18,7 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
+from backwave_django.conf import get_config
 from backwave_django.core.texts import cleaned
 from backwave_django.jobs.registry import registry
 from backwave_django.pumps.activity import FIELDS, fields_of
@@ -55,6 +56,8 @@ class JobLog:
 
     def add(self, record: logging.LogRecord) -> None:
         """Keep one record as a line. Raises nothing."""
+        if get_config().history != "detail":
+            return
         try:
             message = record.getMessage()
         except Exception:  # the handlers report it

@@ -41,7 +41,8 @@ _NOTICES_CUTS: Final = {"keepalives_idle": 5, "keepalives_interval": 1, "tcp_use
 class PostgresListener:
     """One LISTEN connection: never in a transaction, never pooled, never shared with jobs."""
 
-    def __init__(self, *, using: str, direct: str | None = None) -> None:
+    def __init__(self, *, using: str, direct: str | None = None, url: str | None = None) -> None:
+        self._url = url
         self._using = using
         #: The alias to listen on: the same database, without a pooler in between.
         self._direct = direct or using
@@ -130,7 +131,7 @@ class PostgresListener:
         # Here, because a project on SQLite has no psycopg.
         from backwave_django.store.database.postgresql import ENDS_WHEN_CUT  # noqa: PLC0415
 
-        connection = _connected(self._direct)
+        connection = _connected(self._direct, url=self._url)
         settings = [f"SET {name} = {value}" for name, value in ENDS_WHEN_CUT.items()]
         connection.execute("; ".join([*settings, f'LISTEN "{CHANNEL}"']).encode())
         return connection
@@ -184,10 +185,15 @@ def _version(connection: sqlite3.Connection) -> int | None:
     return int(row[0])
 
 
-def _connected(using: str) -> psycopg.Connection[Any]:
+def _connected(using: str, *, url: str | None = None) -> psycopg.Connection[Any]:
     # Here, because a project on SQLite has no psycopg.
+    import psycopg  # noqa: PLC0415
+
     from backwave_django.store.database.postgresql import connect  # noqa: PLC0415
 
     name = {"application_name": f"backwave:hints:{os.getpid()}"}
+    if url is not None:
+        parameters: dict[str, Any] = {**TIMEOUTS, **_NOTICES_CUTS, **name}
+        return psycopg.connect(url, autocommit=True, **parameters)
     options = connections[using].settings_dict["OPTIONS"]
     return connect(using, {**TIMEOUTS, **options, **_NOTICES_CUTS, **name})

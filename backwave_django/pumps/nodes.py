@@ -15,6 +15,7 @@ from django.db.utils import Error as DatabaseError
 from django.urls import get_resolver
 from django.utils.module_loading import import_string
 
+from backwave_django.compat.health_file import HealthFile
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.events import DeadPumpsFound
 from backwave_django.core.leases import PumpInfo
@@ -111,6 +112,7 @@ class Node:
         self._restarts: list[tuple[float, Pump]] = []
         self._gave_up = False
         self._clock = SystemClock()
+        self._health_file = plan.health_file and HealthFile(plan.health_file)
         self._manager = manager or ServiceManager()
         self._shutdown = Shutdown(self.pumps, clock=self._clock)
         #: Asks all pumps to finish what they run and to end. Safe in a signal handler.
@@ -195,6 +197,8 @@ class Node:
             self._manager.stopping()
         elif all(pump.vitals.is_well() for pump in self.pumps):
             self._manager.ready()
+        if self._health_file is not None and all(pump.vitals.is_well() for pump in self.pumps):
+            self._health_file.touch()
         for pump in self.pumps:
             pump.attempts.activity.catch_up()
 
@@ -217,7 +221,10 @@ class Node:
             slots=group.pool_size * group.pumps,
         )
         config = driver_config(
-            group, pump_id=info.id, stop=self._plan.stop, purges=self._config.retention.deletes
+            group,
+            pump_id=info.id,
+            stop=self._plan.stop,
+            purges=self._config.retention.deletes and group.name not in self._config.without_purge,
         )
         if not all(getattr(each, "async_capable", False) for each in self._middleware):
             config = replace(config, on_loop=frozenset())  # async jobs run on threads then

@@ -14,6 +14,7 @@ from backwave_django.jobs.registry import registry
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from pathlib import Path
     from uuid import UUID
 
     from backwave_django.conf import Config, GroupSettings
@@ -25,6 +26,7 @@ class NodePlan:
 
     groups: tuple[GroupSettings, ...]
     stop: StopRule = field(default_factory=StopRule)
+    health_file: Path | None = None
 
     @property
     def slots(self) -> int:

@@ -321,7 +321,7 @@ class _Loop:
         self._workers.spread()
         # A job may hold the lock that the store waits for, and only its timeout would end that.
         timeout_at = self._driver.timeout_at
-        self._exchange.limit_lock_wait(timeout_at and self._clock.seconds_until(timeout_at))
+        self._exchange.limit_lock_wait(None if timeout_at is None else self._seconds(timeout_at))
         match command:
             case Turn():
                 first, second = self._exchange.turn(command)

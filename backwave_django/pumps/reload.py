@@ -51,7 +51,7 @@ def watch_files(report: Callable[[str], None]) -> None:
     """
 
     class Watcher(StatReloader):
-        def notify_file_changed(self, path: Path) -> None:
+        def notify_file_changed(self, path: object) -> None:
             # Django reloads templates and translations without a restart.
             if not any(done for _, done in file_changed.send(sender=self, file_path=path)):
                 report(str(path))

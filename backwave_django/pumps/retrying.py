@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from backwave_django.core.durations import as_duration
+from backwave_django.core.durations import as_wait
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.retries import Retry
 from backwave_django.core.signals import GiveUp, RetryAfter
@@ -48,7 +48,7 @@ def decide(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None)
         return Decision(final=True)
     if isinstance(error, RetryAfter):
         # Checked again, because a subclass may set it by itself.
-        return Decision(final=False, retry_after=as_duration(error.delay, option="delay"))
+        return Decision(final=False, retry_after=as_wait(error.delay, option="delay"))
     return Decision(final=False, retry_after=_computed(error, job=job, job_type=job_type))
 
 
@@ -67,7 +67,7 @@ def _computed(
         return None
     try:
         delay = job_type.retry_delay(job.attempt, error)
-        return None if delay is None else as_duration(delay, option="retry_delay")
+        return None if delay is None else as_wait(delay, option="retry_delay")
     except Exception:
         logger.exception("retry_delay of %s failed, using the retry policy", job.wire_name)
         return None

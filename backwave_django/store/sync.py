@@ -6,37 +6,70 @@ from typing import TYPE_CHECKING
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import UsageError
-from backwave_django.core.schedule_answers import DeclareResult
+from backwave_django.core.schedule_answers import DeclareResult, DeclareRow
 from backwave_django.jobs.schedules import schedules
 from backwave_django.logs import SafeLogger
+from backwave_django.models import Schedule
+from backwave_django.store.opening import default_store
 
 if TYPE_CHECKING:
     from datetime import datetime
 
     from backwave_django.core.contract import Store
-    from backwave_django.core.schedule_answers import DeclareRow
 
 logger = SafeLogger("backwave.store")
 
 
 def sync_schedules(
-    store: Store, *, only_missing: bool = False, now: datetime
+    store: Store,
+    *,
+    only_missing: bool = False,
+    owner: str | None = None,
+    release: int | None = None,
+    now: datetime,
 ) -> tuple[DeclareRow, ...]:
     """Create, update and retire schedules, so that they are as the code declares them.
 
     With ``only_missing``, existing ones stay as they are, and what differs is logged: a process of
     the last release may be the one that differs. Raises ``UsageError`` for a schedule that is
-    declared wrongly; then nothing is changed.
+    declared wrongly; then nothing is changed. ``owner`` and ``release`` replace those of the
+    settings. If a higher ``release`` has synced, only missing schedules are created.
     """
     specs = schedules.specs()
     if only_missing and not specs:
         return ()
-    rows = store.declare_schedules(
-        specs, owner=get_config().schedule_owner, only_missing=only_missing, now=now
-    )
+    config = get_config()
+    owner = config.schedule_owner if owner is None else owner
+    release = config.schedule_release if release is None else release
+    if release is None or only_missing:
+        rows = store.declare_schedules(specs, owner=owner, only_missing=only_missing, now=now)
+    else:
+        rows = _sync_release(owner=owner, release=release, now=now)
     for row in rows:
         _log(row)
     return rows
+
+
+def _sync_release(*, owner: str, release: int, now: datetime) -> tuple[DeclareRow, ...]:
+    """Sync on Django's connection, where one transaction covers the schedules and their release."""
+    store = default_store()
+    own = Schedule.objects.using(store.executor.using).filter(owner=owner)
+    with store.executor.transaction():
+        releases = own.select_for_update().order_by("name").values_list("release", flat=True)
+        newest = max(filter(None, releases), default=0)
+        rows = store.declare_schedules(
+            schedules.specs(), owner=owner, only_missing=newest > release, now=now
+        )
+        if newest <= release:
+            own.update(release=release)
+            return rows
+    detail = f"release {newest} has written it"
+    return tuple(
+        row
+        if row.result is DeclareResult.CREATED
+        else DeclareRow(row.name, DeclareResult.REFUSED, detail)
+        for row in rows
+    )
 
 
 def greet_with_schedules(store: Store, *, only_missing: bool, now: datetime) -> None:

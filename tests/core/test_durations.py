@@ -7,6 +7,7 @@ from backwave_django.core.durations import (
     ABOVE_ZERO,
     MAX_DURATION,
     as_duration,
+    as_timeout,
     in_words,
     stored_duration,
 )
@@ -94,3 +95,11 @@ def test_a_duration_in_words(seconds, words):
 )
 def test_stored_number_of_seconds_is_read_as_the_nearest_duration(seconds, duration):
     assert stored_duration(seconds) == duration
+
+
+@pytest.mark.parametrize(
+    ("given", "seconds"),
+    [(-1, 0), (timedelta(-1), 0), ("1 min", 60), (2, 2), (float("inf"), 3660 * 86_400)],
+)
+def test_computed_wait_is_brought_into_range(given, seconds):
+    assert as_timeout(given, option="delay") == timedelta(seconds=seconds)

@@ -163,3 +163,8 @@ def test_table_prefers_the_policy_of_the_type():
     own, default = Retry(max_attempts=1), Retry(max_attempts=2)
     table = RetryTable(default=default, own={"shop.pack": own})
     assert (table.of("shop.pack"), table.of("shop.ship")) == (own, default)
+
+
+def test_wrong_type_is_a_type_error_too():
+    with pytest.raises(TypeError, match="max_attempts='three'"):
+        Retry(max_attempts="three")

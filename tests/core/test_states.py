@@ -53,3 +53,10 @@ def test_what_waits_may_be_cancelled_on_the_spot():
 
 def test_causes_of_the_release_before_are_read_under_their_new_names():
     assert (Cause("returned"), Cause("attempts")) == (Cause.SUCCEEDED, Cause.FAILED)
+
+
+def test_causes_answer_to_their_names_in_the_first_release():
+    assert Cause.ATTEMPTS is Cause.FAILED is Cause("attempts")
+    with pytest.deprecated_call(match='use "failed"'):
+        assert (Cause.FAILED == "attempts", Cause.FAILED != "attempts") == (True, False)
+    assert (Cause.FAILED == "timeout", Cause.FAILED != 1) == (False, True)

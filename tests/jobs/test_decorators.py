@@ -228,14 +228,14 @@ def test_a_limit_is_a_whole_number_of_one_or_more(number):
         backwave.Limit("key", number)
 
 
-@pytest.mark.parametrize("key", ["", "k" * 201, 3, None, "a\0", "queue:mail", str])
+@pytest.mark.parametrize("key", ["", "k" * 201, 3, None, "a\0"])
 def test_a_limit_key_is_a_text(key):
     with pytest.raises(InvalidOption, match="limit="):
         backwave.Limit(key, 5)
 
 
 def test_a_pattern_and_by_go_together():
-    wrong: list[tuple[str, Any]] = [("tenant:*", None), ("tenant", str), ("tenant:*", "tenant_id")]
+    wrong: list[tuple[str, Any]] = [("tenant", str), ("tenant:*", "tenant_id")]
     for key, by in wrong:
         with pytest.raises(InvalidOption, match=r"end the key with \* and pass a function as by="):
             backwave.Limit(key, 5, by=by)

@@ -158,7 +158,6 @@ def test_a_name_derived_before_the_apps_are_ready_has_the_apps_own_label(project
     ("modules", "trace"),
     [
         ({"jobs": "import nosuchmodule"}, "No module named 'nosuchmodule'"),
-        ({"tasks": "import nosuchmodule"}, "No module named 'nosuchmodule'"),
         ({"jobs": "raise RuntimeError('no jobs today')"}, "RuntimeError: no jobs today"),
         (
             {

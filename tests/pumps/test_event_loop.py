@@ -11,7 +11,6 @@ import pytest
 from django.utils.decorators import sync_and_async_middleware
 
 import backwave_django as backwave
-from backwave_django.core.errors import UsageError
 from backwave_django.core.groups import StopRule
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.pumps.event_loop.loops import EventLoops
@@ -263,7 +262,7 @@ def test_waiting_with_the_context_is_for_the_kind_of_function(caplog):
         assert running.join() == 0
         assert time.perf_counter() - began < 20, "it does not wait for SHUTDOWN_TIMEOUT"
     outcome = Outcome.objects.get(job_id=refused.id)
-    assert (outcome.error_class or "").endswith(UsageError.__name__)
+    assert (outcome.error_class or "") == "DeprecationWarning", "tests turn warnings into errors"
     assert "await ctx.asleep(duration)" in (outcome.message or "")
     assert Job.objects.get(pk=released.id).spent == 0
 

@@ -110,7 +110,7 @@ def test_without_a_computed_wait_the_policy_decides(wait, said, caplog):
     assert said is None or said in caplog.text
 
 
-@pytest.mark.parametrize("delay", ["soon", -1, timedelta.max])
+@pytest.mark.parametrize("delay", ["soon", float("nan"), timedelta.max])
 @pytest.mark.parametrize("signal", [backwave.Snooze, backwave.RetryAfter])
 def test_a_wait_that_nobody_can_add_to_a_clock_is_a_failure_of_the_job_alone(signal, delay):
     def body() -> None:

@@ -6,8 +6,10 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from django.core.management import call_command
 from django.core.management.base import CommandError
 
+from backwave_django.compat.deprecation import warn
 from backwave_django.jobs import manifest
 from backwave_django.jobs.registry import registry
 from backwave_django.management.manifests import FILE, committed, tell_changes
@@ -36,10 +38,18 @@ class Command(TerminalCommand):
             action="store_true",
             help="Write the file even if changes break waiting jobs.",
         )
+        parser.add_argument(
+            "--check", action="store_true", help="Deprecated. Run `backwave_preflight --manifest`."
+        )
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Compare, print each difference, and write or refuse."""
         path = Path(options["file"])
+        if options["check"]:
+            warn("backwave_manifest --check", "run backwave_preflight --manifest")
+            streams = {name: options[name] for name in ("stdout", "stderr") if name in options}
+            call_command("backwave_preflight", manifest=str(path), **streams)
+            return
         now = manifest.entries(registry.all())
         changes = manifest.changes(committed(path) or {}, now)
         tell_changes(self, changes)

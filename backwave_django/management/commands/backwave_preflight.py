@@ -13,6 +13,7 @@ from backwave_django.jobs import manifest
 from backwave_django.jobs.registry import registry
 from backwave_django.management.manifests import FILE, committed, tell_changes
 from backwave_django.management.speaking import DatabaseCommand
+from backwave_django.monitor.preflight import limits_that_gain_a_rate
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
@@ -44,6 +45,10 @@ class Command(DatabaseCommand):
         if options["manifest"] is not None:
             self._compare(Path(options["manifest"]))
             return
+        for key in limits_that_gain_a_rate():
+            self.stdout.write(
+                f"An operator's limit of {key} has no rate, so a rate in the code will apply to it."
+            )
         found, read = monitor.stranded()
         for (wire_name, problem, schedule), count in found.most_common():
             what = (

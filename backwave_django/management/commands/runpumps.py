@@ -9,13 +9,16 @@ import socket
 import sys
 import threading
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 from django.db.utils import Error as DatabaseError
 
+from backwave_django.compat.deprecation import warn
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.conf.reference import listing
 from backwave_django.core.errors import ConfigurationError, InvalidOption
@@ -130,6 +133,12 @@ class Command(BaseCommand):
             action="store_true",
             help="check everything, print what would run, then exit",
         )
+        parser.add_argument(
+            "--health-file",
+            type=Path,
+            metavar="PATH",
+            help="deprecated, use --http-bind; touch this file every second while pumps are well",
+        )
         parser.add_argument(CHILD_OPTION, type=int, dest="child_of", help=argparse.SUPPRESS)
         parser.add_argument(FORKSERVER_OPTION, type=int, help=argparse.SUPPRESS)
         parser.add_argument(ATTEMPT_OPTION, type=int, nargs=2, help=argparse.SUPPRESS)
@@ -150,6 +159,9 @@ class Command(BaseCommand):
         try:
             config = get_config()
             plan = _plan(config, options)
+            if options["health_file"]:
+                warn("runpumps --health-file", "pass --http-bind, and ask /readyz")
+                plan = replace(plan, health_file=Path(options["health_file"]))
             _check_database(config)
             code = self._run(plan, config, options)
         except ConfigurationError as error:

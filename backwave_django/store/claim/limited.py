@@ -17,6 +17,7 @@ from backwave_django.core.limits import (
     Limits,
     holding,
     keys_of,
+    own_key,
     queue_of,
 )
 from backwave_django.core.rates import Rate, UnreadableRate, stored_rate
@@ -59,6 +60,14 @@ UNION ALL
 SELECT c.key, c."limit", c.rate FROM {limit} c WHERE c.source = 'pattern'
 """,
     _Chosen,
+)
+FIRST_TYPE: Final = Statement(
+    """
+SELECT j.wire_name FROM {job} j WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL
+  AND j.queue = %(queue)s AND j.share = %(share)s AND j.limit_key = %(key)s
+  AND j.priority = %(priority)s
+ORDER BY j.due_at LIMIT 1
+"""
 )
 _LOCK: Final = Statement("SELECT k.key FROM {locked:keys}")
 _USED: Final = Statement(
@@ -150,16 +159,28 @@ def _keys(lane: Lane) -> tuple[str, ...]:
     return keys_of(lane.queue, lane.key)
 
 
-def rooms_of(session: Session, request: ClaimRequest, lanes: Iterable[Lane]) -> Rooms:
+def rooms_of(session: Session, request: ClaimRequest, lanes: Sequence[Lane]) -> Rooms:
     """Return the limited keys of ``lanes``. Nothing is known of their use yet."""
     keys = sorted({key for lane in lanes for key in _keys(lane)})
     rows = session.executor.fetch(_CHOSEN, {"keys": keys})
     chosen = Limits({key: Cap(number, stored_rate(rate)) for key, number, rate in rows})
-    caps = {key: holding(key, chosen=chosen, declared=request.declared.limits).cap for key in keys}
+    declared = request.declared.limits_of(_job_types_of(session, request, lanes))
+    caps = {key: holding(key, chosen=chosen, declared=declared).cap for key in keys}
     for key, cap in caps.items():
         if isinstance(cap.rate, UnreadableRate):
             warn(f"nothing starts under {key}", f"rate {cap.rate.text!r}", cap.rate.problem)
     return {key: _Room(cap) for key, cap in caps.items() if cap != UNLIMITED}
+
+
+def _job_types_of(session: Session, request: ClaimRequest, lanes: Iterable[Lane]) -> dict[str, str]:
+    """Return the wire name of the first job of each key, if its type has the key's numbers."""
+    names, found = request.declared.by_job_type, {}
+    for lane in lanes if names else ():
+        key = own_key(lane.key)
+        rows = session.executor.fetch(FIRST_TYPE, lane._asdict()) if key else []
+        if key and rows and rows[0][0] in names:
+            found[key] = rows[0][0]
+    return found
 
 
 def measure(session: Session, rooms: Rooms, *, now: datetime) -> None:

@@ -1,0 +1,31 @@
+"""Notes for projects that were written against an earlier release."""
+
+from __future__ import annotations
+
+from django.core import checks
+
+from backwave_django import conf
+from backwave_django.checks.settings import TAG
+from backwave_django.compat.deprecation import describe
+from backwave_django.jobs.registry import registry
+
+
+@checks.register(TAG)
+def check_old_settings(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Name the old forms in the settings, because Python hides deprecation warnings."""
+    forms = () if conf.problems() else conf.get_config().deprecated
+    return [checks.Info(describe(*form), id="backwave.I001") for form in forms]
+
+
+@checks.register(TAG, deploy=True)
+def check_single_attempts(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Point job types with one attempt to the option that prevents a second start."""
+    return [
+        checks.Info(
+            f"{each.wire_name!r} has max_attempts=1, but starts again if its process is killed.",
+            hint="Pass at_most_once=True if it must not start twice.",
+            id="backwave.I002",
+        )
+        for each in registry.all()
+        if each.retry is not None and each.retry.max_attempts == 1 and not each.at_most_once
+    ]

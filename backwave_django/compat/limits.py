@@ -1,0 +1,50 @@
+"""Forms of ``Limit``, and of the operators' functions, that earlier releases had."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from backwave_django.compat.deprecation import warn
+from backwave_django.core.limits import is_pattern, queue_key, queue_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+def translate_limit(key: Any, by: object) -> dict[str, object]:
+    """Return the fields that stand for an old form of ``Limit``; none for today's form."""
+    if by is not None:
+        return {}
+    if callable(key):
+        warn("A function as the key of a Limit", 'use Limit("tenant:*", 2, by=function)')
+        return _computed(key)
+    if isinstance(key, str) and is_pattern(key):
+        warn(f"Limit({key!r}) without by=", "pass by=, or remove the *")
+        return _computed(lambda: key)
+    if isinstance(key, str) and queue_of(key) is not None:
+        warn(f"Limit({key!r})", 'use another key, or set BACKWAVE["LIMITS"] to limit the queue')
+        return {"key": literal_key(key)}
+    return {}
+
+
+def _computed(function: Callable[..., object]) -> dict[str, object]:
+    # The function gives the whole key, so a key does not tell whose numbers it has.
+    return {"key": "*", "by": function, "is_by_job_type": True}
+
+
+def literal_key(key: str) -> str:
+    """Return a limit key that cannot be taken for the key of a queue."""
+    return key if queue_of(key) is None else f"key:{key}"
+
+
+def old_setter(set_limit: Callable[..., None], name: str) -> Callable[..., None]:
+    """Return one of the four functions that ``set_limit`` has replaced, such as ``rate_queue``."""
+    keyword, _, subject = name.partition("_")
+
+    def call(*args: Any, **kwargs: Any) -> None:
+        warn(f"operations.{name}()", "call operations.set_limit()")
+        given = dict(zip((subject, keyword), args, strict=False)) | kwargs
+        key = (queue_key if subject == "queue" else literal_key)(given.pop(subject))
+        set_limit(key, **{"rate" if keyword == "rate" else "number": given.pop(keyword)}, **given)
+
+    return call

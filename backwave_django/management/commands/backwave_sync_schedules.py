@@ -1,0 +1,64 @@
+"""``manage.py backwave_sync_schedules``."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Any
+
+from django.core.management.base import CommandError
+from django.db import transaction
+
+from backwave_django.compat.deprecation import warn
+from backwave_django.core.errors import UsageError
+from backwave_django.core.schedule_answers import DeclareResult
+from backwave_django.management.speaking import DatabaseCommand
+from backwave_django.store import default_store
+from backwave_django.store.sync import sync_schedules
+
+if TYPE_CHECKING:
+    from argparse import ArgumentParser
+
+
+class Command(DatabaseCommand):
+    """Sync the schedules that the code declares."""
+
+    help = (
+        "Deprecated, because `migrate` does this. Create, update and retire schedules, so that "
+        "they are as the code declares them. Exits with 1 if one is refused."
+    )
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        """Take an owner, a release, and whether to change nothing."""
+        parser.add_argument("--owner", help='Default: BACKWAVE["SCHEDULE_OWNER"].')
+        parser.add_argument(
+            "--release",
+            type=int,
+            metavar="NUMBER",
+            help="Change no schedule if a higher number has synced. Default: no such guard.",
+        )
+        parser.add_argument(
+            "--check", action="store_true", help="Change nothing. Exit with 1 if anything differs."
+        )
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        """Sync, and print each schedule that was not as declared."""
+        warn("backwave_sync_schedules", "run migrate")
+        store, is_check = default_store(), options["check"]
+        with store.executor.transaction():
+            chosen = {"owner": options["owner"], "release": options["release"]}
+            try:
+                rows = sync_schedules(store, now=store.clock(), **chosen)
+            except UsageError as error:
+                raise CommandError(str(error)) from error
+            transaction.set_rollback(is_check, using=store.executor.using)
+        changed = [row for row in rows if row.result is not DeclareResult.UNCHANGED]
+        refused = [row for row in rows if row.result is DeclareResult.REFUSED]
+        for row in changed:
+            self.stdout.write(f"{row.name}: {row.result}{row.detail and f' ({row.detail})'}")
+        self.stdout.write(
+            f"{len(rows) - len(changed)} of {len(rows)} schedules are as the code declares them."
+            if is_check
+            else f"{len(rows)} schedules, {len(changed) - len(refused)} changed."
+        )
+        if refused or (is_check and changed):
+            sys.exit(1)

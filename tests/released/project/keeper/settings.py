@@ -1,0 +1,30 @@
+import os
+
+import environ
+
+SECRET_KEY = "not secret"  # noqa: S105
+ALLOWED_HOSTS = ["testserver"]
+ROOT_URLCONF = "keeper.urls"
+STATIC_URL = "static/"
+TIME_ZONE = "UTC"
+DATABASES = {"default": environ.Env.db_url_config(os.environ["DATABASE_URL"])}
+_CONTRIB = ("admin", "auth", "contenttypes", "sessions", "messages")
+INSTALLED_APPS = [*(f"django.contrib.{app}" for app in _CONTRIB), "backwave_django", "keeper"]
+MIDDLEWARE = [
+    "django.contrib.sessions.middleware.SessionMiddleware",
+    "django.contrib.auth.middleware.AuthenticationMiddleware",
+    "django.contrib.messages.middleware.MessageMiddleware",
+]
+_PROCESSORS = [
+    "django.template.context_processors.request",
+    "django.contrib.auth.context_processors.auth",
+    "django.contrib.messages.context_processors.messages",
+]
+TEMPLATES = [
+    {
+        "BACKEND": "django.template.backends.django.DjangoTemplates",
+        "APP_DIRS": True,
+        "OPTIONS": {"context_processors": _PROCESSORS},
+    }
+]
+BACKWAVE = {"UNROUTABLE_GRACE": 0, "GROUPS": {"default": {"QUEUES": ["default", "mail"]}}}

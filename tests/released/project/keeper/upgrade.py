@@ -1,0 +1,121 @@
+"""Loads the data of a release into its own schema, migrates, and uses all of it."""
+
+import json
+import os
+from datetime import datetime
+from pathlib import Path
+from uuid import UUID
+
+from django.apps import apps
+from django.contrib.auth.models import User
+from django.core.management import call_command
+from django.core.management.color import no_style
+from django.db import connection, transaction
+from django.db.migrations.executor import MigrationExecutor
+from django.test import Client
+
+import backwave_django as backwave
+from backwave_django.models import Job, Limit, Schedule
+from backwave_django.testing import Harness
+from keeper.store import VALUE
+
+CAUSES = (
+    *("succeeded", "failed", "gave_up", "timed_out", "output_refused"),
+    *("expired", "unroutable", "operator", "parent"),
+)
+
+
+def load(data):
+    target = ("backwave", data["migration"])
+    MigrationExecutor(connection).migrate([target])
+    Path("schema.txt").write_text("".join(f"{line}\n" for line in sorted(describe_schema())))
+    old = MigrationExecutor(connection).loader.project_state([target]).apps
+    with transaction.atomic():
+        for name, rows in data["rows"].items():
+            for row in rows:
+                model = old.get_model("backwave", name)
+                fields = [each for each in model._meta.concrete_fields if not each.generated]
+                model.objects.create(**{f.attname: f.to_python(row[f.attname]) for f in fields})
+        for statement in connection.ops.sequence_reset_sql(no_style(), old.get_models()):
+            connection.cursor().execute(statement)
+
+
+def describe_schema():
+    look = connection.introspection
+    with connection.cursor() as cursor:
+        for table in (name for name in look.table_names() if name.startswith("backwave_")):
+            for column in look.get_table_description(cursor, table):
+                kind = look.get_field_type(column.type_code, column)
+                yield f"{table}.{column.name} {kind}{' null' * bool(column.null_ok)}"
+            for name, found in look.get_constraints(cursor, table).items():
+                if not name.startswith("__"):
+                    kind = "check" if found["check"] else "unique" if found["unique"] else "index"
+                    yield " ".join((table, kind, name, *filter(None, found["columns"])))
+
+
+def check_nothing_is_lost(data):
+    for name, rows in data["rows"].items():
+        model = apps.get_model("backwave", name)
+        fields = [f for f in model._meta.concrete_fields if rows and f.attname in rows[0]]
+        now = list(model.objects.values(*(field.attname for field in fields)))
+        for row in rows:
+            assert {f.attname: f.to_python(row[f.attname]) for f in fields} in now, (name, row)
+
+
+def check_api(handles):
+    for cause in CAUSES:
+        assert handles[cause].refresh().cause is backwave.Cause(cause), cause
+    for handle in handles.values():
+        assert handle.explain()
+        assert handle.history().record.id == handle.id
+    assert handles["succeeded"].output == VALUE
+    assert "no such order" in handles["failed"].history().attempts[0].failure.message
+    assert handles["leased"].refresh().state == "leased"
+    limits = dict(Limit.objects.exclude(source="code").values_list("key", "limit"))
+    assert limits == {"gateway": 1, "queue:mail": 3}
+
+
+def check_admin(handles):
+    client = Client()
+    client.force_login(User.objects.create_superuser("maria"))
+    pages = ["", "queue/", "limit/", "pump/", "failuregroup/", "jobtype/", "workflow/", "schedule/"]
+    pages += ["job/", "operatoraction/", "schedule/keeper.nightly/change/"]
+    pages += [f"workflow/{Job.objects.get(pk=handles['parent'].id).workflow}/change/"]
+    for page in pages:
+        assert client.get(f"/admin/backwave/{page}", follow=True).status_code == 200, page
+    texts = {
+        name: client.get(f"/admin/backwave/job/{handle.id}/change/").content.decode()
+        for name, handle in handles.items()
+    }
+    assert "Zoë" in texts["delayed"]
+    assert "deadline passed before it could finish" in texts["expired"]
+    assert "after 1 attempt: no attempts left" in texts["failed"]
+
+
+def check_unfinished_jobs_end(handles, data):
+    with Harness(now=datetime.fromisoformat(data["at"])) as harness:
+        harness.advance(days=2)
+        assert handles["paused"].refresh().state == "scheduled"
+        call_command("backwave_resume", "mail")
+        harness.run_until_idle()
+    outputs = {name: handle.refresh().output for name, handle in handles.items()}
+    assert [outputs[name] for name in ("delayed", "awaiting", "paused")] == [VALUE] * 3
+    assert outputs["retrying"] == 2
+    saved = data["rows"].get("Checkpoint")
+    assert outputs["leased"] == ([[2, 3, 4, 5], True] if saved else [[0, 1, 2, 3, 4, 5], False])
+    assert not Job.objects.filter(terminal_at=None).exists()
+    assert Job.objects.filter(schedule=Schedule.objects.get().name, state="succeeded").count() == 2
+
+
+def main():
+    data = json.loads(Path(os.environ["RELEASE_DATA"]).read_text())
+    load(data)
+    Path("manifest.json").write_text(data["manifest"])
+    call_command("backwave_preflight", manifest="manifest.json")
+    call_command("backwave_preflight")
+    call_command("migrate", verbosity=0)
+    check_nothing_is_lost(data)
+    handles = {name: backwave.JobHandle(UUID(text)) for name, text in data["jobs"].items()}
+    check_api(handles)
+    check_admin(handles)
+    check_unfinished_jobs_end(handles, data)

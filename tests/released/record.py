@@ -1,0 +1,73 @@
+"""Record a release: ``python -m tests.released.record [NAME [FOLDER]]``.
+
+The code in FOLDER, or that of this checkout, stores jobs in every state. Its rows go to
+``data/NAME.json``, and its public surface is added to ``surface.txt``. Without a name, only the
+surface is added.
+"""
+
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from testproject.devpostgres import PrivatePostgres
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parent.parent
+SURFACE = HERE / "surface.txt"
+
+
+def run(module, *, folder, code=ROOT, url=None, **environ):
+    """Run ``main()`` of a module of the keeper app, in ``folder``, on the package in ``code``."""
+    environ = {
+        **os.environ,
+        "DATABASE_URL": url or f"sqlite:///{folder}/{module}.sqlite3",
+        "DJANGO_SETTINGS_MODULE": "keeper.settings",
+        "PYTHONPATH": os.pathsep.join(map(str, (code, HERE / "project"))),
+        **environ,
+    }
+    script = f"import django; django.setup(); from keeper.{module} import main; main()"
+    subprocess.run([sys.executable, "-c", script], cwd=folder, env=environ, check=True)
+
+
+def record_surface(code):
+    with TemporaryDirectory() as folder:
+        run("surface", folder=folder, code=code)
+        lines = {*Path(folder, "surface.txt").read_text().splitlines()}
+    lines |= {*SURFACE.read_text().splitlines()}
+    SURFACE.write_text("".join(f"{line}\n" for line in sorted(lines)))
+
+
+def record_data(name, code):
+    with TemporaryDirectory() as folder:
+        run("store", folder=folder, code=code, RECORDING="yes")
+        text = Path(folder, "data.json").read_text().replace(socket.gethostname(), "host")
+        text = re.sub(r'File \\"[^"]*/(keeper|backwave_django)/', r'File \\"\1/', text)
+        path = HERE / "data" / f"{name}.json"
+        path.write_text(_one_row_in_each_line(json.loads(text)))
+        with PrivatePostgres() as server:
+            urls = {"sqlite": None, "postgresql": server.create_database("keeper")}
+            for vendor, url in urls.items():
+                run("upgrade", folder=folder, url=url, RELEASE_DATA=str(path))
+                path.with_suffix(f".{vendor}.txt").write_text(
+                    Path(folder, "schema.txt").read_text()
+                )
+
+
+def _one_row_in_each_line(data):
+    tables = [
+        f"{json.dumps(name)}: [\n" + ",\n".join(map(json.dumps, rows)) + "\n]"
+        for name, rows in data.pop("rows").items()
+    ]
+    return f'{json.dumps(data)[:-1]}, "rows": {{\n' + ",\n".join(tables) + "\n}}\n"
+
+
+if __name__ == "__main__":
+    code = Path(sys.argv[2]).resolve() if sys.argv[2:] else ROOT
+    record_surface(code)
+    if sys.argv[1:]:
+        record_data(sys.argv[1], code)
