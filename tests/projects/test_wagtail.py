@@ -17,6 +17,8 @@ DATABASES["default"]["OPTIONS"] = {
     "transaction_mode": "IMMEDIATE",
     "init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;",
 }
+# Wagtail indexes a new page several times. If two such tasks collide, one is retried later.
+BACKWAVE = {"GROUPS": {"default": {"QUEUES": ["default"], "POOL_SIZE": 1}}}
 """
 PUBLISH = """
 from home.models import HomePage
