@@ -135,8 +135,8 @@ class GroupSettings(JobDefaults):
         duration(least=SECOND),
         60 * SECOND,
         check="E014",
-        meaning="How long a lease lasts without renewal. Jobs of a killed pump wait this long "
-        "at most.",
+        meaning="How long a lease lasts without renewal. Jobs of a killed pump wait at most "
+        "this long plus `MAINTENANCE_INTERVAL`.",
     )
     heartbeat_interval: timedelta = setting(
         duration(least=ABOVE_ZERO),
