@@ -1,10 +1,12 @@
 """How Sphinx builds these pages."""
 
 import os
+import re
 import subprocess
 import sys
 import tomllib
 from pathlib import Path
+from typing import Any
 
 import django
 
@@ -20,7 +22,6 @@ autodoc_member_order = "bysource"
 autodoc_typehints = "none"
 source_suffix = {".md": "markdown"}
 exclude_patterns = ["_build"]
-myst_enable_extensions = ["colon_fence", "deflist"]
 myst_heading_anchors = 3
 
 html_theme = "furo"
@@ -33,3 +34,15 @@ django.setup()
 
 # The pictures of the architecture show the code that the pages are built from.
 subprocess.run([sys.executable, HERE / "diagram.py"], check=True)
+
+
+def add_navigation(_app: Any, name: str, source: list[str]) -> None:
+    """Give each index a table of contents from its links, so that the pages stay plain Markdown."""
+    if name.endswith("index") and "{toctree}" not in source[0]:
+        pages = dict.fromkeys(re.findall(r"\]\((\w[\w/-]*)\.md\)", source[0]))
+        source[0] += "\n".join(("", "```{toctree}", ":hidden:", "", *pages, "```", ""))
+
+
+def setup(app: Any) -> None:
+    """Connect these pages' own step to Sphinx."""
+    app.connect("source-read", add_navigation)

@@ -15,8 +15,11 @@ from django.apps import apps
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = [
-    ROOT / "docs" / "reference" / f"{name}.md"
-    for name in ("settings", "commands", "checks", "permissions")
+    *(
+        ROOT / "docs" / "reference" / f"{name}.md"
+        for name in ("settings", "commands", "checks", "permissions")
+    ),
+    ROOT / "docs" / "how-to" / "take-messages.md",
 ]
 TABLE = re.compile(r"(<!-- table: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
@@ -28,6 +31,10 @@ def renewed(text: str) -> str:
         "commands": "\n\n".join(commands()),
         "checks": checks(),
         "permissions": permissions(),
+        "setting_checks": setting_checks(),
+        "consumer": example("management/commands/consume.py"),
+        "broker_settings": example("settings.py", start="BROKER_URL"),
+        "publisher": example("jobs.py"),
     }
     return TABLE.sub(lambda found: f"{found[1]}\n{tables[found[2]]}\n\n{found[3]}", text)
 
@@ -41,6 +48,26 @@ def settings() -> dict[str, str]:
 
     tables = {section.__name__: table(section) for section in (Config, Retry, Retention)}
     return {**tables, "GroupSettings": table(GroupSettings, around=Config)}
+
+
+def setting_checks() -> str:
+    """Return a table of the checks that report a wrong value in ``BACKWAVE``."""
+    from backwave_django import conf  # noqa: PLC0415 - after Django's setup
+    from backwave_django.core.settings import settings_of  # noqa: PLC0415 - as above
+
+    found = {conf._TOP.check: {"`BACKWAVE` itself, or an unknown key in it"}}
+    for each in (*settings_of(conf.Config), *settings_of(conf.GroupSettings)):
+        if each.check:
+            found.setdefault(each.check, set()).add(f"`{each.key}`")
+    rows = (f"| `backwave.{key}` | {', '.join(sorted(found[key]))} |" for key in sorted(found))
+    return "\n".join(("| Check | Setting |", "| --- | --- |", *rows))
+
+
+def example(path: str, *, start: str = "") -> str:
+    """Return the code of a file of the broker example, from the first line with ``start``."""
+    code = (ROOT / "testproject" / "broker" / path).read_text()
+    first = code.index(f"\n{start}") + 1 if start else 0
+    return f"```python\n{code[first:]}```"
 
 
 def commands() -> Iterator[str]:
@@ -89,6 +116,9 @@ def permissions() -> str:
 
 def checks() -> str:
     """Return a table of the system checks: the first sentence of each, and what to do."""
+    from backwave_django.checks import atomic  # noqa: PLC0415 - after Django's setup
+    from backwave_django.checks.settings import _stranded  # noqa: PLC0415 - as above
+
     found = {}
     for path in (ROOT / "backwave_django").rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
@@ -96,7 +126,10 @@ def checks() -> str:
                 values = {keyword.arg: keyword.value for keyword in node.keywords}
                 number = _text(values.get("id"))
                 if number.startswith("backwave.") and "…" not in number and node.args:
-                    found[number] = (_text(node.args[0]), _text(values.get("hint")))
+                    found[number] = [_text(node.args[0]), _text(values.get("hint"))]
+    # These two texts are not literals in the call.
+    found["backwave.E035"][1] = atomic.HINT
+    found["backwave.W001"][0] = _stranded("…", ["…"]).replace("'…'", "…")
     rows = "\n".join(f"| `{number}` | {' | '.join(found[number])} |" for number in sorted(found))
     return f"| Check | Says | Hint |\n| --- | --- | --- |\n{rows}"
 
