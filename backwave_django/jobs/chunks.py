@@ -7,6 +7,8 @@ that a later attempt passes.
 
 from __future__ import annotations
 
+from datetime import date, time, timedelta
+from decimal import Decimal
 from itertools import islice
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -14,8 +16,10 @@ from uuid import UUID
 from zlib import crc32
 
 from django.db.models import Model, QuerySet
-from django.db.models.lookups import Exact
+from django.db.models.expressions import Col
+from django.db.models.lookups import Exact, IsNull
 from django.db.models.query import ModelIterable
+from django.db.models.sql.where import WhereNode
 
 from backwave_django.core.bounds import MAX_ANSWER_NAME_CHARS
 from backwave_django.core.checkpoints import LOOP_PREFIX, POSITION
@@ -37,6 +41,8 @@ _ROWS: Final = "rows"
 _AFTER: Final = "after"
 _NAMED: Final = f"{LOOP_PREFIX}name="
 _MAX_NAME_CHARS: Final = MAX_ANSWER_NAME_CHARS - len(_NAMED)
+#: Values whose text is the same in each process.
+_PLAIN: Final = (str, bytes, int, float, Decimal, date, time, timedelta, UUID, PurePath)
 _OTHER_ROWS: Final = (
     "chunks() got other rows than in the attempt that saved its position: pass the same rows in "
     "the same order, give each loop a name=, or requeue the job from the beginning"
@@ -173,13 +179,21 @@ def _read_by_key(ordered: QuerySet[Any], size: int, *, after: Any, digest: int) 
 
 
 def _digest_queryset(rows: QuerySet[Any]) -> int:
-    """Return a digest of the model, and of the IDs and texts that filters compare with ``=``.
+    """Return a digest of the model, and of its filters with ``=`` and ``isnull``.
 
     Other filters, such as "older than now", may differ in each attempt.
     """
-    values = [leaf.rhs for leaf in rows.query.where.leaves() if isinstance(leaf, Exact)]
-    identities = sorted(filter(None, map(_identity, values)))
-    return _extend_digest(0, " ".join((rows.model._meta.label, *identities)))  # noqa: SLF001 - Django's API
+    filters = sorted(_fixed_filters(rows.query.where, is_negated=False))
+    return _extend_digest(0, " ".join((rows.model._meta.label, *filters)))  # noqa: SLF001 - Django's API
+
+
+def _fixed_filters(node: object, *, is_negated: bool) -> Iterator[str]:
+    if isinstance(node, WhereNode):
+        for child in node.children:
+            yield from _fixed_filters(child, is_negated=is_negated != node.negated)
+    elif isinstance(node, Exact | IsNull) and (value := _identity(node.rhs)):
+        column = node.lhs.target.column if isinstance(node.lhs, Col) else ""
+        yield f"{'not ' if is_negated else ''}{column} {node.lookup_name} {value}"
 
 
 def _extend_digest(digest: int, row: object) -> int:
@@ -190,5 +204,4 @@ def _identity(row: object) -> str:
     """Return what a row is known by. That is empty for rows with parts, which may be edited."""
     if isinstance(row, Model):
         return "" if row._state.adding else str(row.pk)  # noqa: SLF001 - Django's API
-    is_plain = isinstance(row, str | bytes | int | UUID | PurePath) and not isinstance(row, bool)
-    return str(row) if is_plain else ""
+    return str(row) if isinstance(row, _PLAIN) else ""

@@ -1,11 +1,12 @@
 """Each row of a loop is given once, across attempts, or the loop is refused before the first."""
 
 from contextlib import suppress
-from datetime import timedelta
+from datetime import date, timedelta
+from decimal import Decimal
 
 import pytest
 from django.contrib.auth.models import Group, Permission
-from django.db.models import F, Window
+from django.db.models import F, Value, Window
 from django.db.models.functions import RowNumber
 
 import backwave_django as backwave
@@ -25,6 +26,10 @@ def harness(db):
     Row.objects.bulk_create(Row(n=n) for n in TEN)
     with Harness(raises=False) as harness:
         yield harness
+
+
+def day(number):
+    return date(2027, 1, number)
 
 
 def run(harness, loops, *, stop_after):
@@ -105,11 +110,31 @@ def test_rows_that_cannot_be_continued_are_refused_before_the_first(harness, row
         lambda run: TEN if run == 1 else TEN[::-1],
         lambda run: list(Row.objects.filter(n__gte=4 * (run - 1)).order_by("n")),
         lambda run: Row.objects.exclude(n=100 + run),
+        lambda run: Row.objects.exclude(**{"n" if run == 1 else "pk": -1}),
+        lambda run: Row.objects.exclude(n=-1) if run == 1 else Row.objects.filter(n=-1),
+        lambda run: Row.objects.filter(n__isnull=run != 1),
+        lambda run: Row.objects.alias(flag=Value(run == 1)).filter(flag=run == 1),
+        lambda run: Row.objects.alias(day=Value(day(run))).filter(day=day(run)),
     ],
 )
 def test_position_of_other_rows_is_refused(harness, rows):
     seen, last = run(harness, lambda ctx: [ctx.chunks(rows(ctx.lease_token), size=4)], stop_after=1)
     assert (seen, "got other rows" in last.message) == (TEN[:4], True)
+
+
+@pytest.mark.parametrize("kind", [float, Decimal, day, timedelta])
+def test_position_of_other_numbers_or_dates_is_refused(harness, kind):
+    seen, last = run(
+        harness, lambda ctx: [ctx.chunks([kind(ctx.lease_token)] * 3, size=2)], stop_after=1
+    )
+    assert (seen, "got other rows" in last.message) == ([kind(1)] * 2, True)
+
+
+def test_filter_for_a_range_may_differ_between_attempts(harness):
+    def loops(ctx):
+        return [ctx.chunks(Row.objects.filter(n__lt=100 + ctx.lease_token), size=4)]
+
+    assert run(harness, loops, stop_after=1)[0] == TEN
 
 
 def test_named_loops_may_come_in_another_order(harness):
