@@ -210,6 +210,13 @@ class JobType(Generic[P, R]):
             retry_on is None or issubclass(kind, retry_on)
         )
 
+    def names_group(self, kind: type[BaseException]) -> bool:
+        """Tell whether ``retry_on`` or ``give_up_on`` names this class of exception groups."""
+        named = (*(self._declared.retry_on or ()), *self._declared.give_up_on)
+        return any(
+            issubclass(each, BaseExceptionGroup) and issubclass(kind, each) for each in named
+        )
+
     @property
     def about(self) -> AboutFunction | None:
         """What its jobs are about, unless an option says it."""

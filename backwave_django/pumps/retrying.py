@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, NamedTuple
 from backwave_django.core.durations import as_wait
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.retries import Retry
-from backwave_django.core.signals import GiveUp, RetryAfter
+from backwave_django.core.signals import GiveUp, RetryAfter, Snooze
 from backwave_django.jobs.registry import registry
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.exception_groups import leaves
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -40,9 +41,7 @@ def decide(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None)
 
     What a job function says by ``GiveUp`` and ``RetryAfter`` goes before its declaration.
     """
-    # What is not known to come from the job function is no word of its author.
-    retries = not job.at_most_once if job_type is None else job_type.retries(type(error))
-    if isinstance(error, GiveUp) or not (retries or isinstance(error, RetryAfter)):
+    if not _may_retry(error, job=job, job_type=job_type):
         return Decision(final=True, gave_up=True)
     if job.attempt >= Retry.decode(job.retry).max_attempts:
         return Decision(final=True)
@@ -50,6 +49,21 @@ def decide(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None)
         # Checked again, because a subclass may set it by itself.
         return Decision(final=False, retry_after=as_wait(error.delay, option="delay"))
     return Decision(final=False, retry_after=_computed(error, job=job, job_type=job_type))
+
+
+def _may_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None) -> bool:
+    """Tell whether ``error`` allows another attempt. In a group, each exception must allow it."""
+
+    def allows(kind: type[BaseException]) -> bool:
+        if issubclass(kind, GiveUp | RetryAfter | Snooze):
+            return not issubclass(kind, GiveUp)
+        # What is not known to come from the job function is no word of its author.
+        return not job.at_most_once if job_type is None else job_type.retries(kind)
+
+    kinds = [type(each) for each in leaves(error)]
+    if job_type is not None and job_type.names_group(type(error)):
+        return allows(type(error)) and not any(issubclass(kind, GiveUp) for kind in kinds)
+    return all(map(allows, kinds))
 
 
 def is_last(job: LeasedJob) -> bool:

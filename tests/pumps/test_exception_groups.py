@@ -59,9 +59,14 @@ def harness(db):
         (retries_most, [backwave.Snooze(60)], "scheduled", "snoozed"),
         (retries_most, [backwave.Snooze(60), backwave.GiveUp()], "dead_lettered", "gave_up"),
         (retries_most, [backwave.Snooze(60), OSError()], "scheduled", "failed"),
+        (retries_most, [OSError(), backwave.GiveUp()], "dead_lettered", "gave_up"),
+        (retries_most, [OSError(), KeyError()], "dead_lettered", "gave_up"),
         (retries_some, [backwave.RetryAfter(60)], "scheduled", "failed"),
+        (retries_some, [backwave.Snooze(60), OSError()], "scheduled", "failed"),
+        (retries_some, [OSError(), ExceptionGroup("", [OSError()])], "scheduled", "failed"),
         (retries_some, [OSError(), ValueError()], "dead_lettered", "gave_up"),
         (retries_groups, [ValueError()], "scheduled", "failed"),
+        (retries_groups, [ValueError(), backwave.GiveUp()], "dead_lettered", "gave_up"),
     ],
 )
 def test_exceptions_of_tasks_decide_what_happens_to_the_job(harness, job, errors, state, kind):
