@@ -1,14 +1,11 @@
 """How Sphinx builds these pages."""
 
-import os
 import re
 import subprocess
 import sys
 import tomllib
 from pathlib import Path
 from typing import Any
-
-import django
 
 HERE = Path(__file__).parent
 
@@ -17,9 +14,7 @@ author = "The Backwave authors"
 copyright = f"2026, {author}"  # noqa: A001 - Sphinx's name
 release = tomllib.loads((HERE.parent / "pyproject.toml").read_text())["project"]["version"]
 
-extensions = ["myst_parser", "sphinx.ext.autodoc"]
-autodoc_member_order = "bysource"
-autodoc_typehints = "none"
+extensions = ["myst_parser"]
 source_suffix = {".md": "markdown"}
 exclude_patterns = ["_build"]
 myst_heading_anchors = 3
@@ -27,18 +22,13 @@ myst_heading_anchors = 3
 html_theme = "furo"
 html_title = "Backwave"
 
-# The reference of the Python API comes from the docstrings.
-sys.path.insert(0, str(HERE.parent))
-os.environ.setdefault("DJANGO_SETTINGS_MODULE", "testproject.settings")
-django.setup()
-
 # The pictures of the architecture show the code that the pages are built from.
 subprocess.run([sys.executable, HERE / "diagram.py"], check=True)
 
 
 def add_navigation(_app: Any, name: str, source: list[str]) -> None:
     """Give each index a table of contents from its links, so that the pages stay plain Markdown."""
-    if name.endswith("index") and "{toctree}" not in source[0]:
+    if name.endswith("index"):
         pages = dict.fromkeys(re.findall(r"\]\((\w[\w/-]*)\.md\)", source[0]))
         source[0] += "\n".join(("", "```{toctree}", ":hidden:", "", *pages, "```", ""))
 

@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parent.parent
 PAGES = [
     *(
         ROOT / "docs" / "reference" / f"{name}.md"
-        for name in ("settings", "commands", "checks", "permissions")
+        for name in ("api", "settings", "commands", "checks", "permissions")
     ),
     ROOT / "docs" / "how-to" / "take-messages.md",
 ]
@@ -26,8 +26,11 @@ TABLE = re.compile(r"(<!-- table: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 def renewed(text: str) -> str:
     """Return the page with its tables as the code has them."""
+    from tests.reference_api import api  # noqa: PLC0415 - after Django's setup
+
     tables = {
         **settings(),
+        "api": api(),
         "commands": "\n\n".join(commands()),
         "checks": checks(),
         "permissions": permissions(),
