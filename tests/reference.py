@@ -130,7 +130,8 @@ def checks() -> str:
                 number = _text(values.get("id"))
                 if number.startswith("backwave.") and "…" not in number and node.args:
                     found[number] = [_text(node.args[0]), _text(values.get("hint"))]
-    # These two texts are not literals in the call.
+    # These texts are not literals in the call.
+    found["backwave.I001"][0] = "A setting has a [deprecated form](../how-to/upgrade.md)."
     found["backwave.E035"][1] = atomic.HINT
     found["backwave.W001"][0] = _stranded("…", ["…"]).replace("'…'", "…")
     rows = "\n".join(f"| `{number}` | {' | '.join(found[number])} |" for number in sorted(found))

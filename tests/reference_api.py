@@ -20,6 +20,8 @@ SUBJECTS = {
     "Workflows and reactions": "workflow Workflow WorkflowHandle WorkflowStatus RetryScope "
     "chain parallel Graph on_outcome OutcomeEvent",
 }
+#: Attributes of instances that only Backwave reads.
+HIDDEN = {"encoded_tags", "module"}
 
 
 def api() -> str:
@@ -70,7 +72,7 @@ def _entry(name: str, value: Any) -> Iterator[str]:
         yield f"Fields: {_names(field.name for field in value._meta.concrete_fields)}."
     elif issubclass(value, Enum):
         yield _doc(value)
-        yield f"Members: {_names(member.name for member in value)}."
+        yield f"Members: {_names(value.__members__)}."
     elif ".admin" in value.__module__ or name == "BackwaveTask":  # Their members are Django's.
         yield _doc(value)
     else:
@@ -85,7 +87,7 @@ def _class(name: str, kind: type) -> Iterator[str]:
     members = {
         member: inspect.getattr_static(kind, member, None)
         for base in ours
-        for member in (*getattr(base, "__dataclass_fields__", ()), *vars(base))
+        for member in (*getattr(base, "__dataclass_fields__", ()), *vars(base), *_set_by(base))
         if not member.startswith("_") and not INTERNAL.search(f".{member}")
     }
     plain, lines = [], []
@@ -100,6 +102,12 @@ def _class(name: str, kind: type) -> Iterator[str]:
     if plain:
         yield f"Attributes: {_names(plain)}."
     yield "\n".join(lines)
+
+
+def _set_by(kind: type) -> list[str]:
+    """Return the constants that instances get in ``__init__``, which the class does not show."""
+    source = inspect.getsource(kind) if "__init__" in vars(kind) else ""
+    return [name for name in re.findall(r"self\.(\w+): Final\b", source) if name not in HIDDEN]
 
 
 def _item(title: str, value: Any) -> str:
