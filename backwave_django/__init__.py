@@ -4,7 +4,7 @@
 this package imports no models.
 """
 
-from backwave_django.core.contract import ActionAnswer, ActionResult, Actor, WorkflowAnswer
+from backwave_django.core.actions import ActionAnswer, ActionResult, Actor, WorkflowAnswer
 from backwave_django.core.errors import (
     BackwaveError,
     ConfigurationError,
@@ -30,27 +30,25 @@ from backwave_django.core.errors import (
     WorkflowGone,
     WrongArguments,
 )
-from backwave_django.core.observing import OutcomeEvent
-from backwave_django.core.retries import Retry
+from backwave_django.core.jobs.observers import OutcomeEvent
+from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.jobs.workflows import RetryScope, WorkflowStatus
 from backwave_django.core.signals import Cancelled, GiveUp, RetryAfter, Snooze
-from backwave_django.core.states import Cause, JobState
-from backwave_django.core.workflows import RetryScope, WorkflowStatus
-from backwave_django.jobs.by_name import aenqueue, enqueue
-from backwave_django.jobs.context import JobContext, current
-from backwave_django.jobs.decorators import job
-from backwave_django.jobs.enqueue import BoundOptions
-from backwave_django.jobs.flow import Workflow, workflow
-from backwave_django.jobs.graphs import Graph, chain, parallel
-from backwave_django.jobs.handle import JobHandle
-from backwave_django.jobs.injection import context, service
-from backwave_django.jobs.job_type import JobType
-from backwave_django.jobs.limits import Limit
+from backwave_django.jobs.declare.decorators import job
+from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.declare.registry import aenqueue, enqueue
+from backwave_django.jobs.enqueue.enqueue import BoundOptions
+from backwave_django.jobs.enqueue.limits import Limit
+from backwave_django.jobs.enqueue.signatures import Signature
+from backwave_django.jobs.handles import JobHandle, WorkflowHandle
 from backwave_django.jobs.observers import on_outcome
 from backwave_django.jobs.ports import JobHistory, JobRecord, PastAttempt, Reason
+from backwave_django.jobs.runtime.context import JobContext, current
+from backwave_django.jobs.runtime.injection import context, service
 from backwave_django.jobs.schedules import add_schedule, schedule
-from backwave_django.jobs.signatures import Signature
-from backwave_django.jobs.tasks import job_of, job_options
-from backwave_django.jobs.workflow_handle import WorkflowHandle
+from backwave_django.jobs.tasks.adapter import job_of, job_options
+from backwave_django.jobs.workflows import Graph, Workflow, chain, parallel, workflow
 
 __all__ = [
     "ActionAnswer",

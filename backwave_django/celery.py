@@ -20,17 +20,17 @@ from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django.core.durations import MAX_DURATION
-from backwave_django.core.retries import MOST_ATTEMPTS
+from backwave_django.core.jobs.retries import MAX_ATTEMPTS
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.injection import parameters_of
-from backwave_django.jobs.payload import encode
+from backwave_django.jobs.payload.codec import encode
+from backwave_django.jobs.runtime.injection import parameters_of
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
 SoftTimeLimitExceeded = backwave.JobTimedOut  #: Unlike Celery's, it is not an ``Exception``.
-#: What a task may declare. The last four change what Celery reports, not what the task does.
+#: The options that a task may declare. The last four only change what Celery reports.
 TASK_OPTIONS: Final = (
     *("name", "bind", "queue", "priority", "expires", "soft_time_limit", "time_limit", "acks_late"),
     *("max_retries", "default_retry_delay", "autoretry_for", "dont_autoretry_for", "retry_kwargs"),
@@ -39,7 +39,7 @@ TASK_OPTIONS: Final = (
 )
 CALL_OPTIONS: Final = ("countdown", "eta", "expires", "queue", "priority")
 _CANVAS: Final = "use backwave.chain or a workflow, whose steps read results with ctx.output_of"
-_INSTEAD: Final = {
+_REPLACEMENTS: Final = {
     **dict.fromkeys(("chain", "chord", "group", "signature", "s", "si", "subtask"), _CANVAS),
     **dict.fromkeys(("base", "Task", "link", "link_error"), "use @backwave.on_outcome"),
     "rate_limit": "use @backwave.job with limit=",
@@ -59,7 +59,7 @@ _STATES: Final = {
 
 
 def _hint(name: str) -> str:
-    return f"not supported; {_INSTEAD.get(name, 'see the guide, Come from Celery')}"
+    return f"not supported; {_REPLACEMENTS.get(name, 'see the guide, Come from Celery')}"
 
 
 def _refuse_unknown(options: Mapping[str, object], known: Sequence[str]) -> None:
@@ -69,12 +69,12 @@ def _refuse_unknown(options: Mapping[str, object], known: Sequence[str]) -> None
 
 def __getattr__(name: str) -> NoReturn:
     # The text of an AttributeError would not reach the module that imports the name.
-    error = ImportError if name in _INSTEAD else AttributeError
+    error = ImportError if name in _REPLACEMENTS else AttributeError
     raise error(f"backwave_django.celery.{name}: {_hint(name)}")
 
 
-class _Stand:
-    """Stands for an object of Celery's, and says what replaces the attributes that it lacks."""
+class _NotSupported:
+    """A stand-in for a Celery object. Its errors name replacements for missing attributes."""
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"{type(self).__name__}.{name}: {_hint(name)}")
@@ -84,8 +84,8 @@ class MaxRetriesExceededError(backwave.BackwaveError):
     """``self.retry()`` was called without ``exc``, and no retries are left."""
 
 
-class AsyncResult(_Stand):
-    """A job under the names of Celery's results. Each look reads the database."""
+class AsyncResult(_NotSupported):
+    """A job with the interface of Celery's results. Each access reads the database."""
 
     def __init__(self, task_id: str | backwave.JobHandle, *, end: tuple[str, Any] | None = None):
         self.handle = backwave.JobHandle(task_id) if isinstance(task_id, str) else task_id
@@ -104,19 +104,19 @@ class AsyncResult(_Stand):
         return state, self.handle.output
 
     state = status = property(lambda self: self._read()[0])
-    #: What the task returned or, if it failed, an exception; ``None`` before its end.
+    #: The task's return value, or an exception if it failed. ``None`` until it has ended.
     result = property(lambda self: self._read()[1])
 
     def ready(self) -> bool:
-        """Tell whether the task has ended."""
+        """Return whether the task has ended."""
         return self.state in {"SUCCESS", "FAILURE", "REVOKED"}
 
     def successful(self) -> bool:
-        """Tell whether the task has succeeded."""
+        """Return whether the task has succeeded."""
         return self._read()[0] == "SUCCESS"
 
     def failed(self) -> bool:
-        """Tell whether the task has failed."""
+        """Return whether the task has failed."""
         return self._read()[0] == "FAILURE"
 
     def get(self, timeout: float | None = None) -> Any:
@@ -129,7 +129,7 @@ class AsyncResult(_Stand):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Request(_Stand):
+class Request(_NotSupported):
     """The run that a task is in. ``retries`` counts the attempts before it."""
 
     id: str | None = None
@@ -142,8 +142,8 @@ _DIRECTLY: Final = Request(called_directly=True)
 _request: Final[ContextVar[Request]] = ContextVar("backwave_celery_request", default=_DIRECTLY)
 
 
-class Task(_Stand):
-    """A task of Celery's. ``job`` is its job type, with everything that jobs can do."""
+class Task(_NotSupported):
+    """A Celery task. ``job`` is its job type, with everything that jobs can do."""
 
     #: The run that this code is in.
     request = property(lambda _: _request.get())
@@ -175,10 +175,10 @@ class Task(_Stand):
     def _retry_policy(self) -> backwave.Retry:
         given = self._options
         retries = given.get("max_retries", 3)
-        self.max_retries = MOST_ATTEMPTS - 1 if retries is None else retries
+        self.max_retries = MAX_ATTEMPTS - 1 if retries is None else retries
         self.default_retry_delay = given.get("countdown", given.get("default_retry_delay", 180))
-        asks = {"autoretry_for", "max_retries"} & given.keys() or given.get("acks_late")
-        if not asks and "retry" not in inspect.unwrap(self.run).__code__.co_names:
+        wants_retries = {"autoretry_for", "max_retries"} & given.keys() or given.get("acks_late")
+        if not wants_retries and "retry" not in inspect.unwrap(self.run).__code__.co_names:
             return backwave.Retry(max_attempts=1)
         backoff = given.get("retry_backoff")
         longest = given.get("retry_backoff_max", 600) if backoff else self.default_retry_delay
@@ -275,8 +275,8 @@ def shared_task(function: Callable[..., Any] | None = None, /, **options: Any) -
     return Task(function, options) if function else lambda body: Task(body, options)
 
 
-class Celery(_Stand):
-    """Stands where ``app = Celery("project")`` does. Jobs need no app, so it keeps nothing."""
+class Celery(_NotSupported):
+    """A stand-in for ``app = Celery("project")``. Jobs need no app, so it keeps nothing."""
 
     task = staticmethod(shared_task)
 
@@ -293,7 +293,7 @@ class Celery(_Stand):
 
 
 def _priority(number: int | None) -> int | None:
-    """Return a priority of Celery's as a job's. Redis starts low numbers first, RabbitMQ high."""
+    """Convert a Celery priority to a job's. Redis starts low numbers first, RabbitMQ high."""
     if number is None:
         return None
     broker = str(getattr(settings, "CELERY_BROKER_URL", getattr(settings, "BROKER_URL", "")))

@@ -28,8 +28,8 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
         """
         try:
             if args and self.logger.isEnabledFor(level):
-                last = _shown(args[-1], lines=str(msg).endswith("\n%s"))
-                args = (*map(_shown, args[:-1]), last)
+                last = _escape_value(args[-1], lines=str(msg).endswith("\n%s"))
+                args = (*map(_escape_value, args[:-1]), last)
             self.logger.log(level, msg, *args, stacklevel=2, **kwargs)
         except Exception:
             if not self._has_failed:
@@ -38,7 +38,7 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
                     traceback.print_exc()
 
 
-def _shown(value: object, *, lines: bool = False) -> object:
+def _escape_value(value: object, *, lines: bool = False) -> object:
     """Return a harmless value as it is, because handlers and formats may rely on its type."""
     try:
         text = str(value)

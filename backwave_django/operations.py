@@ -1,11 +1,12 @@
 """Operator actions, one function each.
 
 The admin, the management commands and handles call these and nothing else. Each action is a
-compare-and-set on the state of what it touches, and writes who asked, when, why and what came of
-it in the same transaction. So an action that comes twice, or too late, changes nothing and says
-so. Who may ask is for the caller to check.
+compare-and-set on the state of its target, and records the actor, time, reason and result in the
+same transaction. So an action that comes twice, or too late, changes nothing and reports that. The
+caller must check permissions.
 
-``now`` is the database's time, ``monitor.database_clock()``: what an action makes due, is due then.
+``now`` is the database's time, ``monitor.database_clock()``. Jobs that an action makes due are due
+at that time.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ from django.db import transaction
 from backwave_django.compat.limits import old_setter
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
-from backwave_django.core.contract import ActionAnswer, ActionResult, Actor, ScheduleAnswer
+from backwave_django.core.actions import ActionAnswer, ActionResult, Actor, ScheduleAnswer
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits import queue_key, queue_of
-from backwave_django.core.states import CANCELLABLE, REQUEUEABLE, TERMINAL, JobState
-from backwave_django.core.texts import trimmed
+from backwave_django.core.jobs.states import CANCELLABLE, REQUEUEABLE, TERMINAL, JobState
+from backwave_django.core.limits.keys import queue_key, queue_of
+from backwave_django.core.texts import trim
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.options import check_priority, validate_instant
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.options import check_priority, checked_instant
-from backwave_django.jobs.registry import registry
 from backwave_django.models import FailureGroup, Limit, OperatorAction, Queue
 from backwave_django.store import default_store
 from backwave_django.store.database.pauses import give_way
@@ -42,10 +43,10 @@ if TYPE_CHECKING:
     from django.contrib.auth.models import AnonymousUser
     from django.db.models import QuerySet
 
-    from backwave_django.core.contract import WorkflowAnswer
-    from backwave_django.core.limits import CapChange
-    from backwave_django.core.schedules import ScheduleSpec
-    from backwave_django.core.workflows import RetryScope
+    from backwave_django.core.actions import WorkflowAnswer
+    from backwave_django.core.jobs.workflows import RetryScope
+    from backwave_django.core.limits.keys import CapChange
+    from backwave_django.core.schedules.schedule import ScheduleSpec
 
 
 #: The states of jobs that each action on jobs applies to.
@@ -57,14 +58,15 @@ STATES: Final = {
     "delete": TERMINAL,
 }
 
-#: Conditions whose values never tell whose jobs were meant.
+#: Conditions whose values never identify a customer.
 _IMPERSONAL: Final = frozenset({"state", "type", "queue", "error", "timing", "since", "until"})
 
 
-def states_meant(action: str, asked: JobState | None) -> frozenset[JobState]:
-    """Return the states of the jobs that an action on a filter means.
+def target_states(action: str, asked: JobState | None) -> frozenset[JobState]:
+    """Return the states of the jobs that an action on a filter applies to.
 
-    Unless the filter asks for them, cancelled jobs are not requeued: somebody wanted them to end.
+    Unless the filter asks for them, cancelled jobs are not requeued, because they were ended on
+    purpose.
     """
     if asked is not None:
         return STATES[action] & {asked}
@@ -101,7 +103,7 @@ def requeue(
 
 
 def count_dependents(job_ids: Iterable[UUID]) -> int:
-    """Return how many other jobs a requeue of these would take along now. Changes nothing."""
+    """Return how many other jobs a requeue of these would include now. Changes nothing."""
     return default_store().count_dependents(list(job_ids))
 
 
@@ -143,7 +145,7 @@ def on_jobs(
         if whole is not None:
             give_way(store)
         with transaction.atomic(using=get_config().database):
-            whole = whole or _entry_of(action, chosen or {}, actor=actor, now=now)
+            whole = whole or _create_summary_entry(action, chosen or {}, actor=actor, now=now)
             part = replace(actor, part_of=whole.pk)
             answers = act(batch, actor=part, now=now, **options)
             counts.update(answer.result for answer in answers)
@@ -159,7 +161,7 @@ def _requeue_once(
     batch: Sequence[UUID],
     **options: Any,
 ) -> tuple[ActionAnswer, ...]:
-    """Requeue one batch. A job that an earlier batch has ``taken`` along counts as requeued."""
+    """Requeue one batch. A dependent in ``taken`` from an earlier batch counts as requeued."""
     answers = act([job_id for job_id in batch if job_id not in taken], **options)
     taken |= {each.job_id: each for each in dependents_of(answers) if each.result.changed}
     by_id = {answer.job_id: answer for answer in answers}
@@ -167,15 +169,15 @@ def _requeue_once(
 
 
 def dependents_of(answers: Iterable[ActionAnswer]) -> list[ActionAnswer]:
-    """Return the answers for the jobs that a requeue took along, and that nobody named."""
+    """Return the answers for the dependent jobs of a requeue that were not named themselves."""
     every = {answer.job_id: answer for answer in answers}
     return [each for one in every.values() for each in one.dependents if each.job_id not in every]
 
 
-def _entry_of(
+def _create_summary_entry(
     action: str, chosen: Mapping[str, str], *, actor: Actor, now: datetime
 ) -> OperatorAction:
-    """Make the entry of the operator log that sums up an action on many jobs."""
+    """Create the entry of the operator log that sums up an action on many jobs."""
     return OperatorAction.objects.using(get_config().database).create(
         at=now,
         actor_name=actor.name,
@@ -184,7 +186,7 @@ def _entry_of(
         action=action,
         target_kind="jobs",
         reason=actor.reason,
-        before=kept_of(chosen, action=action),
+        before=redact_conditions(chosen, action=action),
         result=ActionResult.REFUSED,
     )
 
@@ -193,7 +195,7 @@ def pause(queue: str, *, until: datetime | None = None, actor: Actor, now: datet
     """Pause ``queue`` until then, or until it is resumed."""
     queue = _read_queue(queue)
     _check_reason(actor)
-    until = None if until is None else checked_instant("until", until)
+    until = None if until is None else validate_instant("until", until)
     if until is not None and until <= now:
         raise InvalidOption("until", until.isoformat(), "must be in the future")
     default_store().pause(queue, until=until, actor=actor, now=now)
@@ -272,7 +274,7 @@ def delete_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer
 
 
 def acknowledge_failure(key: str, *, actor: Actor, now: datetime) -> bool:
-    """Say that people know about a failure; return false when it is not remembered any more.
+    """Acknowledge a failure. Return false if its group no longer exists.
 
     ``key`` is that of a ``monitor.FailureRow``, and the actor's reason a note for others. Both hold
     until the failure comes back.
@@ -302,13 +304,13 @@ def acknowledge_failure(key: str, *, actor: Actor, now: datetime) -> bool:
 def run_job_type(
     wire_name: str, args: Sequence[Any], kwargs: Mapping[str, Any], *, actor: Actor, now: datetime
 ) -> UUID:
-    """Enqueue one job of a type that people may run, and return its ID.
+    """Enqueue one job of a type that users may run, and return its ID.
 
     The operator log names the job, but not its arguments. Raises ``UnknownJobType`` if the job type
     does not exist or is not ``schedulable``, and what ``enqueue`` raises.
     """
     _check_reason(actor)
-    job_type = registry.open_to_people(wire_name)
+    job_type = registry.get_schedulable(wire_name)
     alias = get_config().database
     with transaction.atomic(using=alias):
         job_id = job_type.enqueue(*args, **kwargs).id
@@ -333,7 +335,7 @@ def purge(*, now: datetime) -> int:
 
 
 def purge_steps(*, now: datetime) -> Iterator[int]:
-    """Purge one batch each time that the number of its rows is asked for."""
+    """Purge lazily, one batch at a time, and yield the number of rows of each."""
     store = default_store()
     while True:
         answer = store.purge(limit=bounds.PURGE_BATCH, now=now)
@@ -362,16 +364,16 @@ def restart_workflow(workflow_id: UUID, *, actor: Actor, now: datetime) -> Workf
     return default_store().restart_workflow(workflow_id, new_id=new_id, actor=actor, now=now)
 
 
-def kept_of(chosen: Mapping[str, str], *, action: str) -> dict[str, str]:
-    """Return what the log keeps of conditions, which outlasts the erasure of a person's jobs.
+def redact_conditions(chosen: Mapping[str, str], *, action: str) -> dict[str, str]:
+    """Return the conditions as the operator log keeps them, without personal data.
 
-    The log never has a business object or the value of a tag. Of a deletion nothing is kept that
-    may say whose jobs they were.
+    The log outlasts the erasure of a customer's jobs, so it never has a business object or the
+    value of a tag. For a deletion, it keeps nothing that may reveal whose jobs they were.
     """
-    return {name: _kept(name, text, action=action) for name, text in chosen.items()}
+    return {name: _redact(name, text, action=action) for name, text in chosen.items()}
 
 
-def _kept(name: str, text: str, *, action: str) -> str:
+def _redact(name: str, text: str, *, action: str) -> str:
     if name == "about":
         return "..."
     if name == "tag":
@@ -401,7 +403,7 @@ def _read_move(*, queue: str | None = None, priority: int | None = None) -> dict
 
 def _read_queue(text: str, *, stored: QuerySet[Any] | None = None) -> str:
     """Return a name without blanks around it, unless an action undoes what is ``stored`` so."""
-    name = trimmed(text)
+    name = trim(text)
     if name != text and stored is not None and stored.using(get_config().database).exists():
         return text
     if not name or len(name) > bounds.MAX_QUEUE_CHARS:

@@ -18,7 +18,8 @@ from django.apps import apps
 from django.core import checks
 
 from backwave_django import conf
-from backwave_django.jobs import ports, task_results
+from backwave_django.jobs import ports
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.framework import (
     DEFAULT_TASK_QUEUE_NAME,
     BaseTaskBackend,
@@ -26,9 +27,9 @@ from backwave_django.jobs.framework import (
     framework_of_backend,
     normalize_json,
 )
-from backwave_django.jobs.registry import registry
-from backwave_django.jobs.task_type import TaskJob
-from backwave_django.jobs.tasks import declared_job, job_of, job_options
+from backwave_django.jobs.tasks import results
+from backwave_django.jobs.tasks.adapter import declared_job, job_of, job_options
+from backwave_django.jobs.tasks.job_type import TaskJob
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -43,7 +44,7 @@ R = TypeVar("R")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackwaveTask(Task):  # type: ignore[type-arg]  # Django's own is not generic when it runs
-    """A task of Django's whose function is a job type."""
+    """A Django task whose function is a job type."""
 
     def __post_init__(self) -> None:
         """Validate the task, and declare its job type."""
@@ -54,7 +55,7 @@ class BackwaveTask(Task):  # type: ignore[type-arg]  # Django's own is not gener
 
 @cache
 def _task_class(base: Any) -> type[Task[..., Any]]:
-    """Return ``BackwaveTask``, or its like for the backport beside Django's own tasks."""
+    """Return ``BackwaveTask``, or its equivalent for the backport beside Django's own tasks."""
     if base is Task:
         return BackwaveTask
 
@@ -90,9 +91,9 @@ class BackwaveBackend(BaseTaskBackend):
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
         if "QUEUES" not in params:
-            # Settings that cannot work are for the system checks to report: nothing is refused.
-            # The default queue is always valid, as with Django's own backends: an app that somebody
-            # else wrote must not keep a project from starting.
+            # The system checks report invalid settings, so no queue is refused then. The default
+            # queue is always valid, as with Django's own backends, because a third-party app must
+            # not keep a project from starting.
             self.queues = (
                 set() if conf.problems() else {DEFAULT_TASK_QUEUE_NAME, *conf.get_config().queues}
             )
@@ -102,7 +103,7 @@ class BackwaveBackend(BaseTaskBackend):
         run_after: object = task.run_after
         if isinstance(run_after, timedelta):
             # Django documents durations, but can only validate instants.
-            task = task_results.changed(task, run_after=None)
+            task = results.copy_unvalidated(task, run_after=None)
         framework = framework_of_backend(self)
         if framework.base.Task is Task:
             super().validate_task(task)
@@ -121,24 +122,24 @@ class BackwaveBackend(BaseTaskBackend):
         when = "delay" if isinstance(run_after, timedelta) else "due_at"
         options: Any = {"queue": task.queue_name, "priority": task.priority, when: run_after}
         handle = declared_job(task).options(**options).enqueue(*args, **kwargs)
-        result = task_results.enqueued(task, handle, args, kwargs, backend=self.alias)
+        result = results.result_of_enqueue(task, handle, args, kwargs, backend=self.alias)
         framework_of_backend(self).signals.task_enqueued.send_robust(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> TaskResult[..., Any]:
-        """Return the task as it stands in the database.
+        """Return the task's current state from the database.
 
         Raises ``TaskResultDoesNotExist``, also for a job that is not a task.
         """
         job_id = _job_id(result_id)
-        history = None if job_id is None else ports.wired().jobs.history(job_id)
+        history = None if job_id is None else ports.get_ports().jobs.history(job_id)
         found = None if history is None else registry.find(history.record.wire_name)
         if history is None or not isinstance(found, TaskJob):
             raise framework_of_backend(self).exceptions.TaskResultDoesNotExist(result_id)
-        return task_results.stored(found.task, history, backend=self.alias)
+        return results.result_from_history(found.task, history, backend=self.alias)
 
     def check(self, **_kwargs: Any) -> list[checks.CheckMessage]:
-        """Report what in ``TASKS`` cannot work."""
+        """Report invalid values in ``TASKS``."""
         return list(self._problems())
 
     def _problems(self) -> Iterator[checks.CheckMessage]:

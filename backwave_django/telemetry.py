@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from opentelemetry.context import Context
     from opentelemetry.trace import Span, Tracer, TracerProvider
 
-    from backwave_django.core.jobs import Enqueued, LeasedJob, NewJob
+    from backwave_django.core.jobs.job import Enqueued, LeasedJob, NewJob
 
 logger = SafeLogger("backwave.job")
 
@@ -40,10 +40,10 @@ _QUEUE: Final = "messaging.destination.name"
 
 
 def get_tracer() -> Tracer | None:
-    """Return what creates spans, or ``None`` if this process has not set up OpenTelemetry."""
+    """Return the tracer, or ``None`` if this process has not set up OpenTelemetry."""
     api = sys.modules.get("opentelemetry.trace")
     if api is None:
-        return None  # whoever sets it up has imported this
+        return None  # any setup of it imports this module
     provider = api.get_tracer_provider()
     return None if isinstance(provider, api.ProxyTracerProvider) else _tracer_of(provider)
 
@@ -56,7 +56,7 @@ def _tracer_of(provider: TracerProvider) -> Tracer:
 def send(
     jobs: Sequence[NewJob], insert: Callable[[Sequence[NewJob]], tuple[Enqueued, ...]]
 ) -> tuple[Enqueued, ...]:
-    """Return what ``insert`` returns for ``jobs``, inside one span that their attempts refer to."""
+    """Return ``insert(jobs)``, called inside one span that their attempts refer to."""
     tracer = get_tracer()
     if tracer is None:
         return insert(jobs)
@@ -82,7 +82,7 @@ def send(
         return answers
 
 
-def created(job: NewJob) -> NewJob:
+def add_creation_span(job: NewJob) -> NewJob:
     """Return the job of a schedule with a span that its attempts refer to. Raises nothing."""
     tracer = get_tracer()
     if tracer is None:

@@ -2,7 +2,7 @@
 
 The rest is requeued by an ordinary job whose parents are the first jobs. So a trial outlasts
 restarts, ends when a parent does not succeed, and can be cancelled. That job has the IDs and not
-the conditions, because it must not touch a job that the person did not choose or may not see.
+the conditions, because it must not touch a job that the user did not choose or may not see.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from django.db import transaction
 
 from backwave_django import monitor, operations
 from backwave_django.conf import get_config
-from backwave_django.core.contract import Actor
-from backwave_django.core.workflows import TRIAL_TYPE
-from backwave_django.jobs.decorators import checked_declaration
-from backwave_django.jobs.job_type import JobType
-from backwave_django.monitor.records import read_record
+from backwave_django.core.actions import Actor
+from backwave_django.core.jobs.workflows import TRIAL_TYPE
+from backwave_django.jobs.declare.decorators import build_declaration
+from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.monitor.jobs.records import read_record
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from backwave_django.core.contract import ActionAnswer
+    from backwave_django.core.actions import ActionAnswer
 
 
 def _requeue_rest(
@@ -38,7 +38,7 @@ def _requeue_rest(
     return {result.value: number for result, number in operations.tally(answers).items()}
 
 
-REQUEUE_REST: Final[JobType[..., Any]] = JobType(_requeue_rest, checked_declaration(TRIAL_TYPE))
+REQUEUE_REST: Final[JobType[..., Any]] = JobType(_requeue_rest, build_declaration(TRIAL_TYPE))
 
 
 def begin(
@@ -55,7 +55,7 @@ def begin(
     """
     first, rest = job_ids[: monitor.TRIAL], job_ids[monitor.TRIAL :]
     options: dict[str, Any] = {
-        "chosen": operations.kept_of(chosen, action="requeue"),
+        "chosen": operations.redact_conditions(chosen, action="requeue"),
         "from_beginning": from_beginning,
     }
     alias = get_config().database

@@ -1,4 +1,4 @@
-"""Pages that machines read. Add them to the URLs of your project under paths of your choice."""
+"""Views for monitoring systems. Add them to your project's URLs under paths of your choice."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from django.views.decorators.http import require_safe
 
 from backwave_django import monitor
 from backwave_django.core.errors import ConfigurationError, StoreError
-from backwave_django.core.texts import trimmed
-from backwave_django.monitor.metrics import metrics_text
-from backwave_django.monitor.openmetrics import CONTENT_TYPE
-from backwave_django.monitor.patience import TookTooLong, patience
+from backwave_django.core.texts import trim
+from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.health.metrics import metrics_text
+from backwave_django.monitor.health.openmetrics import CONTENT_TYPE
+from backwave_django.store.database.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,18 +24,18 @@ if TYPE_CHECKING:
     from django.http import HttpRequest
 
 _PLAIN: Final = "text/plain; charset=utf-8"
-_NO_ANSWER: Final = (DatabaseError, StoreError, TookTooLong)
+_NO_ANSWER: Final = (DatabaseError, StoreError, StatementTimeout)
 
 
 @require_safe
 @never_cache
 def health(request: HttpRequest) -> HttpResponse:  # noqa: ARG001 - a view has one
-    """Answer 200 while jobs are being run, and 503 with the codes of the alerts if not.
+    """Respond with 200 while jobs are being run, and otherwise with 503 and the alerts' codes.
 
-    This is what ``backwave_status`` says by its exit code. It names no queue, job or pump.
+    This matches the exit code of ``backwave_status``. The response names no queue, job or pump.
     """
     try:
-        with patience():
+        with statement_timeout():
             found = monitor.alerts(clock=monitor.database_clock())
     except _NO_ANSWER:
         return HttpResponse("database\n", status=503, content_type=_PLAIN)
@@ -46,10 +47,10 @@ def health(request: HttpRequest) -> HttpResponse:  # noqa: ARG001 - a view has o
 def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
     """Return a view of the metrics for requests with ``Authorization: Bearer TOKEN``.
 
-    ``None`` answers everybody: for sites that only your monitoring can reach. Raises
+    ``None`` allows every request, for sites that only your monitoring can reach. Raises
     ``ConfigurationError`` for an empty token.
     """
-    token = token and trimmed(token)
+    token = token and trim(token)
     if token == "":
         raise ConfigurationError(
             "The token of the metrics view is empty.",

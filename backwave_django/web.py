@@ -24,7 +24,7 @@ from backwave_django.logs import SafeLogger
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, MutableMapping
 
-    from backwave_django.pumps.nodes import Node
+    from backwave_django.pumps.node.node import Node
 
     Message = MutableMapping[str, Any]
 
@@ -116,7 +116,7 @@ class _Pumps:
 
         self._config = get_config()
         self._plan = plan_node(self._config, groups=groups)
-        self._patience_seconds = drain_seconds(self._plan) + _JOIN_SECONDS
+        self._max_wait_seconds = drain_seconds(self._plan) + _JOIN_SECONDS
         self._lock = threading.Lock()
         self._process: int | None = None
         self._node: Node | None = None
@@ -136,13 +136,13 @@ class _Pumps:
             _warn_of_only_worker()
 
     def stop(self) -> None:
-        """Let running jobs finish within their ``SHUTDOWN_TIMEOUT``; return when all is over."""
+        """Let running jobs finish within their ``SHUTDOWN_TIMEOUT``; return when the pumps stop."""
         if self._process != os.getpid() or self._thread is None or self._stopping.is_set():
             return
         self._stopping.set()
         if self._node is not None:
             self._node.drain()
-        self._thread.join(self._patience_seconds)
+        self._thread.join(self._max_wait_seconds)
 
     def _run(self) -> None:
         """Run pumps until the process ends. Requests are served whatever happens here."""
@@ -158,8 +158,8 @@ class _Pumps:
             connections.close_all()
 
     def _run_node(self) -> int:
-        from backwave_django.pumps.nodes import Node  # noqa: PLC0415 - as above
-        from backwave_django.pumps.own_process import open_own_processes  # noqa: PLC0415 - as above
+        from backwave_django.pumps.node.node import Node  # noqa: PLC0415 - as above
+        from backwave_django.pumps.own_process.client import open_own_processes  # noqa: PLC0415 - as above
 
         processes = open_own_processes(by_command_line=False)
         node = self._node = Node(self._plan, config=self._config, own_processes=processes)
@@ -179,11 +179,11 @@ class _Pumps:
         return False
 
     def _find_problem(self) -> str:
-        from backwave_django.monitor.migrations import unapplied  # noqa: PLC0415 - as above
-        from backwave_django.pumps.sole_pump import refuse_other_pumps  # noqa: PLC0415 - as above
+        from backwave_django.monitor.health.migrations import find_unapplied  # noqa: PLC0415 - as above
+        from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps  # noqa: PLC0415 - as above
 
         try:
-            if unapplied(connections[self._config.database]):
+            if find_unapplied(connections[self._config.database]):
                 return "the database lacks migrations of backwave; run manage.py migrate"
             refuse_other_pumps(self._plan, processes=1, using=self._config.database)
         except (ConfigurationError, DatabaseError) as error:

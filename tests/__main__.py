@@ -52,31 +52,33 @@ DATABASE_FREE = (
 # A short run leaves out real processes, and searches through many cases: most of the time, and few
 # of the mistakes of a day.
 LONG = (
-    "tests/admin/test_addresses.py",
+    "tests/admin/base/test_addresses.py",
     "tests/admin/test_in_a_browser.py",
     "tests/broker",
+    "tests/combinations",
     "tests/conformance/test_differential.py",
     "tests/core/test_cron_docs.py",
     "tests/core/test_cron_year.py",
-    "tests/core/test_driver_machine.py",
-    "tests/core/test_minting_storm.py",
-    "tests/core/test_minting_time.py",
-    "tests/core/test_schedules_year.py",
+    "tests/core/driver/test_driver_machine.py",
+    "tests/core/driver/test_scheduled_runs_storm.py",
+    "tests/core/driver/test_scheduled_runs_time.py",
+    "tests/core/schedules/test_year.py",
     "tests/e2e",
     "tests/field",
-    "tests/jobs/test_discovery.py",
-    "tests/jobs/test_payload_tags.py",
-    "tests/pumps/test_any_value.py",
-    "tests/pumps/test_interruption.py",
-    "tests/pumps/test_notifications.py",
-    "tests/pumps/test_schedules.py",
+    "tests/jobs/declare/test_discovery.py",
+    "tests/jobs/payload/test_extended_types.py",
+    "tests/pumps/attempts/test_any_value.py",
+    "tests/pumps/attempts/test_interruption.py",
+    "tests/pumps/node/test_notifications.py",
+    "tests/pumps/pump/test_schedules.py",
+    "tests/released/test_released.py",
     "tests/shop",
     "tests/simulation",
     "tests/store/test_races.py",
     "tests/store/test_rates.py",
     "tests/store/test_rotation.py",
     "tests/test_release.py",
-    "tests/test_remedies.py",
+    "tests/monitor/test_remedies.py",
     "tests/test_tidy.py",
     "tests/testing/test_harness_limits.py",
     "tests/torture",
@@ -85,13 +87,13 @@ LONG = (
 # A quick run also leaves these out. Of the admin, it keeps the test that opens every page.
 NOT_QUICK = (
     *(
-        f"tests/admin/{path.name}"
-        for path in ROOT.glob("tests/admin/test_*.py")
+        path.relative_to(ROOT).as_posix()
+        for path in ROOT.glob("tests/admin/**/test_*.py")
         if path.name != "test_permissions.py"
     ),
     "tests/conformance/test_dependencies.py",
     "tests/conformance/test_races.py",
-    "tests/pumps/test_event_loop.py",
+    "tests/pumps/event_loop/test_event_loop.py",
     "tests/test_migrations.py",
 )
 

@@ -9,15 +9,16 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from backwave_django.core.contract import Actor, ClaimRequest
-from backwave_django.core.jobs import EdgeMode, LeasedJob, NewJob
-from backwave_django.core.leases import Beat, PumpInfo
-from backwave_django.core.limits import Cap, Declared, Limits
-from backwave_django.core.outcomes import Failure, Outcome, OutcomeKind, Unroutable
-from backwave_django.core.retries import Retry, RetryTable
-from backwave_django.core.schedules import ScheduleRow, ScheduleSpec
-from backwave_django.core.states import Cause, JobState
-from backwave_django.core.timetables import Rule
+from backwave_django.core.actions import Actor
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.jobs.job import EdgeMode, LeasedJob, NewJob
+from backwave_django.core.jobs.leases import Beat, PumpInfo
+from backwave_django.core.jobs.outcomes import Failure, Outcome, OutcomeKind, Unroutable
+from backwave_django.core.jobs.retries import Retry, RetryTable
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.limits.keys import Cap, Declared, Limits
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
 
 T0 = datetime(2040, 1, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)

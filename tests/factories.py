@@ -12,8 +12,8 @@ from factory.declarations import LazyAttribute, LazyFunction, SelfAttribute, Seq
 from factory.django import DjangoModelFactory
 
 from backwave_django import models
-from backwave_django.core.attempt_counts import ALL_TIME, PERIOD
-from backwave_django.core.limits import NO_LIMIT, source_of
+from backwave_django.core.jobs.attempt_counts import ALL_TIME, PERIOD
+from backwave_django.core.limits.keys import NO_LIMIT, source_of
 
 #: Long ago, so that what is due at ``T0`` is due by any real clock too.
 T0 = datetime(2025, 6, 2, 12, 0, tzinfo=UTC)

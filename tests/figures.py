@@ -35,9 +35,18 @@ class Footprints:
             self.found.add((code.co_filename, code.co_firstlineno))
 
 
+def modules_in_cycles(graph: grimp.ImportGraph) -> set[str]:
+    """Return the modules that import themselves by way of others, in functions or for types too."""
+    upstream = {name: graph.find_upstream_modules(name) for name in graph.modules}
+    return {name for name in upstream if any(name in upstream[other] for other in upstream[name])}
+
+
 def structure() -> Iterator[tuple[str, int]]:
-    """Yield the figures of the store's modules and of the whole text."""
-    graph = grimp.build_graph("backwave_django", exclude_type_checking_imports=True, cache_dir=None)
+    """Yield the figures of the packages, of the store's modules and of the whole text."""
+    graph = grimp.build_graph("backwave_django", cache_dir=None)
+    for package in ("core", "jobs", "pumps", "monitor", "admin", "store"):
+        yield f"entries in {package}/", len(graph.find_children(f"backwave_django.{package}"))
+    yield "modules in import cycles", len(modules_in_cycles(graph))
     modules = {name for name in graph.find_descendants(STORE) if not graph.find_children(name)}
     imports = {name: graph.find_modules_directly_imported_by(name) & modules for name in modules}
     levels: dict[str, int] = {}
@@ -61,7 +70,7 @@ def concepts() -> Iterator[tuple[str, int]]:
     from backwave_django import models  # noqa: PLC0415 - as above
     from backwave_django.conf import Config, GroupSettings  # noqa: PLC0415 - as above
     from backwave_django.core.contract import Store  # noqa: PLC0415 - as above
-    from backwave_django.core.outcomes import OutcomeKind  # noqa: PLC0415 - as above
+    from backwave_django.core.jobs.outcomes import OutcomeKind  # noqa: PLC0415 - as above
 
     settings = {*Config.__dataclass_fields__, *GroupSettings.__dataclass_fields__}
     yield "settings", len(settings)

@@ -46,8 +46,8 @@ def settings() -> dict[str, str]:
     """Return a table for each section of the settings."""
     from backwave_django.conf import Config, GroupSettings  # noqa: PLC0415 - after Django's setup
     from backwave_django.conf.reference import table  # noqa: PLC0415 - as above
-    from backwave_django.core.retention import Retention  # noqa: PLC0415 - as above
-    from backwave_django.core.retries import Retry  # noqa: PLC0415 - as above
+    from backwave_django.core.jobs.retention import Retention  # noqa: PLC0415 - as above
+    from backwave_django.core.jobs.retries import Retry  # noqa: PLC0415 - as above
 
     tables = {section.__name__: table(section) for section in (Config, Retry, Retention)}
     return {**tables, "GroupSettings": table(GroupSettings, around=Config)}
@@ -56,7 +56,7 @@ def settings() -> dict[str, str]:
 def setting_checks() -> str:
     """Return a table of the checks that report a wrong value in ``BACKWAVE``."""
     from backwave_django import conf  # noqa: PLC0415 - after Django's setup
-    from backwave_django.core.settings import settings_of  # noqa: PLC0415 - as above
+    from backwave_django.core.settings.fields import settings_of  # noqa: PLC0415 - as above
 
     found = {conf._TOP.check: {"`BACKWAVE` itself, or an unknown key in it"}}
     for each in (*settings_of(conf.Config), *settings_of(conf.GroupSettings)):
@@ -120,7 +120,7 @@ def permissions() -> str:
 def checks() -> str:
     """Return a table of the system checks: the first sentence of each, and what to do."""
     from backwave_django.checks import atomic  # noqa: PLC0415 - after Django's setup
-    from backwave_django.checks.settings import _stranded  # noqa: PLC0415 - as above
+    from backwave_django.checks.settings import _warn_of_unserved  # noqa: PLC0415 - as above
 
     found = {}
     for path in (ROOT / "backwave_django").rglob("*.py"):
@@ -133,7 +133,7 @@ def checks() -> str:
     # These texts are not literals in the call.
     found["backwave.I001"][0] = "A setting has a [deprecated form](../how-to/upgrade.md)."
     found["backwave.E035"][1] = atomic.HINT
-    found["backwave.W001"][0] = _stranded("…", ["…"]).replace("'…'", "…")
+    found["backwave.W001"][0] = _warn_of_unserved("…", ["…"]).replace("'…'", "…")
     rows = "\n".join(f"| `{number}` | {' | '.join(found[number])} |" for number in sorted(found))
     return f"| Check | Says | Hint |\n| --- | --- | --- |\n{rows}"
 

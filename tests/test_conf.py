@@ -7,11 +7,11 @@ from django.test import override_settings
 
 from backwave_django import conf
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.core.limits import Cap
-from backwave_django.core.rates import Rate
-from backwave_django.core.retention import Retention
-from backwave_django.core.retries import Retry
-from backwave_django.core.settings import settings_of
+from backwave_django.core.jobs.retention import Retention
+from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.settings.fields import settings_of
 from tests.builders import DAY, HOUR, MINUTE, SECOND, T0
 
 

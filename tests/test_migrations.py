@@ -12,7 +12,7 @@ from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
 from backwave_django.models import Bucket, Job, Limit, Queue
-from backwave_django.monitor import stranded, worst_failures
+from backwave_django.monitor import find_stranded, worst_failures
 from tests.factories import T0, DependencyFactory, JobFactory, OutcomeFactory, ScheduleFactory
 
 BEFORE, AFTER = "0010_settings", "0011_one_kind_of_limit"
@@ -91,7 +91,7 @@ def test_preflight_reads_the_tables_of_the_release_before() -> None:
         DependencyFactory.create(parent=Job.objects.filter(state="leased").first(), child=step)
     ScheduleFactory.create(name="nightly", wire_name="gone", owner=None)
     migrated("0007_queue_defaults")
-    found, read = stranded()
+    found, read = find_stranded()
     assert (sorted(found.values()), read) == ([1, 6], 6)
 
 

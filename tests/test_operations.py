@@ -7,7 +7,7 @@ from django.contrib.auth.models import AnonymousUser
 
 from backwave_django import operations
 from backwave_django.core import bounds
-from backwave_django.core.contract import ActionResult, Actor
+from backwave_django.core.actions import ActionResult, Actor
 from backwave_django.core.errors import InvalidOption
 from backwave_django.models import Job, Lease, OperatorAction, Outcome, Pump, Queue
 from tests.factories import (

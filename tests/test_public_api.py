@@ -84,7 +84,7 @@ def test_a_project_without_services_and_traces_does_not_pay_for_them():
         "    DATABASES={'default': {'ENGINE': 'django.db.backends.sqlite3', 'NAME': ':memory:'}},\n"
         ")\n"
         "django.setup()\n"
-        "import backwave_django.pumps.nodes\n"
+        "import backwave_django.pumps.node.node\n"
         "answer = sorted({'svcs', 'opentelemetry'} & set(sys.modules))"
     )
     assert loaded == []

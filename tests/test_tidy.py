@@ -80,7 +80,10 @@ def imported(path: Path) -> Iterator[str]:
 
 
 def is_stub(function: Function) -> bool:
-    """Whether ``function`` does nothing yet: ``pass`` alone, or raises NotImplementedError."""
+    """Whether ``function`` does nothing yet: ``pass`` alone, or raises NotImplementedError.
+
+    A hook is not a stub if its error names it as one that subclasses must implement.
+    """
     body = function.body
     if ast.get_docstring(function) is not None:
         body = body[1:]
@@ -88,7 +91,9 @@ def is_stub(function: Function) -> bool:
         return False
     statement = body[0]
     if isinstance(statement, ast.Raise) and statement.exc is not None:
-        return "NotImplementedError" in ast.dump(statement.exc)
+        hook = f"NotImplementedError('Subclasses must implement {function.name}().')"
+        raised = ast.unparse(statement.exc)
+        return "NotImplementedError" in raised and raised != hook
     return isinstance(statement, ast.Pass)
 
 

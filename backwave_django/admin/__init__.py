@@ -1,21 +1,22 @@
-"""The admin: the console of the people who run this in production.
+"""The admin pages for operators.
 
-``register(site)`` puts the pages on an ``AdminSite``; importing this puts them on Django's own.
+``register(site)`` adds the pages to an ``AdminSite``. Importing this package adds them to Django's
+default site.
 """
 
 from __future__ import annotations
 
 from django.contrib import admin
 
-from backwave_django.admin.about import BackwaveJobsAdminMixin
 from backwave_django.admin.failures import FailureGroupAdmin
 from backwave_django.admin.job_types import JobTypeAdmin
-from backwave_django.admin.jobs import JobAdmin
+from backwave_django.admin.jobs.admin import JobAdmin
 from backwave_django.admin.limits import LimitAdmin
-from backwave_django.admin.log import OperatorActionAdmin
+from backwave_django.admin.mixins import BackwaveJobsAdminMixin
+from backwave_django.admin.operator_log import OperatorActionAdmin
 from backwave_django.admin.pumps import PumpAdmin
 from backwave_django.admin.queues import QueueAdmin
-from backwave_django.admin.schedules import ScheduleAdmin
+from backwave_django.admin.schedules.admin import ScheduleAdmin
 from backwave_django.admin.workflows import WorkflowAdmin
 from backwave_django.models import (
     FailureGroup,
@@ -45,7 +46,7 @@ __all__ = [
 
 
 def register(site: admin.AdminSite) -> None:
-    """Put the pages on ``site``."""
+    """Register the pages on ``site``."""
     site.register(FailureGroup, FailureGroupAdmin)
     site.register(Job, JobAdmin)
     site.register(JobType, JobTypeAdmin)

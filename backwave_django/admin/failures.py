@@ -1,4 +1,4 @@
-"""Failures: what goes wrong, in how many jobs and since when, with the buttons that fix it."""
+"""The page of failures: each error with its jobs, its first occurrence and its actions."""
 
 from __future__ import annotations
 
@@ -9,12 +9,11 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django import monitor, operations
-from backwave_django.admin import cells
-from backwave_django.admin.acting import ActingAdmin
-from backwave_django.admin.actions import About, Action, Told, unchanged
-from backwave_django.admin.job_actions import ACTIONS as JOB_ACTIONS
-from backwave_django.admin.pages import OnePageAdmin, RowlessAdmin
-from backwave_django.admin.rights import may, sees_sensitive
+from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionMessage, unchanged
+from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
+from backwave_django.admin.base.permissions import has_perm, sees_sensitive
+from backwave_django.admin.display import cells
+from backwave_django.admin.jobs.actions import ACTIONS as JOB_ACTIONS
 from backwave_django.models import FailureGroup
 
 if TYPE_CHECKING:
@@ -23,18 +22,18 @@ if TYPE_CHECKING:
 
     from django.http import HttpRequest
 
-    from backwave_django.admin.actions import Button
+    from backwave_django.admin.base.actions import Button
     from backwave_django.models import Job
 
 #: Failures that one page shows.
-MOST_SHOWN: Final = 50
+MAX_SHOWN: Final = 50
 #: Characters of a message or a line that the page shows.
-_MOST_CHARS: Final = 400
+_MAX_CHARS: Final = 400
 #: The height of the highest bar, as the template draws them.
 _HEIGHT: Final = 24
 
 
-class Bar(NamedTuple):
+class FailureBar(NamedTuple):
     """The jobs that failed last in one hour, as a part of a picture."""
 
     x: int
@@ -42,7 +41,7 @@ class Bar(NamedTuple):
     height: int
 
 
-class Shown(NamedTuple):
+class FailureListRow(NamedTuple):
     """One failure as the page shows it."""
 
     row: monitor.FailureRow
@@ -50,7 +49,7 @@ class Shown(NamedTuple):
     last_seen: object
     back: object
     acknowledged: object
-    bars: Sequence[Bar]
+    bars: Sequence[FailureBar]
     jobs_url: str
     trial: str
     rest: Job | None
@@ -66,13 +65,13 @@ class ErrorGroup(NamedTuple):
     name: str
     module: str
     jobs: monitor.Capped
-    failures: Sequence[Shown]
+    failures: Sequence[FailureListRow]
 
 
-def _acknowledge(row: monitor.FailureRow, _values: Mapping[str, Any], **by: Any) -> Told:
+def _acknowledge(row: monitor.FailureRow, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
     if not operations.acknowledge_failure(row.key, **by):
         return unchanged(_("the failure is not known any more"))
-    return Told(_("Acknowledged the failure of %(type)s.") % {"type": row.wire_name})
+    return ActionMessage(_("Acknowledged the failure of %(type)s.") % {"type": row.wire_name})
 
 
 ACKNOWLEDGE: Final[Action[monitor.FailureRow]] = Action(
@@ -91,42 +90,44 @@ ACKNOWLEDGE: Final[Action[monitor.FailureRow]] = Action(
 class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     """One page with everything that fails."""
 
-    acts = (ACKNOWLEDGE,)
+    row_actions = (ACKNOWLEDGE,)
     kind = "failure"
 
-    def listed(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return the failures with the most jobs, those with the same error together."""
+    def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
+        """Return the failures with the most jobs, grouped by error."""
         found = monitor.failures(now=clock)
-        rows = sorted(found, key=lambda row: row.is_acknowledged)[:MOST_SHOWN]
+        rows = sorted(found, key=lambda row: row.is_acknowledged)[:MAX_SHOWN]
         trials = monitor.failure_trials(rows)
         samples = monitor.failure_samples(rows) if rows and sees_sensitive(request) else {}
-        errors: dict[str, list[Shown]] = {}
+        errors: dict[str, list[FailureListRow]] = {}
         for row in rows:
-            told = samples.get(row.key), trials.get(row.key)
-            errors.setdefault(row.error, []).append(self._shown(request, row, *told, clock=clock))
+            extras = samples.get(row.key), trials.get(row.key)
+            errors.setdefault(row.error, []).append(
+                self._to_row(request, row, *extras, clock=clock)
+            )
         return {
             "errors": [_group(error, shown) for error, shown in errors.items()],
             "left_out": len(found) - len(rows),
-            "sees_jobs": may(request, "view_job"),
+            "sees_jobs": has_perm(request, "view_job"),
             "sees_texts": sees_sensitive(request),
         }
 
-    def found(
+    def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.FailureRow | None:
         """Return a failure, if jobs still have it."""
         return next((row for row in monitor.failures(now=clock) if row.key == key), None)
 
     def about(self, target: monitor.FailureRow, *, clock: datetime) -> About:
-        """Return what fails, and in how many jobs."""
+        """Return the error and the number of jobs that have it."""
         row = FailureGroup(pk=target.key, wire_name=target.wire_name, error_class=target.error)
         return About(row, [target.error, " · ".join(_counts(target))])
 
     def row_url(self, key: object) -> str:
-        """Return the place of a failure on the page."""
+        """Return the URL of a failure's anchor on the page."""
         return f"{self.url('changelist')}#failure-{key}"
 
-    def _shown(
+    def _to_row(
         self,
         request: HttpRequest,
         row: monitor.FailureRow,
@@ -134,10 +135,10 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         trial: monitor.Trial | None,
         *,
         clock: datetime,
-    ) -> Shown:
+    ) -> FailureListRow:
         query = urlencode({"type": row.wire_name, "fingerprint": row.fingerprint})
         name = FailureGroup(pk=row.key, wire_name=row.wire_name, error_class=row.error)
-        return Shown(
+        return FailureListRow(
             row=row,
             first_seen=cells.instant(row.first_at, now=clock),
             last_seen=cells.instant(row.last_at, now=clock),
@@ -155,7 +156,7 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
 
 
 def excerpt(sample: monitor.Sample) -> str:
-    """Return where it happened and what was raised: the end of the traceback, or the message."""
+    """Return the last frames and the error of the traceback, or the message if it has no frames."""
     lines = (sample.traceback or "").rstrip().splitlines()
     frames = [number for number, line in enumerate(lines) if line.startswith('  File "')]
     if not frames:
@@ -173,21 +174,27 @@ def _trial_text(trial: monitor.Trial, *, clock: datetime) -> str:
         "again, %(waiting)d not run yet.",
         trial.number,
     )
-    words = {**trial._asdict(), "who": trial.actor_name, "span": monitor.span(clock - trial.at)}
+    words = {
+        **trial._asdict(),
+        "who": trial.actor_name,
+        "span": monitor.format_duration(clock - trial.at),
+    }
     return text % {**words, "number": trial.number}
 
 
 def _cut(text: str) -> str:
-    return text if len(text) <= _MOST_CHARS else f"{text[:_MOST_CHARS]}…"
+    return text if len(text) <= _MAX_CHARS else f"{text[:_MAX_CHARS]}…"
 
 
 def _job_actions(request: HttpRequest, row: monitor.FailureRow) -> list[Action[Any]]:
-    """Return what the person may do to all jobs of a failure, as far as there are such jobs."""
+    """Return the user's permitted actions on all jobs of a failure, if they apply to any job."""
     wanted = {"requeue": row.dead, "cancel": row.retrying}
     return [
         action
         for action in JOB_ACTIONS
-        if wanted.get(action.name) and may(request, "view_job") and may(request, action.permission)
+        if wanted.get(action.name)
+        and has_perm(request, "view_job")
+        and has_perm(request, action.permission)
     ]
 
 
@@ -198,19 +205,19 @@ def _counts(row: monitor.FailureRow) -> Iterator[str]:
         yield _("%(count)s being retried") % {"count": row.retrying}
 
 
-def _group(error: str, failures: Sequence[Shown]) -> ErrorGroup:
+def _group(error: str, failures: Sequence[FailureListRow]) -> ErrorGroup:
     module, _dot, name = error.rpartition(".")
     number = sum(each.row.total.number for each in failures)
     more = any(each.row.total.more for each in failures)
     return ErrorGroup(name, module, monitor.Capped(number, more=more), failures)
 
 
-def _bars(hours: Sequence[int]) -> list[Bar]:
+def _bars(hours: Sequence[int]) -> list[FailureBar]:
     """Return a bar for each hour in which jobs failed, the last hour at the right."""
-    most = max(hours)
+    maximum = max(hours)
     bars = []
     for age, number in enumerate(hours):
         if number:
-            height = max(2, round(_HEIGHT * number / most))
-            bars.append(Bar((len(hours) - 1 - age) * 5, _HEIGHT - height, height))
+            height = max(2, round(_HEIGHT * number / maximum))
+            bars.append(FailureBar((len(hours) - 1 - age) * 5, _HEIGHT - height, height))
     return bars

@@ -10,12 +10,11 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor, operations
-from backwave_django.admin import cells
-from backwave_django.admin.acting import ActingAdmin
-from backwave_django.admin.actions import About, Action, Told, unchanged
-from backwave_django.admin.charts import attempts_chart, clock_time, hours_chart
-from backwave_django.admin.pages import OnePageAdmin
-from backwave_django.admin.rights import may
+from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionMessage, unchanged
+from backwave_django.admin.base.pages import OnePageAdmin
+from backwave_django.admin.base.permissions import has_perm
+from backwave_django.admin.display import cells
+from backwave_django.admin.display.charts import attempts_chart, clock_time, hours_chart
 from backwave_django.admin.run_form import RunForm, call_of
 from backwave_django.jobs.ids import as_id
 from backwave_django.models import JobType
@@ -26,12 +25,12 @@ if TYPE_CHECKING:
 
     from django.http import HttpRequest
 
-#: More types than a person reads.
-MOST_SHOWN: Final = 200
+#: The maximum number of types in the list.
+MAX_SHOWN: Final = 200
 
 
 class Figures(NamedTuple):
-    """The runs of some time: half of them took at most the first time of each pair."""
+    """The figures of a period. Each pair holds the median and the 95th percentile."""
 
     number: str
     failed: str
@@ -50,12 +49,14 @@ def _figures(runs: monitor.Runs) -> Figures:
     )
 
 
-def _run(view: monitor.TypeView, values: Mapping[str, Any], **by: Any) -> Told:
+def _run(view: monitor.TypeView, values: Mapping[str, Any], **by: Any) -> ActionMessage:
     if view.runnable is None:
         return unchanged(_("this job type cannot be run here: its code needs schedulable=True"))
     call = call_of(view.runnable, values)
     job_id = operations.run_job_type(view.name, call.args, call.kwargs, **by)
-    return Told(_("Enqueued a job of type %(type)s.") % {"type": view.name}, key=str(job_id))
+    return ActionMessage(
+        _("Enqueued a job of type %(type)s.") % {"type": view.name}, key=str(job_id)
+    )
 
 
 RUN: Final[Action[monitor.TypeView]] = Action(
@@ -72,24 +73,26 @@ RUN: Final[Action[monitor.TypeView]] = Action(
 class JobTypeAdmin(OnePageAdmin, ActingAdmin):
     """One page with every job type, and a page for each."""
 
-    acts = (RUN,)
+    row_actions = (RUN,)
     kind = "job_type"
 
-    def listed(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
+    def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the types with the most failures first."""
         views = monitor.type_views(clock=clock)
         rows = [
             (view, self.row_url(view.name), _figures(view.day), attempts_chart(view.hours))
-            for view in views[:MOST_SHOWN]
+            for view in views[:MAX_SHOWN]
         ]
         return {"rows": rows, "left_out": len(views) - len(rows)}
 
-    def found(self, request: HttpRequest, key: str, *, clock: datetime) -> monitor.TypeView | None:
+    def get_target(
+        self, request: HttpRequest, key: str, *, clock: datetime
+    ) -> monitor.TypeView | None:
         """Return a type that ran in the last day or that this process knows."""
         return monitor.type_view(key, clock=clock)
 
     def about(self, target: monitor.TypeView, *, clock: datetime) -> About:
-        """Return what the type does, as its code says it, and where its jobs go."""
+        """Return the summary of the type's docstring, and its queue."""
         return About(JobType(pk=target.name), [*_description(target)])
 
     def details(
@@ -107,13 +110,13 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
                 (clock_time(hour.at), _figures(hour)) for hour in target.hours if hour.number
             ],
             "buttons": self.buttons(request, target, JobType(pk=target.name)),
-            "jobs_url": jobs if may(request, "view_job") else "",
+            "jobs_url": jobs if has_perm(request, "view_job") else "",
             "back": self.url("changelist"),
         }
 
     def url_after(self, request: HttpRequest, key: str) -> str:
-        """Lead to the job that was enqueued, if the person may see it."""
-        if as_id(key) is not None and may(request, "view_job"):
+        """Return the URL of the job that was enqueued, if the user may see it."""
+        if as_id(key) is not None and has_perm(request, "view_job"):
             return self.url("change", key, model="job")
         return super().url_after(request, key)
 

@@ -1,23 +1,34 @@
-"""Limits of queues, keys and patterns: what holds, and who set it."""
+"""The page of limits, and the action that sets one."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from django import forms
 from django.shortcuts import redirect
 from django.urls import path
 from django.utils.translation import gettext as _
-from django.utils.translation import ngettext
+from django.utils.translation import gettext_lazy, ngettext
 
-from backwave_django import monitor
-from backwave_django.admin import cells
-from backwave_django.admin.acting import ActingAdmin
-from backwave_django.admin.actions import About, Button
-from backwave_django.admin.limit_actions import ADD, SET, SET_FOR_QUEUE
-from backwave_django.admin.pages import OnePageAdmin, RowlessAdmin
-from backwave_django.admin.rights import may
+from backwave_django import monitor, operations
+from backwave_django.admin.base.actions import (
+    About,
+    ActingAdmin,
+    Action,
+    ActionForm,
+    ActionMessage,
+    Button,
+    unchanged,
+)
+from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
+from backwave_django.admin.base.permissions import has_perm
+from backwave_django.admin.display import cells
 from backwave_django.compat.deprecation import warn
-from backwave_django.core.limits import queue_of
+from backwave_django.conf import get_config
+from backwave_django.core import bounds
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.limits.keys import UNLIMITED, Cap, queue_of
+from backwave_django.core.limits.rates import Rate, stored_rate
 from backwave_django.models import Limit
 
 if TYPE_CHECKING:
@@ -27,16 +38,131 @@ if TYPE_CHECKING:
     from django.http import HttpRequest, HttpResponse
     from django.urls import URLPattern
 
+#: A limit, or a queue, which has one.
+Limited: TypeAlias = monitor.LimitView | monitor.QueueView
+
+
+class LimitForm(ActionForm):
+    """How many jobs run together, how many start in a period, and why."""
+
+    number = forms.IntegerField(
+        label=gettext_lazy("Concurrency limit"),
+        required=False,
+        min_value=0,
+        max_value=bounds.MAX_CAP,
+        help_text=gettext_lazy("How many jobs run at the same time, on all pumps together."),
+    )
+    rate = forms.CharField(
+        label=gettext_lazy("Rate limit"),
+        required=False,
+        max_length=bounds.MAX_RATE_CHARS,
+        help_text=gettext_lazy(
+            "How many jobs start in a period, retries included: 10/second, 100/minute, "
+            "1/30 seconds."
+        ),
+    )
+
+    def values_of(self, target: Limited | None) -> dict[str, Any]:
+        """Return only the operator's limit, not the one that the code or the settings declare."""
+        if target is None:
+            return {}
+        number, rate = _read_operator_limit(_key_of(target))
+        return {"number": number, "rate": rate or ""}
+
+
+class KeyLimitForm(LimitForm):
+    """A ``LimitForm`` that also asks for the limit key or the pattern."""
+
+    key = forms.CharField(
+        label=gettext_lazy("Limit key"),
+        max_length=bounds.MAX_LIMIT_KEY_CHARS,
+        strip=False,
+        help_text=gettext_lazy(
+            "The key as in your code. End with * to match every key that starts this way: tenant:*"
+        ),
+    )
+    field_order = ("key",)
+
+
+def _key_of(target: Limited) -> str:
+    return target.key if isinstance(target, monitor.LimitView) else target.limit.key
+
+
+def _read_operator_limit(key: str) -> Cap:
+    """Return the limit that an operator set for a key."""
+    row = Limit.objects.using(get_config().database).exclude(source="code").filter(pk=key).first()
+    return UNLIMITED if row is None else Cap(row.limit, stored_rate(row.rate))
+
+
+def _change(key: str, values: Mapping[str, Any], **by: Any) -> bool:
+    """Set a limit; return whether that changed anything."""
+    text = values["rate"].strip()
+    number, rate = values["number"], Rate.parse(text) if text else None
+    if Cap(number, rate) == _read_operator_limit(key):
+        return False
+    operations.set_limit(key, number=number, rate=rate, **by)
+    return True
+
+
+def _set(target: Limited, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+    if not _change(_key_of(target), values, **by):
+        return unchanged(_("this limit is already set"))
+    key = _key_of(target)
+    queue = queue_of(key)
+    if queue is None:
+        return ActionMessage(_("Changed the limit of key %(key)s.") % {"key": key})
+    return ActionMessage(_("Changed the limit of queue %(queue)s.") % {"queue": queue})
+
+
+def _add(_nothing: None, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+    key = monitor.read_limit_key(values["key"])
+    if queue_of(key) is not None:
+        raise InvalidOption("key", key, _("set the limit of a queue on the page of all queues"))
+    if _read_operator_limit(key) != UNLIMITED:
+        raise InvalidOption("key", key, _("this key has a limit. Change it from the list"))
+    if not _change(key, values, **by):
+        raise InvalidOption("number", None, _("enter a concurrency limit, a rate limit or both"))
+    return ActionMessage(_("Set the limit of %(key)s.") % {"key": key}, key=key)
+
+
+def _make_set_action(name: str, permission: str) -> Action[Any]:
+    return Action(
+        name=name,
+        permission=permission,
+        label=gettext_lazy("Set limit"),
+        effect=_EFFECT,
+        form=LimitForm,
+        reason_required=True,
+        run=_set,
+    )
+
+
+_EFFECT: Final = gettext_lazy(
+    "The limit applies to new starts. Running jobs continue. An empty field means: as set in "
+    "BACKWAVE, in code or by a pattern."
+)
+SET: Final = _make_set_action("set", "set_limit")
+SET_FOR_QUEUE: Final = _make_set_action("limit", "change_queue_limit")
+ADD: Final[Action[None]] = Action(
+    name="add",
+    permission="set_limit",
+    label=gettext_lazy("Add limit"),
+    effect=_EFFECT,
+    form=KeyLimitForm,
+    reason_required=True,
+    run=_add,
+)
+
 
 class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     """One page with every limit, of queues as well as of keys."""
 
-    acts = (SET,)
+    row_actions = (SET,)
     adds = ADD
     kind = "limit_key"
 
     def get_urls(self) -> list[URLPattern]:
-        """Keep the address that the form had in an earlier release."""
+        """Keep the URL that the form had in an earlier release."""
         view = self.admin_site.admin_view(self._redirect_old_address)
         return [path("set/", view, name="backwave_limit_set"), *super().get_urls()]
 
@@ -45,8 +171,8 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         key = request.GET.get("key")
         return redirect(self.url(SET.name, key) if key else self.url("add"))
 
-    def listed(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return every limit, or those whose names begin with what is searched for."""
+    def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
+        """Return every limit, or those whose names begin with the search term."""
         beginning = request.GET.get("q", "").strip()
         limits = monitor.known_limits(beginning.removesuffix("*"), clock=clock)
         return {
@@ -55,12 +181,14 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
             "add_url": self.url("add") if self.has_add_permission(request) else "",
         }
 
-    def found(self, request: HttpRequest, key: str, *, clock: datetime) -> monitor.LimitView | None:
+    def get_target(
+        self, request: HttpRequest, key: str, *, clock: datetime
+    ) -> monitor.LimitView | None:
         """Return the limit of a limit key. Queues have an action and a permission of their own."""
         return monitor.limit_views([key], clock=clock)[key] if queue_of(key) is None else None
 
     def about(self, target: monitor.LimitView, *, clock: datetime) -> About:
-        """Return who set what holds, and how many jobs run under it."""
+        """Return the sources of the current limit, and how many jobs are running under it."""
         running = ngettext("%(count)d job running", "%(count)d jobs running", target.running)
         notes = [*monitor.limit_notes(target), running % {"count": target.running}]
         return About(Limit(pk=target.key), notes)
@@ -78,8 +206,8 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         }
 
     def _queue_buttons(self, request: HttpRequest, queue: str) -> list[Button]:
-        """Lead to the queue's own action, which has a permission of its own."""
-        if not (may(request, "view_queue") and may(request, SET_FOR_QUEUE.permission)):
+        """Return a button for the queue's own action, which has a permission of its own."""
+        if not (has_perm(request, "view_queue") and has_perm(request, SET_FOR_QUEUE.permission)):
             return []
         url = self.url(SET_FOR_QUEUE.name, queue, model="queue")
         return [Button(SET_FOR_QUEUE.label, url, queue, SET_FOR_QUEUE.destructive)]

@@ -1,4 +1,4 @@
-"""The first page: what is wrong, with the action beside it, and what is going on."""
+"""The overview page: alerts with their actions, and current activity."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django import monitor
-from backwave_django.admin import cells
-from backwave_django.admin.charts import activity_chart, hours_chart, runs_chart
-from backwave_django.admin.rights import APP, may, sees_sensitive
-from backwave_django.core.states import JobState
-from backwave_django.monitor.patience import TookTooLong, patience
+from backwave_django.admin.base.permissions import APP, has_perm, sees_sensitive
+from backwave_django.admin.display import cells
+from backwave_django.admin.display.charts import activity_chart, hours_chart, runs_chart
+from backwave_django.core.jobs.states import JobState
+from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.remedies import group_for
+from backwave_django.store.database.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -25,11 +26,11 @@ if TYPE_CHECKING:
 
     from backwave_django.monitor import Alert, Overview
 
-#: Alerts that are in sight; the others are one click away.
-MOST_ALERTS: Final = 5
+#: The number of alerts that are visible without a click.
+MAX_ALERTS: Final = 5
 #: Alerts about jobs that wait for a requeue.
 _ENDED: Final = frozenset({"failing", "quarantined"})
-#: The permission to see what an alert is about, by the kind of that.
+#: The permission to see an alert, by the kind of its subject.
 _VIEW: Final = {
     "jobs": "view_job",
     "queue": "view_queue",
@@ -40,7 +41,7 @@ _VIEW: Final = {
 
 
 class Link(NamedTuple):
-    """Where to go, or, with ``action``, a form that asks about an action on all jobs there."""
+    """A link or, with ``action``, a form that starts an action on all jobs at ``url``."""
 
     label: str
     url: str
@@ -58,7 +59,7 @@ class AlertRow(NamedTuple):
 
 
 class Tile(NamedTuple):
-    """One number. ``url`` is empty if the person may not see what is behind it."""
+    """One number. ``url`` is empty if the user may not see the linked page."""
 
     label: str
     number: object
@@ -68,23 +69,23 @@ class Tile(NamedTuple):
 
 
 def panel(request: HttpRequest) -> dict[str, Any]:
-    """Return what the panel shows to a person; nothing is read for somebody who may see nothing."""
-    sees = {kind: may(request, permission) for kind, permission in _VIEW.items()}
-    sees["log"] = may(request, "view_operatoraction")
+    """Return the panel's context. Nothing is read for a user who has no view permission."""
+    sees = {kind: has_perm(request, permission) for kind, permission in _VIEW.items()}
+    sees["log"] = has_perm(request, "view_operatoraction")
     if not any(sees.values()):
         return {"sees": {}}
     try:
-        with patience():
+        with statement_timeout():
             found = monitor.overview(
                 clock=monitor.database_clock(), sensitive=sees_sensitive(request)
             )
-    except TookTooLong:
+    except StatementTimeout:
         return {"sees": sees, "timed_out": True}
     return {"sees": sees, **_Panel(request, found, sees).context()}
 
 
-def _hidden(alerts: Sequence[Alert]) -> AlertRow:
-    """Return the row that stands for alerts which the person may not see."""
+def _hidden_alerts_row(alerts: Sequence[Alert]) -> AlertRow:
+    """Return the row that stands for alerts which the user may not see."""
     text = ngettext(
         "%(count)d problem is hidden from you.",
         "%(count)d problems are hidden from you.",
@@ -96,7 +97,7 @@ def _hidden(alerts: Sequence[Alert]) -> AlertRow:
 
 
 class _Panel:
-    """Turns what was found into rows and links for one person."""
+    """The builder of the overview's rows and links for one user."""
 
     def __init__(self, request: HttpRequest, found: Overview, sees: dict[str, bool]) -> None:
         self._request = request
@@ -107,13 +108,13 @@ class _Panel:
         found, clock = self._found, self._found.clock
         rows = [self._alert(alert) for alert in found.alerts if self._may_see(alert)]
         if hidden := [alert for alert in found.alerts if not self._may_see(alert)]:
-            rows.append(_hidden(hidden))
+            rows.append(_hidden_alerts_row(hidden))
         marks = [mark for mark in found.marks if self._sees[mark.source]]
         causes = self._url("failuregroup", "changelist")
         return {
             "found": found,
-            "alerts": rows[:MOST_ALERTS],
-            "more_alerts": rows[MOST_ALERTS:],
+            "alerts": rows[:MAX_ALERTS],
+            "more_alerts": rows[MAX_ALERTS:],
             "tiles": list(self._tiles()),
             "chart": activity_chart(found.activity, marks),
             "day": hours_chart(found.day),
@@ -134,7 +135,7 @@ class _Panel:
                 (
                     lease,
                     self._url("job", "change", lease.job_id),
-                    monitor.span(clock - lease.acquired_at),
+                    monitor.format_duration(clock - lease.acquired_at),
                 )
                 for lease in found.running
             ],
@@ -152,30 +153,30 @@ class _Panel:
 
     def _may_see(self, alert: Alert) -> bool:
         if alert.code == "unreadable":  # names a queue or a limit key
-            return self._sees["queue"] and may(self._request, "view_limit")
+            return self._sees["queue"] and has_perm(self._request, "view_limit")
         return alert.about is None or self._sees[alert.about[0]]
 
     def _alert(self, alert: Alert) -> AlertRow:
         headline, stop, text = alert.text.partition(". ")
         links = tuple(self._links(alert))
-        # These remedies say no more than their buttons.
-        acts = alert.code in {"failing", "paused"} and any(
+        # These remedies only repeat their buttons.
+        has_button = alert.code in {"failing", "paused"} and any(
             link.action or alert.code == "paused" for link in links[:1]
         )
         return AlertRow(
             headline=headline + stop.rstrip(),
             text=text,
-            remedy="" if acts else alert.remedy,
+            remedy="" if has_button else alert.remedy,
             bad=alert.severe or alert.code in _ENDED,
             links=links,
         )
 
     def _links(self, alert: Alert) -> Iterator[Link]:
-        """Yield what to do about an alert, the most useful thing first."""
+        """Yield the links of an alert, the most useful one first."""
         kind, key = alert.about or ("", "")
         if kind == "jobs":
             jobs = f"{self._url('job', 'changelist')}?{key}"
-            if alert.code in _ENDED and may(self._request, "requeue_job"):
+            if alert.code in _ENDED and has_perm(self._request, "requeue_job"):
                 yield Link(_("Requeue jobs…"), jobs, action="requeue")
             yield Link(_("Show jobs"), jobs)
         elif kind == "queue":
@@ -186,12 +187,16 @@ class _Panel:
             yield Link(_("Show schedule"), self._url("schedule", "change", key))
 
     def _queue_links(self, code: str, queue: str) -> Iterator[Link]:
-        if code == "paused" and may(self._request, "pause_queue"):
+        if code == "paused" and has_perm(self._request, "pause_queue"):
             yield Link(_("Resume queue…"), self._url("queue", "resume", queue))
         if not queue:
             yield Link(_("Show queues"), self._url("queue", "changelist"))
         elif jobs := self._jobs(state="scheduled", queue=queue):
-            if code == "unserved" and group_for(queue) is None and may(self._request, "move_job"):
+            if (
+                code == "unserved"
+                and group_for(queue) is None
+                and has_perm(self._request, "move_job")
+            ):
                 yield Link(_("Change queue…"), jobs, action="move")
             yield Link(_("Show jobs"), jobs)
 
@@ -207,7 +212,7 @@ class _Panel:
             self._jobs(state="leased"),
         )
         oldest = found.oldest_due
-        waiting = "" if oldest is None else monitor.span(found.clock - oldest)
+        waiting = "" if oldest is None else monitor.format_duration(found.clock - oldest)
         yield Tile(
             _("Due"),
             found.due,
@@ -228,7 +233,7 @@ class _Panel:
         yield Tile(_("Pumps"), len(found.pumps), _("running"), pumps, bad=lacking)
 
     def _jobs(self, **conditions: str) -> str:
-        """Return the list of jobs that meet some conditions, if the person may see jobs."""
+        """Return the URL of jobs that meet some conditions, if the user may see jobs."""
         if not self._sees["jobs"]:
             return ""
         return f"{self._url('job', 'changelist')}?{urlencode(conditions)}"

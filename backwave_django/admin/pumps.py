@@ -1,4 +1,4 @@
-"""Pumps: which run where, how they are, and how to shut one down gracefully."""
+"""The page of pumps, and the action that shuts one down gracefully."""
 
 from __future__ import annotations
 
@@ -9,11 +9,10 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django import monitor, operations
-from backwave_django.admin import cells
-from backwave_django.admin.acting import ActingAdmin
-from backwave_django.admin.actions import About, Action, Told, unchanged
-from backwave_django.admin.pages import OnePageAdmin, RowlessAdmin
-from backwave_django.admin.rights import sees_sensitive
+from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionMessage, unchanged
+from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
+from backwave_django.admin.base.permissions import sees_sensitive
+from backwave_django.admin.display import cells
 from backwave_django.jobs.ids import as_id
 
 if TYPE_CHECKING:
@@ -23,11 +22,11 @@ if TYPE_CHECKING:
     from django.http import HttpRequest
 
 
-def _drain(view: monitor.PumpView, _values: Mapping[str, Any], **by: Any) -> Told:
+def _drain(view: monitor.PumpView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
     if not operations.drain(view.pump.pk, **by):
         return unchanged(_("the pump has stopped"))
     text = _("Asked pump %(pump)s to shut down. It starts with its next heartbeat.")
-    return Told(text % {"pump": view.pump})
+    return ActionMessage(text % {"pump": view.pump})
 
 
 DRAIN: Final[Action[monitor.PumpView]] = Action(
@@ -47,10 +46,10 @@ DRAIN: Final[Action[monitor.PumpView]] = Action(
 class PumpAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     """One page with every pump."""
 
-    acts = (DRAIN,)
+    row_actions = (DRAIN,)
     kind = "pump"
 
-    def listed(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
+    def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return every pump, those that claim jobs first."""
         views = sorted(monitor.pump_views(clock=clock), key=lambda view: not view.claims)
         if not sees_sensitive(request):
@@ -61,7 +60,7 @@ class PumpAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
                 view,
                 cells.pulse_badge(view),
                 cells.instant(view.pump.seen_at, now=clock),
-                cells.instant(view.lapses_at, now=clock),
+                cells.instant(view.expires_at, now=clock),
                 cells.instant(view.pump.started_at, now=clock),
                 f"{view.pump.succeeded:,}",
                 f"{view.pump.failed:,}",
@@ -76,13 +75,15 @@ class PumpAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
             "slots": sum(view.pump.pool_size for view in claiming),
         }
 
-    def found(self, request: HttpRequest, key: str, *, clock: datetime) -> monitor.PumpView | None:
+    def get_target(
+        self, request: HttpRequest, key: str, *, clock: datetime
+    ) -> monitor.PumpView | None:
         """Return a pump that is in the registry."""
         pump_id = as_id(key)
         return None if pump_id is None else monitor.pump_of(pump_id, clock=clock)
 
     def about(self, target: monitor.PumpView, *, clock: datetime) -> About:
-        """Return how the pump is, and how many jobs it runs."""
+        """Return the pump's liveness, and how many jobs it is running."""
         running = ngettext("%(count)d job running", "%(count)d jobs running", target.pump.executing)
         heartbeat = format_html("{}: {}", _("Last heartbeat"), cells.instant(target.pump.seen_at))
         running = running % {"count": target.pump.executing}

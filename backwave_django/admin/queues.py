@@ -1,34 +1,169 @@
-"""Queues: what each holds, who serves it, and what holds it up."""
+"""The page of queues, and its actions: pause, resume, limit and set a window."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Final
 
+from django import forms
+from django.contrib.admin import widgets
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 
-from backwave_django import monitor
-from backwave_django.admin import cells
-from backwave_django.admin.acting import ActingAdmin
-from backwave_django.admin.actions import About
-from backwave_django.admin.charts import attempts_chart
-from backwave_django.admin.pages import OnePageAdmin, RowlessAdmin
-from backwave_django.admin.queue_actions import ACTIONS
-from backwave_django.admin.rights import may
+from backwave_django import monitor, operations
+from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionForm, ActionMessage
+from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
+from backwave_django.admin.base.permissions import has_perm
+from backwave_django.admin.display import cells
+from backwave_django.admin.display.charts import attempts_chart
+from backwave_django.admin.limits import SET_FOR_QUEUE
+from backwave_django.core import bounds
+from backwave_django.core.errors import InvalidOption
 from backwave_django.models import Queue
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
     from datetime import datetime
 
     from django.http import HttpRequest
+
+    from backwave_django.core.actions import Actor
+    from backwave_django.monitor import QueueView
+
+UNTIL_TIME: Final = "time"
+_DATE: Final = gettext_lazy("Date")
+_TIME: Final = gettext_lazy("Time")
+SPANS: Final = {
+    "30": timedelta(minutes=30),
+    "60": timedelta(hours=1),
+    "240": timedelta(hours=4),
+    "1440": timedelta(days=1),
+}
+
+
+class _DateAndTime(widgets.AdminSplitDateTime):
+    """Django's two fields, with a label for each."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        for part, label in zip(self.widgets, (_DATE, _TIME), strict=True):
+            part.attrs["aria-label"] = label
+
+
+class PauseForm(ActionForm):
+    """How long a queue is paused, and why."""
+
+    length = forms.ChoiceField(
+        label=gettext_lazy("Pause"),
+        required=False,
+        choices=[
+            ("", gettext_lazy("until you resume it")),
+            ("30", gettext_lazy("for 30 minutes")),
+            ("60", gettext_lazy("for 1 hour")),
+            ("240", gettext_lazy("for 4 hours")),
+            ("1440", gettext_lazy("for 1 day")),
+            (UNTIL_TIME, gettext_lazy("until a time")),
+        ],
+    )
+    until = forms.SplitDateTimeField(
+        label=gettext_lazy("Until"),
+        required=False,
+        widget=_DateAndTime,
+        help_text=gettext_lazy("Only for “until a time”."),
+    )
+
+
+class WindowForm(ActionForm):
+    """When a queue is served, and why."""
+
+    window = forms.CharField(
+        label=gettext_lazy("Window"),
+        required=False,
+        max_length=bounds.MAX_WINDOW_CHARS,
+        widget=forms.TextInput(attrs={"class": "vTextField"}),
+        help_text=gettext_lazy(
+            "Local times and a time zone: 20:00-06:00 Europe/Zurich, or "
+            "Mon-Fri 08:00-12:00; Sat 09:00-11:00 UTC, or always. Leave it empty to use the "
+            "window from the settings."
+        ),
+    )
+
+    def values_of(self, target: QueueView) -> dict[str, Any]:
+        """Return the window that an operator chose."""
+        return {"window": "" if target.switches is None else target.switches.window or ""}
+
+
+def _pause(
+    queue: QueueView, values: Mapping[str, Any], *, actor: Actor, now: datetime
+) -> ActionMessage:
+    length = values["length"]
+    until = now + SPANS[length] if length in SPANS else None
+    if until is not None and values["until"] is not None:
+        raise InvalidOption("until", until, _("choose a length or enter a time, not both"))
+    if length == UNTIL_TIME or values["until"] is not None:
+        until = values["until"]
+        if until is None:
+            raise InvalidOption("until", until, _("enter a date and a time"))
+    operations.pause(queue.name, until=until, actor=actor, now=now)
+    return ActionMessage(_("Paused queue %(queue)s.") % {"queue": queue.name})
+
+
+def _resume(queue: QueueView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
+    operations.resume(queue.name, **by)
+    return ActionMessage(_("Resumed queue %(queue)s.") % {"queue": queue.name})
+
+
+def _open(queue: QueueView, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+    operations.open_queue(queue.name, values["window"].strip() or None, **by)
+    return ActionMessage(_("Changed the window of queue %(queue)s.") % {"queue": queue.name})
+
+
+ACTIONS: Final[tuple[Action[QueueView], ...]] = (
+    Action(
+        name="pause",
+        permission="pause_queue",
+        label=gettext_lazy("Pause queue"),
+        effect=gettext_lazy(
+            "No job of this queue starts until the pause ends. Running jobs continue, and your "
+            "code can still enqueue jobs."
+        ),
+        applies_to=lambda queue: not queue.paused,
+        form=PauseForm,
+        reason_required=True,
+        run=_pause,
+    ),
+    Action(
+        name="resume",
+        permission="pause_queue",
+        label=gettext_lazy("Resume queue"),
+        effect=gettext_lazy("Jobs of this queue start again immediately."),
+        applies_to=lambda queue: queue.paused,
+        reason_required=True,
+        run=_resume,
+    ),
+    SET_FOR_QUEUE,
+    Action(
+        name="window",
+        permission="change_queue_limit",
+        label=gettext_lazy("Set window"),
+        effect=gettext_lazy(
+            "Outside its window, no job of this queue starts. Running jobs continue, and your "
+            "code can still enqueue jobs."
+        ),
+        form=WindowForm,
+        reason_required=True,
+        run=_open,
+    ),
+)
 
 
 class QueueAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     """One page with every queue."""
 
-    acts = ACTIONS
+    row_actions = ACTIONS
     kind = "queue"
 
-    def listed(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
+    def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return every queue, the worst first, and the shares that wait."""
         views = monitor.worst_first(monitor.queue_views(clock=clock))
         hour = monitor.last_hour_of_queues(clock=clock)
@@ -44,20 +179,20 @@ class QueueAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         ]
         waiting = monitor.waiting_shares([view.name for view in views], now=clock)
         shares = [(each, cells.instant(each.due_at, now=clock)) for each in waiting]
-        return {"queues": rows, "shares": shares, "sees_jobs": may(request, "view_job")}
+        return {"queues": rows, "shares": shares, "sees_jobs": has_perm(request, "view_job")}
 
-    def found(self, request: HttpRequest, key: str, *, clock: datetime) -> monitor.QueueView:
-        """Return a queue: any name is one, even before its first job."""
+    def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> monitor.QueueView:
+        """Return a queue. Every name is valid, even before the queue's first job."""
         return monitor.queue_view(key, clock=clock)
 
     def about(self, target: monitor.QueueView, *, clock: datetime) -> About:
-        """Return what holds the queue up, and how many jobs that concerns."""
+        """Return the job counts of the queue, and notes on its pause, window and limits."""
         counts = _("%(due)s due, %(running)s running") % target.counts._asdict()
         return About(Queue(pk=target.name), [counts, *_notes(target)])
 
 
 def _notes(view: monitor.QueueView) -> list[str]:
-    """Return what holds a queue up or bounds it, each in words."""
+    """Return a note for each pause, window or limit of a queue."""
     clock, notes = view.clock, []
     if view.paused and view.switches is not None:
         notes.append(monitor.paused_text(view.switches, clock=clock))

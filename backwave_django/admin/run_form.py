@@ -14,17 +14,17 @@ from django import forms
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
-from backwave_django.admin.actions import ActionForm
+from backwave_django.admin.base.actions import ActionForm
 from backwave_django.core.durations import as_duration
 from backwave_django.core.errors import InvalidOption, UnserializableValue
-from backwave_django.core.kinds import flag
-from backwave_django.jobs.documents import read_json
+from backwave_django.core.settings.validators import flag
+from backwave_django.jobs.payload.documents import read_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from backwave_django.core.errors import UsageError
-    from backwave_django.jobs.job_type import JobType
+    from backwave_django.jobs.declare.job_type import JobType
     from backwave_django.monitor import TypeView
 
 Parameter = inspect.Parameter
@@ -58,9 +58,9 @@ class _DurationField(forms.DurationField):
             return super().to_python(value)
 
 
-#: Sets the fields of arguments apart from that of the reason.
+#: The prefix that separates the fields of arguments from the field of the reason.
 _PREFIX: Final = "argument-"
-#: Only what has a name of its own can have a field.
+#: Only named parameters can have a field.
 _UNNAMED: Final = frozenset({Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD})
 _FIELDS: Final[Mapping[object, Callable[..., forms.Field]]] = {
     str: forms.CharField,
@@ -142,7 +142,7 @@ def typed_arguments(job_type: JobType[..., Any], arguments: Any) -> Any:
             return value
         kind, may_be_none = _kind_of(parameter, names)
         try:
-            return None if value is None and may_be_none else _typed(value, kind)
+            return None if value is None and may_be_none else _convert_argument(value, kind)
         except (forms.ValidationError, InvalidOption):
             message = _("The argument %(name)s must be of type %(kind)s.")
             words = {"name": name, "kind": inspect.formatannotation(kind)}
@@ -156,12 +156,12 @@ def typed_arguments(job_type: JobType[..., Any], arguments: Any) -> Any:
     return arguments
 
 
-def _typed(value: Any, kind: Any) -> object:
+def _convert_argument(value: Any, kind: Any) -> object:
     origin, inner = get_origin(kind) or kind, get_args(kind)
     if origin is bool:
         return flag(str(value), "")
     if origin is list and isinstance(value, list):
-        return [_typed(item, inner[0]) for item in value] if inner else value
+        return [_convert_argument(item, inner[0]) for item in value] if inner else value
     if type(value) is origin or (origin is Literal and value in inner):
         return value
     if origin in _FIELDS and isinstance(value, str | int | float):
@@ -186,7 +186,7 @@ def _kind_of(parameter: Parameter, names: dict[str, Any]) -> tuple[object, bool]
     alone = SimpleNamespace(__annotations__={"it": parameter.annotation})
     try:
         kind = get_type_hints(alone, globalns=names)["it"]
-    except Exception:  # a name that only type checkers know, or something that is no type
+    except Exception:  # a name that only type checkers know, or something that is not a type
         return None, False
     if get_origin(kind) not in {Union, UnionType}:
         return kind, False

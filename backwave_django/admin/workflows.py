@@ -1,46 +1,149 @@
-"""Workflows: their jobs, and what each of these waits for."""
+"""The pages of workflows, and their actions."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
+from django import forms
 from django.contrib import admin
 from django.utils.html import format_html_join
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy, ngettext_lazy
 
-from backwave_django import monitor
-from backwave_django.admin import cells
-from backwave_django.admin.acting import ActingAdmin
-from backwave_django.admin.actions import About
-from backwave_django.admin.graph import draw
-from backwave_django.admin.lists import KeysetChangeList
-from backwave_django.admin.rights import may, sees_sensitive
-from backwave_django.admin.workflow_actions import ACTIONS, LIVE
-from backwave_django.core.workflows import status_of
+from backwave_django import monitor, operations
+from backwave_django.admin.base.actions import (
+    About,
+    ActingAdmin,
+    Action,
+    ActionForm,
+    ActionMessage,
+    unchanged,
+)
+from backwave_django.admin.base.changelist import KeysetChangeList
+from backwave_django.admin.base.permissions import has_perm, sees_sensitive
+from backwave_django.admin.display import cells
+from backwave_django.admin.display.graph import draw
+from backwave_django.core.actions import ActionResult
+from backwave_django.core.jobs.workflows import RetryScope, WorkflowStatus, status_of
 from backwave_django.jobs.ids import as_id
 from backwave_django.models import Workflow
 from backwave_django.models.choices import STATE_CHOICES
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from datetime import datetime
     from uuid import UUID
 
     from django.db.models import QuerySet
     from django.http import HttpRequest
     from django.utils.safestring import SafeString
+    from django_stubs_ext import StrPromise
 
-    from backwave_django.admin.graph import Bunch, Picture
-    from backwave_django.core.states import JobState
+    from backwave_django.admin.display.graph import NodeGroup, Picture
+    from backwave_django.core.actions import WorkflowAnswer
+    from backwave_django.core.jobs.states import JobState
+    from backwave_django.monitor import WorkflowDetail
+
+LIVE: Final = frozenset({WorkflowStatus.RUNNING, WorkflowStatus.FAILING})
+_FAILED: Final = frozenset({WorkflowStatus.FAILED, WorkflowStatus.FAILING})
+
+
+class RetryForm(ActionForm):
+    """Which jobs a retry runs again, and why."""
+
+    scope = forms.TypedChoiceField(
+        label=gettext_lazy("Run again"),
+        choices=[
+            (RetryScope.FAILED.value, gettext_lazy("failed jobs, and jobs cancelled by them")),
+            (
+                RetryScope.FAILED_AND_BELOW.value,
+                gettext_lazy("failed jobs and all jobs after them, successful ones included"),
+            ),
+        ],
+        coerce=RetryScope,
+        widget=forms.RadioSelect,
+        initial=RetryScope.FAILED.value,
+    )
+
+
+def _make_runner(
+    operation: Callable[..., WorkflowAnswer], done: StrPromise
+) -> Callable[..., ActionMessage]:
+    """Return the ``run`` function for an operation, whose options are the fields but the reason."""
+
+    def run(found: WorkflowDetail, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+        options = {name: value for name, value in values.items() if name != "reason"}
+        answer = operation(found.record.id, **options, **by)
+        if answer.jobs:
+            text = done % {"count": len(answer.jobs)}
+            return ActionMessage(text, key=str(answer.restarted_as or ""))
+        if answer.result is ActionResult.GONE:
+            return unchanged(_("the workflow no longer exists"))
+        return unchanged(answer.detail)
+
+    return run
+
+
+ACTIONS: Final[tuple[Action[WorkflowDetail], ...]] = (
+    Action(
+        name="retry",
+        permission="retry_workflow",
+        label=gettext_lazy("Retry workflow"),
+        effect=gettext_lazy(
+            "The jobs run again with all attempts available, and wait for each other as before."
+        ),
+        applies_to=lambda found: found.status in _FAILED or found.stranded,
+        form=RetryForm,
+        reason_required=True,
+        run=_make_runner(
+            operations.retry_workflow,
+            ngettext_lazy("Requeued %(count)d job.", "Requeued %(count)d jobs.", "count"),
+        ),
+    ),
+    Action(
+        name="restart",
+        permission="restart_workflow",
+        label=gettext_lazy("Restart workflow"),
+        effect=gettext_lazy(
+            "All jobs are enqueued again, as a new workflow. This workflow does not change."
+        ),
+        applies_to=lambda found: found.status not in LIVE,
+        reason_required=True,
+        run=_make_runner(
+            operations.restart_workflow,
+            ngettext_lazy("Enqueued %(count)d job.", "Enqueued %(count)d jobs.", "count"),
+        ),
+    ),
+    Action(
+        name="cancel",
+        permission="cancel_workflow",
+        label=gettext_lazy("Cancel workflow"),
+        effect=gettext_lazy(
+            "Waiting jobs never start. Running jobs get a stop request but may still finish."
+        ),
+        applies_to=lambda found: found.status in LIVE,
+        reason_required=True,
+        run=_make_runner(
+            operations.cancel_workflow,
+            ngettext_lazy(
+                "Cancelled %(count)d job, or asked it to stop.",
+                "Cancelled %(count)d jobs, or asked them to stop.",
+                "count",
+            ),
+        ),
+        destructive=True,
+    ),
+)
+
 
 _STATE_LABELS = dict(STATE_CHOICES)
 
 
 class WorkflowChangeList(KeysetChangeList):
-    """Newest first; the members of the workflows on the page are counted at once."""
+    """Newest first; the members of the workflows on the page are counted together."""
 
     def get_results(self, request: HttpRequest) -> None:
-        """Read one page, and what the members of its workflows are doing."""
+        """Read one page, and count the members of its workflows by state."""
         super().get_results(request)
         counts = monitor.member_counts([row.pk for row in self.page.rows])
         for row in self.page.rows:
@@ -50,7 +153,7 @@ class WorkflowChangeList(KeysetChangeList):
 class WorkflowAdmin(ActingAdmin):
     """A list of workflows, and a page for each."""
 
-    acts = ACTIONS
+    row_actions = ACTIONS
     kind = "workflow"
     change_list_template = "admin/backwave/workflow/change_list.html"
     list_display = ("name", "status", "jobs", "begun")
@@ -71,7 +174,7 @@ class WorkflowAdmin(ActingAdmin):
         wanted = as_id(term)
         return (queryset.none() if wanted is None else queryset.filter(pk=wanted)), False
 
-    def found(
+    def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.WorkflowDetail | None:
         """Return a workflow with its first jobs."""
@@ -85,8 +188,8 @@ class WorkflowAdmin(ActingAdmin):
     def details(
         self, request: HttpRequest, target: monitor.WorkflowDetail, *, clock: datetime
     ) -> dict[str, Any]:
-        """Return the jobs of a workflow, and what each of them waits for."""
-        record, sees_log = target.record, may(request, "view_operatoraction")
+        """Return the jobs of a workflow, each with its parents."""
+        record, sees_log = target.record, has_perm(request, "view_operatoraction")
         graph = monitor.workflow_graph(record.id, record.steps, messages=sees_sensitive(request))
         return {
             "picture": self._picture(graph, request) if graph.edges else None,
@@ -102,26 +205,26 @@ class WorkflowAdmin(ActingAdmin):
                 (member, cells.state_badge(member.job.state, member.job.get_state_display()))
                 for member in target.members
             ],
-            "sees_jobs": may(request, "view_job"),
+            "sees_jobs": has_perm(request, "view_job"),
             "log": [(cells.instant(e.at, now=clock), e) for e in target.actions if sees_log],
             "buttons": self.buttons(request, target, _row(target)),
         }
 
-    def _picture(self, graph: monitor.Graph, request: HttpRequest) -> Picture:
-        def url(bunch: Bunch) -> str:
-            if len(bunch.nodes) == 1:
-                return self._job_url(request, bunch.nodes[0].id)
+    def _picture(self, graph: monitor.WorkflowGraph, request: HttpRequest) -> Picture:
+        def url(node_group: NodeGroup) -> str:
+            if len(node_group.nodes) == 1:
+                return self._job_url(request, node_group.nodes[0].id)
             return ""
 
         return draw(graph, url=url, state=monitor.state_label)
 
     def _job_url(self, request: HttpRequest, job_id: UUID) -> str:
-        """Return the page of a job, if the person may see it."""
-        return self.url("change", job_id, model="job") if may(request, "view_job") else ""
+        """Return the URL of a job, if the user may see it."""
+        return self.url("change", job_id, model="job") if has_perm(request, "view_job") else ""
 
     @admin.display(description=gettext_lazy("status"))
     def status(self, workflow: Workflow) -> str:
-        """Return what the states of its jobs add up to."""
+        """Return the status that follows from the states of the workflow's jobs."""
         return monitor.status_label(status_of(_counts(workflow)))
 
     @admin.display(description=gettext_lazy("jobs"))
@@ -131,7 +234,7 @@ class WorkflowAdmin(ActingAdmin):
 
     @admin.display(description=gettext_lazy("started"))
     def begun(self, workflow: Workflow) -> SafeString | str:
-        """Return when it was inserted."""
+        """Return when the workflow was created."""
         return cells.instant(workflow.created_at)
 
 

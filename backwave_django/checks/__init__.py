@@ -1,7 +1,7 @@
-"""System checks: every setting that cannot work, under an id of its own, with what is valid.
+"""System checks. Each setting that cannot work has its own id and a hint with valid values.
 
 Importing this package registers them. The declaration of each setting of ``BACKWAVE`` names the id
-of its check; the other ids, and the warnings, belong to what surrounds them.
+of its check; the other ids, and the warnings, belong to the rest of the project's configuration.
 """
 
 from backwave_django.checks.atomic import check_atomic

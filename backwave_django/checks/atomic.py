@@ -1,4 +1,4 @@
-"""Checks of what atomic bodies need of the database that jobs live in."""
+"""Checks of the jobs database against the needs of atomic jobs."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from django.db import connections
 
 from backwave_django import conf
 from backwave_django.checks.settings import TAG
-from backwave_django.jobs.registry import registry
-from backwave_django.pumps.sole_pump import HINT
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.pumps.node.sqlite_guard import HINT
 from backwave_django.store.databases import DATABASES
 
 if TYPE_CHECKING:
@@ -29,11 +29,11 @@ def check_atomic(**_kwargs: object) -> list[checks.CheckMessage]:
     config = conf.get_config()
     database = DATABASES.get(connections[config.database].vendor)
     if database is not None and database.has_one_writer:
-        return list(_pumps_on_sqlite(atomic[0], config))
-    return list(_isolation(atomic[0], config))
+        return list(_sqlite_errors(atomic[0], config))
+    return list(_isolation_errors(atomic[0], config))
 
 
-def _pumps_on_sqlite(wire_name: str, config: conf.Config) -> Iterator[checks.CheckMessage]:
+def _sqlite_errors(wire_name: str, config: conf.Config) -> Iterator[checks.CheckMessage]:
     for group in config.groups.values():
         if group.pumps > 1:
             yield checks.Error(
@@ -44,9 +44,9 @@ def _pumps_on_sqlite(wire_name: str, config: conf.Config) -> Iterator[checks.Che
             )
 
 
-def _isolation(wire_name: str, config: conf.Config) -> Iterator[checks.CheckMessage]:
+def _isolation_errors(wire_name: str, config: conf.Config) -> Iterator[checks.CheckMessage]:
     level = connections[config.database].settings_dict["OPTIONS"].get("isolation_level")
-    if isinstance(level, int) and level > READ_COMMITTED:  # what is none, Django refuses
+    if isinstance(level, int) and level > READ_COMMITTED:  # Django refuses other types
         yield checks.Error(
             f'{wire_name!r} is atomic, and DATABASES["{config.database}"] has an isolation_level '
             "above READ COMMITTED. Jobs longer than one heartbeat could never commit.",

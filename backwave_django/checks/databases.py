@@ -1,4 +1,4 @@
-"""Checks of the databases that jobs live in and that their bodies use."""
+"""Checks of the databases that store jobs and that job functions use."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from django.utils.version import get_version_tuple
 
 from backwave_django import conf
 from backwave_django.checks.settings import TAG
-from backwave_django.jobs.registry import registry
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.store.databases import DATABASES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
 
-#: The first SQLite with RETURNING, and what psycopg_pool opens unless it is told.
+#: The first SQLite with RETURNING, and the default size of psycopg_pool.
 OLDEST_SQLITE = (3, 35)
 DEFAULT_POOL_SIZE = 4
 #: The first psycopg with raw cursors.
@@ -77,15 +77,15 @@ def check_server(
     ]
 
 
-#: What Django calls the database of a test run that is in memory. The harness works on it.
-_OF_A_TEST: Final = "file:memorydb_"
+#: The prefix of Django's name for an in-memory test database. The harness works on it.
+_TEST_DATABASE_PREFIX: Final = "file:memorydb_"
 
 
 def _sqlite_warnings(alias: str, values: Mapping[str, Any]) -> Iterator[checks.CheckMessage]:
     options = values["OPTIONS"]
     where = f'DATABASES["{alias}"]'
     name = str(values["NAME"])
-    if name.startswith(_OF_A_TEST):
+    if name.startswith(_TEST_DATABASE_PREFIX):
         return
     if name == ":memory:" or "mode=memory" in name:
         yield checks.Warning(

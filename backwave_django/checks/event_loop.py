@@ -9,31 +9,31 @@ from django.utils.module_loading import import_string
 
 from backwave_django import conf
 from backwave_django.checks.settings import TAG
-from backwave_django.jobs.registry import registry
+from backwave_django.jobs.declare.registry import registry
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 #: Threads are cheap up to here. PostgreSQL allows 100 connections by default.
-_MOST_THREADS: Final = 200
+_MAX_THREADS: Final = 200
 
 
 @checks.register(TAG)
 def check_event_loop(**_kwargs: object) -> list[checks.CheckMessage]:
-    """Warn about what takes a thread for each of very many jobs."""
+    """Warn about settings that make each of very many jobs take a thread."""
     if conf.problems():
         return []
     config = conf.get_config()
-    return [*_plain_middleware(config), *_plain_jobs(config)]
+    return [*_sync_middleware_warnings(config), *_sync_job_warnings(config)]
 
 
-def _plain_middleware(config: conf.Config) -> Iterator[checks.CheckMessage]:
+def _sync_middleware_warnings(config: conf.Config) -> Iterator[checks.CheckMessage]:
     names = [job_type.wire_name for job_type in registry.all() if job_type.is_async]
     for path in config.middleware if names else ():
         try:
             is_capable = getattr(import_string(path), "async_capable", False)
         except ImportError:
-            continue  # an error of its own
+            continue  # check_paths reports this
         if not is_capable:
             yield checks.Warning(
                 f"Middleware {path!r} is for plain functions only, so each running async job, such "
@@ -44,14 +44,14 @@ def _plain_middleware(config: conf.Config) -> Iterator[checks.CheckMessage]:
             )
 
 
-def _plain_jobs(config: conf.Config) -> Iterator[checks.CheckMessage]:
+def _sync_job_warnings(config: conf.Config) -> Iterator[checks.CheckMessage]:
     for group in config.groups.values():
         plain = [
             job_type.wire_name
             for job_type in registry.all()
             if job_type.queue in group.queues and not job_type.is_async
         ]
-        if plain and group.pool_size > _MOST_THREADS:
+        if plain and group.pool_size > _MAX_THREADS:
             yield checks.Warning(
                 f'Group "{group.name}" runs up to {group.pool_size} jobs at the same time, and '
                 f"each job of {plain[0]!r} takes a thread, and perhaps a database connection.",

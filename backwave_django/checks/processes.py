@@ -1,17 +1,17 @@
-"""The check of what a process for a single attempt needs."""
+"""The check that this platform can run an attempt in its own process."""
 
 from __future__ import annotations
 
 from django.core import checks
 
 from backwave_django.checks.settings import TAG
-from backwave_django.jobs.registry import registry
-from backwave_django.pumps.own_process import IS_LINUX, IS_POSSIBLE
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.pumps.own_process.client import IS_LINUX, IS_POSSIBLE
 
 
 @checks.register(TAG)
 def check_own_process(**_kwargs: object) -> list[checks.CheckMessage]:
-    """Warn where job types want a process of their own and cannot get one."""
+    """Warn about job types that need their own process but cannot get one."""
     wanting = [
         job_type.wire_name
         for job_type in registry.all()

@@ -11,7 +11,7 @@ from backwave_django.jobs.schedules import schedules
 
 @checks.register(TAG)
 def check_schedules(**_kwargs: object) -> list[checks.CheckMessage]:
-    """Report declared schedules that cannot be stored: bad arguments, a name that comes twice."""
+    """Report declared schedules that cannot be stored: bad arguments, or a duplicate name."""
     try:
         schedules.specs()
     except UsageError as error:

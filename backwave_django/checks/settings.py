@@ -9,9 +9,9 @@ from django.core import checks
 from django.utils.module_loading import import_string
 
 from backwave_django import conf
-from backwave_django.core.kinds import DottedPath
-from backwave_django.core.settings import settings_of
-from backwave_django.jobs.registry import registry
+from backwave_django.core.settings.fields import settings_of
+from backwave_django.core.settings.validators import DottedPath
+from backwave_django.jobs.declare.registry import registry
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -40,7 +40,7 @@ def check_settings(**_kwargs: object) -> list[checks.CheckMessage]:
 
 @checks.register(TAG)
 def check_paths(**_kwargs: object) -> list[checks.CheckMessage]:
-    """Report dotted paths in ``BACKWAVE`` that lead to nothing callable."""
+    """Report dotted paths in ``BACKWAVE`` that do not name a callable."""
     if conf.problems():
         return []
     config = conf.get_config()
@@ -77,26 +77,26 @@ def check_queues(**_kwargs: object) -> list[checks.CheckMessage]:
     if conf.problems():
         return []
     served = conf.get_config().queues
-    stranded: dict[str, list[str]] = {}
+    unserved: dict[str, list[str]] = {}
     for job_type in registry.all():
         if job_type.queue not in served:
-            stranded.setdefault(job_type.queue, []).append(job_type.wire_name)
+            unserved.setdefault(job_type.queue, []).append(job_type.wire_name)
     return [
         checks.Warning(
-            _stranded(queue, sorted(names)),
+            _warn_of_unserved(queue, sorted(names)),
             hint=f'Add "{queue}" to the QUEUES of a group in BACKWAVE["GROUPS"].',
             id="backwave.W001",
         )
-        for queue, names in sorted(stranded.items())
+        for queue, names in sorted(unserved.items())
     ]
 
 
-def _stranded(queue: str, names: Sequence[str]) -> str:
+def _warn_of_unserved(queue: str, names: Sequence[str]) -> str:
     verb = "uses" if len(names) == 1 else "use"
-    return f"{_listed(names)} {verb} queue {queue!r}, but no group serves it."
+    return f"{_join_names(names)} {verb} queue {queue!r}, but no group serves it."
 
 
-def _listed(names: Sequence[str]) -> str:
+def _join_names(names: Sequence[str]) -> str:
     rest = len(names) - 3
     shown = ", ".join(names[:3])
     return f"{shown} and {rest} more" if rest > 0 else shown

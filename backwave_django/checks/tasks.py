@@ -1,4 +1,4 @@
-"""A check of what Django 5.2 needs for tasks. The backend checks its own settings."""
+"""A check that Django 5.2 is set up for tasks. The backend checks its own settings."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from django.apps import apps
 from django.core import checks
 
 from backwave_django.checks.settings import TAG
-from backwave_django.jobs.registry import registry
+from backwave_django.jobs.declare.registry import registry
 
 BACKPORT = "django_tasks"
 

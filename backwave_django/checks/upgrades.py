@@ -7,7 +7,7 @@ from django.core import checks
 from backwave_django import conf
 from backwave_django.checks.settings import TAG
 from backwave_django.compat.deprecation import describe
-from backwave_django.jobs.registry import registry
+from backwave_django.jobs.declare.registry import registry
 
 
 @checks.register(TAG)

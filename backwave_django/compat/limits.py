@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from backwave_django.compat.deprecation import warn
-from backwave_django.core.limits import is_pattern, queue_key, queue_of
+from backwave_django.core.limits.keys import is_pattern, queue_key, queue_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,17 +17,17 @@ def translate_limit(key: Any, by: object) -> dict[str, object]:
         return {}
     if callable(key):
         warn("A function as the key of a Limit", 'use Limit("tenant:*", 2, by=function)')
-        return _computed(key)
+        return _fields_for_function(key)
     if isinstance(key, str) and is_pattern(key):
         warn(f"Limit({key!r}) without by=", "pass by=, or remove the *")
-        return _computed(lambda: key)
+        return _fields_for_function(lambda: key)
     if isinstance(key, str) and queue_of(key) is not None:
         warn(f"Limit({key!r})", 'use another key, or set BACKWAVE["LIMITS"] to limit the queue')
         return {"key": literal_key(key)}
     return {}
 
 
-def _computed(function: Callable[..., object]) -> dict[str, object]:
+def _fields_for_function(function: Callable[..., object]) -> dict[str, object]:
     # The function gives the whole key, so a key does not tell whose numbers it has.
     return {"key": "*", "by": function, "is_by_job_type": True}
 

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.kinds import flag, one_of, optional, refusal, text, whole
+from backwave_django.core.settings.validators import flag, one_of, optional, refusal, text, whole
 
 if TYPE_CHECKING:
-    from backwave_django.core.kinds import Reader
+    from backwave_django.core.settings.validators import Reader
 
 #: Each key with its reader, the field of ``Config`` that keeps its purpose, and what to do instead.
 _KEYS: Final[dict[str, tuple[Reader[Any], str, str]]] = {
@@ -19,7 +19,7 @@ _KEYS: Final[dict[str, tuple[Reader[Any], str, str]]] = {
         "pooler",
         'set "DISABLE_SERVER_SIDE_CURSORS": True in DATABASES',
     ),
-    "DIRECT_URL": (optional(text(most=10_000)), "direct_url", 'set BACKWAVE["DIRECT_DATABASE"]'),
+    "DIRECT_URL": (optional(text(maximum=10_000)), "direct_url", 'set BACKWAVE["DIRECT_DATABASE"]'),
     "HISTORY": (
         one_of("off", "outcomes", "detail"),
         "history",
@@ -64,7 +64,9 @@ def _translate_schedules(given: object, found: Translation) -> None:
         owner = found.settings.setdefault("SCHEDULE_OWNER", given["OWNER"])
         if owner != given["OWNER"]:
             raise InvalidOption(where, given, "remove it, because SCHEDULE_OWNER differs")
-    release = optional(whole(least=0, most=2**63 - 1))(given.get("RELEASE"), f'{where}["RELEASE"]')
+    release = optional(whole(minimum=0, maximum=2**63 - 1))(
+        given.get("RELEASE"), f'{where}["RELEASE"]'
+    )
     found.fields["schedule_release"] = release
     found.deprecated.append((where, 'set BACKWAVE["SCHEDULE_OWNER"], and migrate with new code'))
 

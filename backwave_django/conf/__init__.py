@@ -1,9 +1,9 @@
 """The authority on ``settings.BACKWAVE``.
 
-``get_config`` gives the rest of the package frozen values. ``problems`` lists everything that
-cannot work, each with the id under which ``checks`` reports it and what to set instead. Each
-setting is declared in one place: those of the project in ``conf.config``, those of a worker group
-in ``core.groups``, those that a store obeys in ``core.terms``.
+``get_config`` gives the rest of the package frozen values. ``problems`` lists every invalid value,
+with the id under which ``checks`` reports it and a hint. Each setting is declared in one place:
+those of the project in ``conf.config``, those of a worker group in ``GroupSettings``, and those
+that a store obeys in ``StoreSettings``.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _TOP: Final = Place("BACKWAVE", check="E001")
 
 
 def get_config() -> Config:
-    """Return the settings. Raises ``ConfigurationError`` that names all that is wrong."""
+    """Return the settings. Raises ``ConfigurationError`` that lists every problem."""
     config, found = _load()
     if config is None:
         raise ConfigurationError("\n".join(f"{each.text} {each.hint}" for each in found))
@@ -37,7 +37,7 @@ def get_config() -> Config:
 
 
 def problems() -> tuple[Problem, ...]:
-    """Return what is wrong with the settings."""
+    """Return the problems in the settings."""
     return _load()[1]
 
 
@@ -47,13 +47,13 @@ def _load() -> tuple[Config | None, tuple[Problem, ...]]:
 
 
 @receiver(setting_changed)
-def _forget(*, setting: str, **_kwargs: object) -> None:
+def _clear_cache(*, setting: str, **_kwargs: object) -> None:
     if setting in {"BACKWAVE", "DATABASES"}:
         _load.cache_clear()
 
 
 def read(given: object) -> tuple[Config | None, tuple[Problem, ...]]:
-    """Return what ``given`` says, or ``None`` and what is wrong with it."""
+    """Return the ``Config`` that ``given`` describes, or ``None`` and its problems."""
     reader = Reader()
     try:
         old = translate(given)

@@ -1,4 +1,4 @@
-"""What the settings say, as frozen values."""
+"""The project's settings as frozen values."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from backwave_django.core.bounds import MAX_GROUP_CHARS, MAX_OWNER_CHARS
 from backwave_django.core.contract import StoreSettings
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import GroupSettings, JobDefaults
-from backwave_django.core.kinds import (
+from backwave_django.core.settings.fields import NestedByName, setting
+from backwave_django.core.settings.validators import (
     DottedPath,
     dotted_path,
     dotted_paths,
@@ -22,12 +23,11 @@ from backwave_django.core.kinds import (
     optional,
     text,
 )
-from backwave_django.core.settings import NestedByName, setting
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from backwave_django.core.limits import Cap
+    from backwave_django.core.limits.keys import Cap
 
 
 def _alias(value: object, name: str) -> str:
@@ -36,7 +36,7 @@ def _alias(value: object, name: str) -> str:
 
 @dataclass(frozen=True, kw_only=True)
 class Config(StoreSettings, JobDefaults):
-    """Everything ``settings.BACKWAVE`` says, with defaults filled in."""
+    """The values of ``settings.BACKWAVE``, with defaults filled in."""
 
     database: str = setting(
         _alias,
@@ -52,7 +52,7 @@ class Config(StoreSettings, JobDefaults):
         "[transaction pooler](../how-to/pgbouncer.md). Pumps listen there for new jobs.",
     )
     groups: Mapping[str, GroupSettings] = setting(
-        NestedByName(GroupSettings, named=text(most=MAX_GROUP_CHARS), example='{"default": {}}'),
+        NestedByName(GroupSettings, named=text(maximum=MAX_GROUP_CHARS), example='{"default": {}}'),
         {"default": {}},
         check="E004",
         meaning="Worker groups by name. `runpumps --group NAME` runs one.",
@@ -93,14 +93,14 @@ class Config(StoreSettings, JobDefaults):
         '`{"reports": "20:00-06:00 Europe/Zurich"}`. An operator\'s window takes precedence.',
     )
     schedule_owner: str = setting(
-        text(most=MAX_OWNER_CHARS),
+        text(maximum=MAX_OWNER_CHARS),
         "default",
         check="E029",
         meaning="The name of this project among those that share the database. `migrate` changes "
         "only the [schedules](../how-to/schedules.md) of its own project.",
     )
 
-    # What keys of earlier releases have set. See ``compat.settings``.
+    # Keys of earlier releases set these fields. See ``compat.settings``.
     pooler: str | None = None
     direct_url: str | None = field(default=None, repr=False)
     history: str = "detail"

@@ -1,4 +1,4 @@
-"""What the settings say of single queues: their limits, and when they are served."""
+"""Readers of the settings for single queues: their limits and their windows."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from typing import Final
 
 from backwave_django.core.bounds import MAX_CAP, MAX_QUEUE_CHARS
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.kinds import by_name, refusal, text, whole
-from backwave_django.core.limits import Cap
-from backwave_django.core.rates import Rate
-from backwave_django.core.windows import Window
+from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.windows import Window
+from backwave_django.core.settings.validators import by_name, refusal, text, whole
 
-_NUMBER: Final = whole(least=0, most=MAX_CAP)
-_QUEUE: Final = text(most=MAX_QUEUE_CHARS)
+_NUMBER: Final = whole(minimum=0, maximum=MAX_CAP)
+_QUEUE: Final = text(maximum=MAX_QUEUE_CHARS)
 
 
 def _window(value: object, name: str) -> str:

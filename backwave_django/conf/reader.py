@@ -1,4 +1,4 @@
-"""Reads the sections of ``BACKWAVE`` by their declarations, and notes all that cannot work."""
+"""The reader that validates the sections of ``BACKWAVE`` against their declarations."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from backwave_django.core.durations import in_words
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.settings import Nested, NestedByName, Section, settings_of
+from backwave_django.core.settings.fields import Nested, NestedByName, Section, settings_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from backwave_django.core.settings import Setting
+    from backwave_django.core.settings.fields import Setting
 
 S = TypeVar("S", bound=Section)
 
-#: People set the URL or the settings of a database where its alias belongs.
+#: Users sometimes set a database's URL or settings instead of its alias.
 _SECRET: Final = re.compile(r"://|@|password", re.IGNORECASE)
 
 
 class Problem(NamedTuple):
-    """One thing that cannot work: the id of its check, what is wrong, and what to set."""
+    """An invalid setting: the id of its check, a description, and a hint."""
 
     check: str
     text: str
@@ -31,7 +31,7 @@ class Problem(NamedTuple):
 
 
 class Place(NamedTuple):
-    """Where a value stands in the settings, and the id of the check that reports it."""
+    """The path of a value in the settings, and the id of the check that reports it."""
 
     name: str
     check: str
@@ -41,12 +41,12 @@ class Place(NamedTuple):
         return self.named(setting.key)._replace(check=setting.check or self.check)
 
     def named(self, name: str) -> Place:
-        """Return the place of what the dict here has under ``name``."""
+        """Return the place of the item ``name`` in the dict at this place."""
         return self._replace(name=f'{self.name}["{name}"]')
 
 
 class Reader:
-    """Reads sections. What is wrong is noted in ``problems``, never raised."""
+    """A reader of sections. It collects errors in ``problems`` and never raises them."""
 
     def __init__(self) -> None:
         self.problems: list[Problem] = []
@@ -54,9 +54,9 @@ class Reader:
     def section(
         self, section: type[S], given: object, place: Place, *, defaults: Mapping[str, object]
     ) -> S | None:
-        """Return what ``given`` says, or ``None`` when something in it cannot work.
+        """Return the section that ``given`` describes, or ``None`` if a value is invalid.
 
-        What it does not say is as in ``defaults``, by attribute, or else as declared.
+        Missing values come from ``defaults``, by attribute, or otherwise from the declaration.
         """
         ready = section.standing_for(given)
         if ready is not None:
@@ -71,7 +71,7 @@ class Reader:
             return None
         try:
             return section(**values)
-        except InvalidOption as error:  # a value that is at odds with another one
+        except InvalidOption as error:  # a value that conflicts with another one
             each = next(each for each in settings_of(section) if each.attribute == error.option)
             self.refuse(error, place.below(each))
             return None
@@ -83,14 +83,14 @@ class Reader:
         place: Place,
         defaults: Mapping[str, object],
     ) -> dict[str, object]:
-        """Return what the section is to be made of, without what cannot work."""
+        """Return the valid values of the section, by attribute."""
         declared = settings_of(section)
         values = {
             each.attribute: defaults[each.attribute]
             for each in declared
             if each.attribute in defaults
         }
-        # Sections by name take what they do not say from the others, so they are read last.
+        # Named sections inherit missing values from the other settings, so they are read last.
         for each in sorted(declared, key=lambda each: isinstance(each.read, NestedByName)):
             if each.key in given or isinstance(each.read, NestedByName):
                 before = len(self.problems)
@@ -103,7 +103,7 @@ class Reader:
     def _value(
         self, setting: Setting, given: object, place: Place, others: Mapping[str, object]
     ) -> object:
-        """Return one value, or ``None`` when it cannot work."""
+        """Return one value, or ``None`` if it is invalid."""
         if isinstance(setting.read, Nested):
             default = others.get(setting.attribute) or setting.default
             assert isinstance(default, Section)
@@ -133,7 +133,7 @@ class Reader:
                 self.problems.append(Problem(place.check, text, advice))
 
     def refuse(self, error: InvalidOption, place: Place) -> None:
-        """Note a value that its reader has refused."""
+        """Record a value that its reader has refused."""
         valid = error.hint.removeprefix("must be ")
         advice = f"Set {valid}." if valid != error.hint else f"{valid[0].upper()}{valid[1:]}."
         self._note(place, error.value, advice)

@@ -1,4 +1,4 @@
-"""The settings as people read about them: in the reference and in the help of ``runpumps``."""
+"""The documentation of the settings, for the reference and the help of ``runpumps``."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from operator import attrgetter
 from textwrap import wrap
 from typing import TYPE_CHECKING, Final
 
-from backwave_django.core.settings import Derived, Section, settings_of, spelled
+from backwave_django.core.settings.fields import Derived, Section, format_value, settings_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from backwave_django.core.settings import Setting
+    from backwave_django.core.settings.fields import Setting
 
 _LINK: Final = re.compile(r"\[([^]]*)\]\([^)]*\)")
 _ASIDE: Final = re.compile(rf" \({_LINK.pattern}\)")
@@ -24,7 +24,7 @@ _GAP: Final = " " * 6
 def table(section: type[Section], *, around: type[Section] | None = None) -> str:
     """Return the settings of a section as a table in Markdown.
 
-    What a section does not say is as in the one ``around`` it, where that has such a setting.
+    A section inherits its defaults from the one ``around`` it, where that has the same setting.
     """
     rows = (
         f"| `{each.key}` | {value} | {each.meaning} |" for each, value in _rows(section, around)
@@ -33,7 +33,7 @@ def table(section: type[Section], *, around: type[Section] | None = None) -> str
 
 
 def listing(section: type[Section], *, around: type[Section] | None = None) -> str:
-    """Return the same as plain text."""
+    """Return the settings of a section as plain text."""
     lines: list[str] = []
     for each, value in _rows(section, around):
         lines.append(f"  {each.key} (default: {_plain(value)})")
@@ -45,19 +45,19 @@ def _rows(section: type[Section], around: type[Section] | None) -> Iterator[tupl
     """Iterate over settings and their defaults, by key."""
     shared = {each.key for each in settings_of(around)} if around else set()
     for each in sorted(settings_of(section), key=attrgetter("key")):
-        yield each, "the project's" if each.key in shared else _default(each.default)
+        yield each, "the project's" if each.key in shared else _format_default(each.default)
 
 
-def _default(value: object) -> str:
+def _format_default(value: object) -> str:
     match value:
         case Derived(words=words):
             return words
         case Section():
             return "see below"
         case timedelta():
-            return spelled(value)
+            return format_value(value)
         case _:
-            return f"`{spelled(value)}`"
+            return f"`{format_value(value)}`"
 
 
 def _plain(markdown: str) -> str:

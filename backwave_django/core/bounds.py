@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-#: A payload is a reference to work, not the work: a megabyte holds any list of keys that is sane.
+#: A payload refers to the work and does not contain it. A megabyte holds any sensible list of keys.
 MAX_PAYLOAD_BYTES = 1024 * 1024
 #: An output is read by dependents and shown to people; larger things belong in a file storage.
 MAX_OUTPUT_BYTES = 1024 * 1024
@@ -36,7 +36,8 @@ MAX_ANSWER_NAME_CHARS = 200
 MAX_REASON_CHARS = 2_000
 MAX_ACTOR_CHARS = 150
 
-#: What a caller may ask for; stored inverted, so that ascending order is more urgent first.
+#: The priorities that a caller may pass. They are stored inverted, so ascending order puts the most
+#: urgent first.
 MIN_PRIORITY = -100
 MAX_PRIORITY = 100
 
@@ -52,41 +53,43 @@ SWEEP_BATCH = 500
 PURGE_BATCH = 1_000
 #: Schedules that are read at once, and those of them that one transaction decides about.
 SCHEDULE_BATCH = 500
-MINT_BATCH = 100
+RUN_BATCH = 100
 #: Rows sent in one INSERT; more are sent as several statements of the same transaction.
 ENQUEUE_CHUNK = 1_000
 
 #: A shorter snooze or retry is a busy loop.
 MIN_SNOOZE = timedelta(seconds=1)
-#: How long a job rests that was handed back, and how long a pump leaves its type to others.
-MIN_HAND_BACK = timedelta(seconds=1)
-MAX_HAND_BACK = timedelta(seconds=60)
-#: After a time-out was signalled, a body gets this long before its slot is replaced.
+#: How long an unroutable job waits after its release, and how long a pump leaves its type to
+#: others.
+MIN_UNROUTABLE_DELAY = timedelta(seconds=1)
+MAX_UNROUTABLE_DELAY = timedelta(seconds=60)
+#: After a timeout was signalled, a job function gets this long before its slot is replaced.
 SLOT_GRACE = timedelta(seconds=5)
-#: Bodies are asked to stop this long before a drain runs out of patience.
+#: Job functions are asked to stop this long before the shutdown timeout ends.
 DRAIN_NOTICE = timedelta(seconds=2)
 #: How often a pump stores the progress of running jobs and asks for cancellations. A page that
 #: polls every second then shows progress within 2 s.
 NEWS_INTERVAL = timedelta(milliseconds=750)
-#: A drain whose last words meet a dead database still ends.
+#: A drain still ends if the database is down during its last report.
 EXIT_GRACE = timedelta(seconds=1)
 #: Web processes send one hint, then none for this long; pumps look once more after it.
 HINT_WINDOW = timedelta(milliseconds=10)
-#: After a claim that hints asked for in vain, more hints wait this many times as long as it took.
+#: After hints caused an empty claim, further hints wait this many times as long as that claim took.
 VAIN_HINTS_REST = 5
-#: What is claimed because of a hint begins before its pump looks for more: both need the
-#: interpreter. A brisk body ends meanwhile, and is reported along with the look.
-BODIES_FIRST = timedelta(milliseconds=1)
-#: An outcome whose row somebody holds is offered again after about two of a busy pump's turns.
+#: Jobs claimed after a hint start before their pump claims again, because both need the
+#: interpreter. A short job ends meanwhile, and is reported with the next claim.
+FUNCTIONS_FIRST = timedelta(milliseconds=1)
+#: An outcome whose row is locked is reported again after about two round trips of a busy pump.
 BUSY_RETRY = timedelta(milliseconds=10)
 PURGE_INTERVAL = timedelta(minutes=1)
 
-#: What a column for whole numbers holds; whoever wants more wants no cap.
+#: The largest value of an integer column. A higher limit is the same as no limit.
 MAX_CAP = 2**31 - 1
-#: A token is a whole number of microseconds: a higher rate would be none at all.
+#: A token takes a whole number of microseconds, so a higher rate would limit nothing.
 MAX_RATE = 1_000_000
 MAX_RATE_PERIOD = timedelta(days=366)
-#: Clocks of pumps agree within this; a bucket that fills for longer than that met another clock.
+#: Clocks of pumps agree within this. A bucket that takes longer to fill was written by another
+#: clock.
 MAX_RATE_SKEW = timedelta(seconds=1)
 MAX_RATE_CHARS = 40
 #: A week with a window of its own for each day, and as much again.

@@ -8,10 +8,11 @@ reference. Common to all clauses:
 - ``now`` decides; a store never reads a clock to decide anything. The one exception is a job
   enqueued without a due time, which takes the database's clock, because nodes' clocks differ.
 - Answers to a pump carry the database's clock as ``clock``.
-- All is keyed by lease id, never by job id: a lease row is the fence.
+- Everything is keyed by lease id, never by job id: a lease row is the fence.
 - No method waits for a row that another transaction holds, operator actions excepted.
-- An instant counts from itself on: due, lapsed, passed and over are all "at or before ``now``".
-- The end of a job, by whatever verb, inserts in the same transaction the jobs that
+- Comparisons of instants are inclusive: due, expired, passed and over all mean "at or before
+  ``now``".
+- The end of a job, by whatever method, inserts in the same transaction the jobs that
   ``StoreSettings.observers`` gives for it.
 - A pump is live while it was seen within its lease duration and has not retired.
 - A job's ``pending_parents`` is the number of its unsettled incoming edges, in every state.
@@ -19,64 +20,56 @@ reference. Common to all clauses:
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import TYPE_CHECKING, Protocol, Unpack
 
-from backwave_django.core.terms import (
+from backwave_django.core.actions import (
     ActionAnswer,
-    ActionResult,
     Actor,
-    ClaimAnswer,
-    ClaimRequest,
-    ReportAnswer,
     ScheduleAnswer,
-    StoreSettings,
-    SweepAnswer,
     WorkflowAnswer,
 )
+from backwave_django.core.bounds import MAX_BATCH
+from backwave_django.core.errors import StoreError
+from backwave_django.core.jobs.observers import NOBODY
+from backwave_django.core.jobs.retention import Retention
+from backwave_django.core.jobs.retries import RetryTable
+from backwave_django.core.limits.keys import Declared
+from backwave_django.core.settings.fields import Nested, Section, setting
+from backwave_django.core.settings.validators import duration
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
-    from datetime import datetime, timedelta
+    from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.checkpoints import Checkpoint, Setbacks
-    from backwave_django.core.jobs import Enqueued, NewJob
-    from backwave_django.core.leases import Beat, BeatAnswer, PumpInfo
-    from backwave_django.core.limits import CapChange
-    from backwave_django.core.outcomes import Outcome, Reported
-    from backwave_django.core.schedule_answers import (
+    from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
+    from backwave_django.core.jobs.job import Enqueued, LeasedJob, NewJob
+    from backwave_django.core.jobs.leases import Beat, BeatAnswer, PumpInfo
+    from backwave_django.core.jobs.observers import Observers
+    from backwave_django.core.jobs.outcomes import Outcome, Reported
+    from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
+    from backwave_django.core.limits.keys import CapChange
+    from backwave_django.core.schedules.schedule import (
+        Decision,
         DeclareRow,
-        MintAnswer,
+        RunsAnswer,
         SchedulesAnswer,
+        ScheduleSpec,
     )
-    from backwave_django.core.schedules import Decision, ScheduleSpec
-    from backwave_django.core.workflows import NewWorkflow, RetryScope
-
-__all__ = [
-    "ActionAnswer",
-    "ActionResult",
-    "Actor",
-    "ClaimAnswer",
-    "ClaimRequest",
-    "ReportAnswer",
-    "ScheduleAnswer",
-    "Store",
-    "StoreSettings",
-    "SweepAnswer",
-    "WorkflowAnswer",
-]
 
 
 class Store(Protocol):
-    """Every promise of the system that a database has to keep."""
+    """The guarantees that every store must give."""
 
     def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Insert ``jobs`` in the caller's transaction, in a constant number of round trips.
 
-        Parents must exist, in the store or anywhere in the batch, else ``UnknownParent``; jobs
+        Parents must exist, in the store or anywhere in the batch, otherwise ``UnknownParent``; jobs
         that wait for each other are an ``InvalidOption``. Then nothing is inserted. A job with a
         live parent is ``awaiting``; with an ``on_success`` parent that already failed,
-        ``cancelled`` (cause ``parent``, with an outcome row); else ``scheduled``. Of a parent
+        ``cancelled`` (cause ``parent``, with an outcome row); otherwise ``scheduled``. Of a parent
         that is named twice the first mention counts.
 
         A unique key with a holder answers that job with ``created`` false: never an integrity
@@ -101,15 +94,15 @@ class Store(Protocol):
         (those after ``key_cursor`` by code points, then the rest), due time, id. Where due jobs of
         one queue and priority have shares, each share starts one job in turn, from the one after
         ``share_cursor`` on; jobs without a share are one more. In a share, the limit key whose
-        first job is due longest goes first. Paused queues
-        yield nothing until their ``paused_until``, closed ones until they open. A limited queue
-        or key has at most as many leases as its limit says, lapsed ones included, and hides
-        nothing else. Under a rate each lease takes a token of the key's bucket; ``now`` says how
-        full it is, and one that goes back adds nothing. What holds for a key is in
-        ``core.limits``: operators' limits go before those that ``request.declared`` has, and so
-        do their windows. A limit that cannot be read stops its own queue or key. Rows past their
-        deadline are passed over. Rows that another transaction holds are passed over and count
-        as withheld, as do a key that another claim works with, and what a pump leaves to others.
+        first job is due longest goes first. Paused queues yield nothing until their
+        ``paused_until``, closed ones until they open. A limited queue or key has at most as many
+        leases as its limit says, expired ones included, and hides nothing else. Under a rate each
+        lease takes a token of the key's bucket; ``now`` decides how full it is, and a ``now`` that
+        goes back adds nothing. ``core.limits.keys`` resolves the limit of a key: operators' limits
+        go before those that ``request.declared`` has, and so do their windows. A limit that cannot
+        be read stops its own queue or key. Rows past their deadline are passed over. Rows that
+        another transaction holds are passed over and count as withheld, as do a key that another
+        claim works with, and job types that a pump leaves to others.
         """
 
     def report(self, outcomes: Sequence[Outcome], *, now: datetime) -> ReportAnswer:
@@ -117,37 +110,38 @@ class Store(Protocol):
 
         ``applied``: the job takes the outcome's state (``cancelled`` with cause ``operator``
         instead of anything but success when cancellation was requested; ``quarantined`` instead of
-        ``scheduled`` when a hand-back's grace is over: for ``arguments`` at once, else when no live
-        pump that serves the queue lists the wire name and version), one outcome row is appended,
-        the lease is deleted and dependents are settled. The grace begins with the first hand-back,
-        and anew once a body ran. Unless it is for ``arguments``, a hand-back keeps its due time if
-        another live pump lists the type and its own pump does not; that one leaves the type to
-        others for ``MAX_HAND_BACK``. ``stale``: the lease or its job is gone, or the lease was
-        named before in this batch, and nothing of the row is applied. ``busy``: another transaction
-        holds the lease or the job; nothing is applied and the outcome may be offered again.
+        ``scheduled`` when the grace of an unroutable job is over: for ``arguments`` at once,
+        otherwise when no live pump that serves the queue lists the wire name and version), one
+        outcome row is appended, the lease is deleted and dependents are settled. The grace begins
+        with the first unroutable outcome, and starts again once a job function ran. Unless it is
+        for ``arguments``, an unroutable job keeps its due time if another live pump lists the type
+        and its own pump does not; that one leaves the type to others for ``MAX_UNROUTABLE_DELAY``.
+        ``stale``: the lease or its job is gone, or the lease was named before in this batch, and
+        nothing of the row is applied. ``busy``: another transaction holds the lease or the job;
+        nothing is applied and the outcome may be offered again.
 
         The output of an outcome becomes the job's, however the attempt ended; a success without
         one removes an earlier one. Its progress always replaces the job's.
 
-        A row that the database refuses as data is isolated: a success becomes
-        ``dead_lettered`` (cause ``output``), anything else keeps its kind with cleaned detail.
+        A row that the database refuses as data is isolated: a success becomes ``dead_lettered``
+        (cause ``output_refused``), anything else keeps its kind with cleaned detail.
         """
 
     def report_inside(
-        self, outcome: Outcome, *, patience: timedelta | None, now: datetime
+        self, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
     ) -> Reported:
-        """Apply the success of an atomic body in the open transaction that holds its writes.
+        """Apply an atomic job's success in the open transaction that holds its writes.
 
-        Like a report of one. Only, rows that another transaction holds are waited for, no longer
-        than ``patience``: ``StoreUnavailable`` then. Unless the answer is ``applied``, and
-        whenever this raises, the caller has to roll that transaction back.
+        This works like a report of one outcome, except that rows that another transaction holds are
+        waited for, no longer than ``max_wait``: ``StoreUnavailable`` then. Unless the answer is
+        ``applied``, and whenever this raises, the caller has to roll that transaction back.
         """
 
     def is_recorded(self, *, job_id: UUID, run: int) -> bool:
-        """Tell whether a run of a job has succeeded: for who lost the answer to its commit."""
+        """Return whether a run succeeded, for a caller that lost the answer to its commit."""
 
     def load_checkpoint(self, *, job_id: UUID, name: str) -> Checkpoint | None:
-        """Return what a job saved under ``name``, or ``None``."""
+        """Return the value that a job saved under ``name``, or ``None``."""
 
     def save_checkpoint(
         self,
@@ -155,7 +149,7 @@ class Store(Protocol):
         *,
         lease_id: UUID,
         setbacks: Setbacks | None,
-        patience: timedelta | None,
+        max_wait: timedelta | None,
         now: datetime,
     ) -> bool:
         """Save a value in the open transaction that holds the writes it describes.
@@ -164,7 +158,7 @@ class Store(Protocol):
         how often the caller knows it to be written: the caller has to roll that transaction back
         then. Unless they are ``None``, ``setbacks`` replace the job's used attempts, losses and
         crashes, and its deadline is removed. A lease that another transaction holds is waited for,
-        no longer than ``patience``: ``StoreUnavailable`` then.
+        no longer than ``max_wait``: ``StoreUnavailable`` then.
         """
 
     def turn(
@@ -177,7 +171,7 @@ class Store(Protocol):
         """
 
     def register(self, pump: PumpInfo, *, now: datetime) -> datetime:
-        """Write the pump's registry row anew; return the database's clock.
+        """Write the pump's registry row again; return the database's clock.
 
         A drain that was requested of a pump that is already there stays requested.
         """
@@ -186,7 +180,7 @@ class Store(Protocol):
         """Note that the pump stopped (``problem`` empty) or halted. Its leases stay."""
 
     def heartbeat(self, beat: Beat, *, now: datetime) -> BeatAnswer:
-        """Renew the listed leases to ``now + lease_duration`` and exchange news.
+        """Renew the listed leases to ``now + lease_duration`` and exchange status.
 
         A lease that is gone, or owned by another pump, is ``lost``; one whose row is held by
         another transaction is ``busy``. Updates the registry row, and stores the progress and the
@@ -198,47 +192,47 @@ class Store(Protocol):
         """
 
     def recover(self, *, pump_id: UUID, held: Sequence[UUID], now: datetime) -> SweepAnswer:
-        """Release, unspent and due now, this pump's leases that are not among ``held``.
+        """Release this pump's leases that are not among ``held``: due now, no attempt used.
 
-        A requested cancellation wins (``cancelled``, cause ``operator``). Leases
-        acquired after ``now`` stay: a recovery that reaches the store late, when its pump gave
-        it up and claimed anew, knows nothing of them.
+        A requested cancellation wins (``cancelled``, cause ``operator``). Leases acquired after
+        ``now`` stay: a recovery that reaches the store late, when its pump gave it up and claimed
+        again, does not list them.
         """
 
     def dispose(self, *, pumps: Sequence[UUID], now: datetime) -> SweepAnswer:
-        """End the leases of pumps that are known dead, at once, with what follows from a lapse."""
+        """End the leases of dead pumps immediately, as if the leases had expired."""
 
     def expire_leases(self, *, limit: int, now: datetime) -> SweepAnswer:
-        """End each lapsed lease exactly once, unspent; also put back leaseless leased jobs.
+        """End each expired lease exactly once, using no attempt; reschedule jobs without a lease.
 
-        What follows from a lapse is in ``core.suspicion``: the job keeps its due time, waits after
-        several losses in a row, and ends after many (cause ``lost``), or with the first if it must
-        not start twice (cause ``interrupted``). A requested cancellation wins (``cancelled``, cause
-        ``operator``).
-        The longest lapsed go first. A lease whose pump is live is spared for up to one further
-        duration of the pump. A ``leased`` job without a lease row is re-scheduled, unspent, with
-        an outcome row of no run; one that must not start twice ends.
-        A lease whose job somebody has deleted is deleted, lapsed or not.
+        ``core.jobs.crashes`` decides what follows from an expired lease: the job keeps its due
+        time, waits after several losses in a row, and ends after many (cause ``lapsed``), or with
+        the first if it must not start twice (cause ``interrupted``). A requested cancellation wins
+        (``cancelled``, cause ``operator``). The leases that expired earliest go first. A lease
+        whose pump is live is spared for up to one further duration of the pump. A ``leased`` job
+        without a lease row is re-scheduled, without using an attempt, with an outcome row of no
+        run; one that must not start twice ends. A lease whose job somebody has deleted is deleted,
+        expired or not.
         """
 
     def settle(self, *, limit: int, now: datetime) -> SweepAnswer:
         """Drain the settle queue, and end scheduled jobs whose deadline has passed.
 
-        An entry stays while its parent lives. An unsettled edge of a parent that is over is marked
-        and counted once; a parent that is gone has not succeeded, and needs no entry. At most a
-        thousand edges settle in one transaction, here and in every other verb that ends jobs; what
-        remains, or is held by another transaction, waits in the settle queue. The earliest
-        deadlines go first, at most ``limit`` entries and ``limit`` jobs.
+        An entry stays until its parent has ended. An unsettled edge of a parent that is over is
+        marked and counted once; a parent that is gone has not succeeded, and needs no entry. At
+        most a thousand edges settle in one transaction, here and in every other method that ends
+        jobs; what remains, or is held by another transaction, waits in the settle queue. The
+        earliest deadlines go first, at most ``limit`` entries and ``limit`` jobs.
 
-        A job with a passed deadline becomes ``expired`` if it never ran, else
-        ``dead_lettered``; cause ``deadline`` for both; an outcome row with no run is appended and
+        A job with a passed deadline becomes ``expired`` if it never ran, otherwise
+        ``dead_lettered``; cause ``expired`` for both; an outcome row with no run is appended and
         dependents settle.
         """
 
     def purge(self, *, limit: int, now: datetime) -> SweepAnswer:
-        """Delete terminal jobs past their retention with all that hangs on them.
+        """Delete terminal jobs past their retention, with all their related rows.
 
-        Never a job with a non-terminal dependent, nor one of a workflow that still lives. The
+        Never a job with a non-terminal dependent, nor one of a workflow that has not ended. The
         oldest go first. Also old operator actions, pumps that were not seen for long and own no
         lease, and buckets that have been full for ``PURGE_INTERVAL``; these are not counted.
         """
@@ -248,8 +242,8 @@ class Store(Protocol):
     ) -> tuple[ActionAnswer, ...]:
         """Cancel waiting jobs; ask running ones to stop. Audited. Waits for row locks.
 
-        All of the named jobs first, then those that depend on them. Like the next two, it does
-        each job once, answers in the order of the request, and audits also what came to nothing.
+        All of the named jobs first, then those that depend on them. Like the next two, it does each
+        job once, answers in the order of the request, and audits actions that changed nothing too.
         """
 
     def requeue(
@@ -260,12 +254,12 @@ class Store(Protocol):
         actor: Actor,
         now: datetime,
     ) -> tuple[ActionAnswer, ...]:
-        """Bring terminal jobs other than successes back: ``spent`` 0, due now. Audited.
+        """Requeue terminal jobs other than successes: ``spent`` 0, due now. Audited.
 
-        They continue from what they saved, unless ``from_beginning``: that is deleted then.
+        They continue from their checkpoints, unless ``from_beginning``: these are deleted then.
 
-        Without a deadline, and waiting again for parents that live; parents that are named come
-        back before their children. ``refused`` with an ``on_success`` parent that has failed or
+        Without a deadline, and waiting again for unfinished parents; parents that are named are
+        requeued before their children. ``refused`` with an ``on_success`` parent that has failed or
         is gone, which ``detail`` names; ``conflict`` when a live job holds the unique key.
 
         Jobs that were cancelled because of a requeued job (cause ``parent``) wait again, to any
@@ -308,11 +302,11 @@ class Store(Protocol):
     def retry_workflow(
         self, workflow_id: UUID, *, scope: RetryScope, actor: Actor, now: datetime
     ) -> WorkflowAnswer:
-        """Bring the failed members back in place, all together or none; see ``RetryScope``.
+        """Retry the failed members in place, all together or none; see ``RetryScope``.
 
         Edges between them wait again; those to members that stay as they are stay settled.
-        ``refused`` when there is nothing to bring back, ``conflict`` when a live job holds the
-        unique key of one. Audited.
+        ``refused`` when there is nothing to retry, ``conflict`` when a live job holds the unique
+        key of one. Audited.
         """
 
     def restart_workflow(
@@ -320,8 +314,8 @@ class Store(Protocol):
     ) -> WorkflowAnswer:
         """Insert a workflow that is over once more, whole and due now, under new ids. Audited.
 
-        ``refused`` while a member lives, and when members were purged; ``conflict`` when a live
-        job holds the unique key of one.
+        ``refused`` while a member is unfinished, and when members were purged; ``conflict`` when a
+        live job holds the unique key of one.
         """
 
     def pause(self, queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None:
@@ -335,36 +329,37 @@ class Store(Protocol):
     ) -> None:
         """Limit a queue (``queue:NAME``), a limit key or a pattern. Audited.
 
-        ``number`` is how many jobs run at once, ``rate`` how many start in a period, retries
-        included. What is not given stays as it is. ``None`` forgets what operators chose: a
-        pattern's or a declared limit holds again. Holds for claims that begin after this commits;
-        a lowered number evicts nothing. Raises ``InvalidOption`` below zero.
+        ``number`` is how many jobs run at the same time, ``rate`` how many start in a period,
+        retries included. A value that is not passed stays as it is. ``None`` removes the operators'
+        value: a pattern's or a declared limit applies again. The change applies to claims that
+        begin after this commits; a lowered number evicts nothing. Raises ``InvalidOption`` below
+        zero.
         """
 
     def set_window(self, queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:
         """Serve ``queue`` at the local times of ``window`` only. Audited.
 
-        ``None`` forgets what operators chose: the declared window holds again. Running jobs
-        continue. Raises ``InvalidOption`` for what is no window.
+        ``None`` removes the operators' window: the declared window applies again. Running jobs
+        continue. Raises ``InvalidOption`` for an invalid window.
         """
 
     def request_drain(self, pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
         """Ask a pump to drain; false when no such live pump is registered. Audited."""
 
     def load_schedules(self, *, after: str, limit: int) -> SchedulesAnswer:
-        """Return the next ``limit`` schedules after the name ``after`` that may mint.
+        """Return the next ``limit`` active schedules after the name ``after``.
 
         Paused and retired ones are left out. Order: by code points of the name.
         """
 
-    def mint(self, decisions: Sequence[Decision], *, now: datetime) -> MintAnswer:
-        """Apply each decision whose schedule still is as it was seen; else skip it whole.
+    def enqueue_runs(self, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
+        """Apply each decision whose schedule still is as it was seen; otherwise skip it whole.
 
-        Seen is the cursor, the next tick and the rule; a schedule that is paused, retired, gone
-        or held by another transaction is ``stale``. The job of a tick is due now and knows its
-        nominal time; no tick gets a second one. With ``no_overlap``, a tick is skipped and
-        counted instead while any job of the schedule is not terminal. What is skipped is counted
-        on the schedule with the last such tick and the reason.
+        The store compares the cursor, the next scheduled time and the rule. A schedule that is
+        paused, retired, gone or held by another transaction is ``stale``. A run's job is due now
+        and records its scheduled time; no scheduled time gets a second job. With ``no_overlap``, a
+        run is skipped and counted instead while any job of the schedule is not terminal. Skipped
+        runs are counted on the schedule with the last such scheduled time and the reason.
         """
 
     def declare_schedules(
@@ -393,17 +388,108 @@ class Store(Protocol):
         """Delete a schedule that belongs to the database, or is retired; its jobs stay. Audited."""
 
     def trigger_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
-        """Make one job of the schedule, due now, without a nominal time. Audited.
+        """Make one job of the schedule, due now, without a scheduled time. Audited.
 
         The cursor stays. ``conflict`` with ``no_overlap`` while a job of the schedule is not
         terminal; ``refused`` for a retired schedule. Paused ones can be triggered.
         """
 
     def pause_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
-        """Let the schedule mint nothing from now on. Audited."""
+        """Stop the schedule from enqueueing jobs. Audited."""
 
     def resume_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
-        """Let a paused schedule begin anew from now: the ticks of the pause are no missed ones.
+        """Restart a paused schedule from now. Runs during the pause do not count as missed.
 
         Audited. ``refused`` for a retired one, and for one that is not paused.
         """
+
+
+@dataclass(frozen=True, kw_only=True)
+class StoreSettings(Section):
+    """The settings of a store, and the observers of its jobs."""
+
+    unroutable_grace: timedelta = setting(
+        duration(),
+        timedelta(minutes=5),
+        check="E023",
+        meaning="How long jobs of an unknown type, version or arguments wait for a pump that can "
+        "run them before they are quarantined.",
+    )
+    retention: Retention = setting(
+        Nested(Retention),
+        Retention(),
+        check="E020",
+        meaning="How long ended jobs and records are kept. `None` keeps everything.",
+    )
+    observers: Observers = NOBODY
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClaimRequest:
+    """Lease at most ``limit`` due jobs of ``queues``, in that order, for ``pump_id``.
+
+    ``hinted`` names (queue, priority) lanes that a wake-up hint named; ``key_cursor`` and
+    ``share_cursor`` are where the rotations over limit keys and over shares continue. They only
+    steer where a store looks first. ``declared`` has the limits and windows from the pump's code
+    and settings.
+    """
+
+    pump_id: UUID
+    queues: tuple[str, ...]
+    limit: int
+    lease_duration: timedelta
+    retries: RetryTable = field(default_factory=RetryTable)
+    declared: Declared = field(default_factory=Declared)
+    hinted: tuple[tuple[str, int], ...] = ()
+    key_cursor: str = ""
+    share_cursor: str = ""
+
+    @property
+    def size(self) -> int:
+        """How many jobs one claim takes at most."""
+        return min(self.limit, MAX_BATCH)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClaimAnswer:
+    """The leased jobs in claim order.
+
+    ``short`` means that the store looked everywhere and found less than it was asked for.
+    ``next_due`` is advice: the earliest of ``now`` when due work was withheld (a cap, a lock, the
+    batch size, an unsettled deadline); the instant of the next token where a rate withholds it; the
+    opening of a closed queue in which jobs are scheduled; future due times in served, unpaused
+    queues; ``None`` when there is nothing to wait for.
+    """
+
+    jobs: tuple[LeasedJob, ...]
+    short: bool
+    next_due: datetime | None
+    clock: datetime
+    key_cursor: str = ""
+    share_cursor: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReportAnswer:
+    """One row per reported outcome, in order."""
+
+    rows: tuple[Reported, ...]
+    clock: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SweepAnswer:
+    """How many rows a maintenance command handled; ``full`` means that more may be left."""
+
+    count: int
+    full: bool
+    clock: datetime
+
+
+class TurnFailed(StoreError):
+    """A pump reported outcomes but could not claim jobs. ``fault`` says why."""
+
+    def __init__(self, answer: ReportAnswer, fault: StoreError) -> None:
+        super().__init__(str(fault))
+        self.answer = answer
+        self.fault = fault

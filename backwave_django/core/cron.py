@@ -8,7 +8,7 @@ wall clock time means where clocks are changed is decided here:
 - Any other rule names fixed times of day. One that is shown twice counts the first time; one
   that is skipped counts at the first instant after the gap.
 
-Ticks are strictly increasing in UTC, whatever the zone does.
+Scheduled times are strictly increasing in UTC, whatever the zone does.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 from cronsim import CronSim, CronSimError
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.texts import same_word, trimmed
+from backwave_django.core.texts import same_word, trim
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
@@ -33,15 +33,15 @@ if TYPE_CHECKING:
 MAX_EXPRESSION_CHARS = 200
 _SECOND = timedelta(seconds=1)
 _DAY = timedelta(days=1)
-#: Where the search for a past tick begins; it goes back by ever longer spans.
+#: Where the search for a past scheduled time begins; it goes back by ever longer spans.
 _NEAR = timedelta(minutes=2)
 #: ``cronsim`` looks 50 years ahead, and the calendar ends with the year 9999.
 LAST_YEAR = 9900
-#: Where no instant matters, ``cronsim`` wants one all the same.
+#: ``cronsim`` requires a start time even where it does not matter.
 _ANY_TIME = datetime(2024, 1, 1)  # noqa: DTZ001 - a wall clock time has no zone
 
 _SHAPE = "use five fields: minute, hour, day of month, month, day of week"
-#: What the zone database holds besides zones: what a machine is set to, and leap seconds.
+#: Entries of the zone database that are not zones: the machine's own setting, and leap seconds.
 _NO_ZONES = re.compile(r"(right|posix)/|localtime$|posixrules$|Factory$")
 _MACROS = {
     "@yearly": "0 0 1 1 *",
@@ -62,7 +62,7 @@ _SHORT_NAME = 3
 
 @dataclass(frozen=True, slots=True)
 class _Field:
-    """What one field of an expression may hold. ``count`` values; a longer step never returns."""
+    """The syntax of one field. It has ``count`` values, so a longer step never repeats."""
 
     name: str
     hint: str
@@ -78,9 +78,9 @@ class _Field:
         short = re.sub("[A-Z]+", lambda word: short_name(word[0], self.names), text)
         if self is _WEEK_DAY:
             short = re.sub(r"\b7-(?!7)", "0-", short)
-        return ",".join(map(self._unwrapped, short.split(",")))
+        return ",".join(map(self._unwrap, short.split(",")))
 
-    def _unwrapped(self, item: str) -> str:
+    def _unwrap(self, item: str) -> str:
         found = re.fullmatch(r"(\w+)-(\w+)(?:/([1-9][0-9]?))?", item)
         if found is None:
             return item
@@ -88,7 +88,7 @@ class _Field:
         known = {text: n for n in values for text in (str(n), f"{n:02}")}
         known |= {name[:_SHORT_NAME]: n for n, name in enumerate(self.names, self.first)}
         begin, end = known.get(found[1], 0), known.get(found[2], self.count)
-        # Months differ in length, so nobody can say where a step past the end of one lands.
+        # Months differ in length, so a step past the end of a month is undefined.
         if begin <= end or (found[3] and self is _MONTH_DAY):
             return item
         if not found[3]:
@@ -98,7 +98,7 @@ class _Field:
         return ",".join(map(str, around[:: int(found[3])]))
 
     def wrong(self, text: str) -> str | None:
-        """Say what is wrong with the field's text, as far as its form shows it."""
+        """Return the syntax error in the field's text, or ``None``."""
         for item in text.split(","):
             if re.fullmatch(self.special, item):
                 continue
@@ -110,7 +110,7 @@ class _Field:
         return None
 
     def refuse(self, text: str) -> str:
-        """Say that the field cannot be, and what it may be."""
+        """Return the message for an invalid text, with the values that are valid."""
         return f"the {self.name} field cannot be {text!r}: {self.hint}"
 
 
@@ -151,31 +151,31 @@ class Cron:
         object.__setattr__(self, "_fixed", not (minute.startswith("*") or hour.startswith("*")))
 
     def next_after(self, instant: datetime) -> datetime | None:
-        """Return the first tick after ``instant``; ``None`` when the next 50 years hold none."""
-        return next(self.ticks_after(instant), None)
+        """Return the first scheduled time after ``instant``; ``None`` if 50 years have none."""
+        return next(self.times_after(instant), None)
 
-    def ticks_after(self, instant: datetime) -> Iterator[datetime]:
-        """Go through the ticks after ``instant``, strictly increasing, in UTC."""
+    def times_after(self, instant: datetime) -> Iterator[datetime]:
+        """Iterate over the scheduled times after ``instant``, strictly increasing, in UTC."""
         if instant.year > LAST_YEAR:
             return iter(())
         return self._fixed_ticks(instant) if self._fixed else self._running_ticks(instant)
 
     def last_by(self, until: datetime, *, since: datetime) -> datetime | None:
-        """Return the last tick after ``since`` and by ``until``, however long ago that was."""
+        """Return the last scheduled time after ``since`` and by ``until``, however long ago."""
         span = _NEAR
         while True:
             start = max(since, until - span)
             found = None
-            for tick in takewhile(until.__ge__, self.ticks_after(start)):
+            for tick in takewhile(until.__ge__, self.times_after(start)):
                 found = tick
             if found is not None or start == since:
                 return found
             span *= 4
 
-    def count(self, *, since: datetime, before: datetime, most: int) -> int:
-        """Return how many ticks lie after ``since`` and before ``before``; at most ``most``."""
-        ticks = takewhile(before.__gt__, self.ticks_after(since))
-        return sum(1 for _ in islice(ticks, most))
+    def count(self, *, since: datetime, before: datetime, maximum: int) -> int:
+        """Count the scheduled times after ``since`` and before ``before``, up to ``maximum``."""
+        ticks = takewhile(before.__gt__, self.times_after(since))
+        return sum(1 for _ in islice(ticks, maximum))
 
     def describe(self) -> str:
         """Return the rule in English words, without its zone."""
@@ -195,14 +195,14 @@ class Cron:
         since: datetime | None = instant
         wall = _wall(instant, self._zone)
         while since is not None:
-            since = yield from self._stretch(since, wall)
+            since = yield from self._ticks_until_change(since, wall)
             if since is not None:
                 wall = _wall(since, self._zone) - _SECOND
 
-    def _stretch(
+    def _ticks_until_change(
         self, since: datetime, wall: datetime
     ) -> Generator[datetime, None, datetime | None]:
-        """Go through ticks from after ``wall`` until clocks are changed; return when they are."""
+        """Yield scheduled times after ``wall`` until the clocks change; return that instant."""
         offset = _offset(since, self._zone)
         for shown in CronSim(self.expression, wall):
             tick = shown.replace(tzinfo=UTC) - offset
@@ -220,7 +220,7 @@ def read_cron(text: str) -> str:
     People also write ``@daily``, ``monday``, ``22-2`` and ``1, 15``. Only the plain form is stored,
     because pumps of every release can read it. Raises ``InvalidOption``.
     """
-    typed = trimmed(text)
+    typed = trim(text)
     words = re.sub(" ?, ?", ",", " ".join(_MACROS.get(typed.lower(), typed).upper().split()))
     fields = words.split()
     if len(fields) == len(_FIELDS):
@@ -240,7 +240,7 @@ def short_name(word: str, names: tuple[str, ...]) -> str:
 
 def read_zone(text: str) -> str:
     """Return the IANA name of a time zone, in any letter case. Raises ``InvalidOption``."""
-    name = same_word(text, ["UTC"]) or trimmed(text)
+    name = same_word(text, ["UTC"]) or trim(text)
     try:
         zone_of(name)
     except InvalidOption:
@@ -284,14 +284,14 @@ def _fields(expression: str) -> list[str]:
     try:
         walk = CronSim(expression, _ANY_TIME)
     except CronSimError as error:
-        raise InvalidOption("cron", expression, _named(str(error), texts)) from None
+        raise InvalidOption("cron", expression, _name_refused_field(str(error), texts)) from None
     if next(walk, None) is None:
         raise InvalidOption("cron", expression, "matches no day of the next 50 years")
     return texts
 
 
-def _named(problem: str, texts: list[str]) -> str:
-    """Say in our words which field ``cronsim`` refused; in its own where we do not know them."""
+def _name_refused_field(problem: str, texts: list[str]) -> str:
+    """Return our message for the field that ``cronsim`` refused, or else its own message."""
     for kind, text in zip(_FIELDS, texts, strict=True):
         if problem == f"Bad {kind.name}":
             return kind.refuse(text)
@@ -304,7 +304,7 @@ def _offset(instant: datetime, zone: tzinfo) -> timedelta:
 
 
 def _wall(instant: datetime, zone: tzinfo) -> datetime:
-    """Return what the zone's clocks show."""
+    """Return the wall clock time in the zone."""
     return instant.astimezone(zone).replace(tzinfo=None)
 
 

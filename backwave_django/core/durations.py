@@ -11,13 +11,13 @@ from math import inf
 from typing import Final, TypeAlias
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.texts import trimmed
+from backwave_django.core.texts import trim
 
-#: What callers may pass; an ``int`` counts as a ``float`` for type checkers.
+#: The types that callers may pass; an ``int`` counts as a ``float`` for type checkers.
 Duration: TypeAlias = timedelta | float | str
 
 ZERO: Final = timedelta(0)
-#: The least of a duration that must take some time.
+#: The minimum for a duration that must not be zero.
 ABOVE_ZERO: Final = timedelta.resolution
 #: Ten years. Longer ones are milliseconds by mistake, or would leave the calendar.
 MAX_DURATION: Final = timedelta(days=3660)
@@ -47,30 +47,32 @@ _SPELLINGS: Final = {
 
 
 def as_duration(
-    value: object, *, option: str, least: timedelta = ZERO, most: timedelta = MAX_DURATION
+    value: object, *, option: str, minimum: timedelta = ZERO, maximum: timedelta = MAX_DURATION
 ) -> timedelta:
     """Return ``value``, a timedelta, a number of seconds or a text, as a timedelta.
 
     Raises ``InvalidOption`` that names ``option`` when ``value`` is none of these, is not finite,
-    or is not from ``least`` to ``most``.
+    or is not from ``minimum`` to ``maximum``.
     """
-    found = _converted(value)
+    found = _convert(value)
     if found is None and isinstance(value, str):
         raise InvalidOption(option, value, _advice(value))
-    if found is None or not least <= found <= most:
-        raise InvalidOption(option, value, f"must be {valid_durations(least=least, most=most)}")
+    if found is None or not minimum <= found <= maximum:
+        raise InvalidOption(
+            option, value, f"must be {valid_durations(minimum=minimum, maximum=maximum)}"
+        )
     return found
 
 
-def as_delay(value: object, *, option: str, least: timedelta = ZERO) -> timedelta:
+def as_delay(value: object, *, option: str, minimum: timedelta = ZERO) -> timedelta:
     """``as_duration`` for the time until a job is due, which a ``timedelta`` may make longer."""
-    most = _MAX_TIMEDELTA if isinstance(value, timedelta) else MAX_DURATION
-    return as_duration(value, option=option, least=least, most=most)
+    maximum = _MAX_TIMEDELTA if isinstance(value, timedelta) else MAX_DURATION
+    return as_duration(value, option=option, minimum=minimum, maximum=maximum)
 
 
 def as_wait(value: object, *, option: str) -> timedelta:
     """``as_delay`` for waits that code computes, such as ``reset_at - now``: one may be over."""
-    found = _converted(value)
+    found = _convert(value)
     return ZERO if found is not None and found < ZERO else as_delay(value, option=option)
 
 
@@ -86,14 +88,14 @@ def unit_of(word: str) -> timedelta | None:
 
 
 def stored_duration(seconds: float) -> timedelta:
-    """Return a stored number of seconds as a duration; what is none, as the nearest that is."""
+    """Return a stored number of seconds as a duration, clamped to the valid range."""
     return timedelta(seconds=min(max(0.0, seconds), MAX_DURATION.total_seconds()))
 
 
-def valid_durations(*, least: timedelta = ZERO, most: timedelta = MAX_DURATION) -> str:
-    """Return what ``as_duration`` accepts, as the end of a sentence."""
-    bounds = f"from {in_words(least)} to" if least != ABOVE_ZERO else "above 0 s, at most"
-    return f"a timedelta or a number of seconds, {bounds} {in_words(most)}"
+def valid_durations(*, minimum: timedelta = ZERO, maximum: timedelta = MAX_DURATION) -> str:
+    """Return the values that ``as_duration`` accepts, as the end of a sentence."""
+    bounds = f"from {in_words(minimum)} to" if minimum != ABOVE_ZERO else "above 0 s, at most"
+    return f"a timedelta or a number of seconds, {bounds} {in_words(maximum)}"
 
 
 def in_words(duration: timedelta) -> str:
@@ -105,12 +107,12 @@ def in_words(duration: timedelta) -> str:
     return f"{duration.total_seconds():,.6f}".rstrip("0").rstrip(".") + " s"
 
 
-def _converted(value: object) -> timedelta | None:
+def _convert(value: object) -> timedelta | None:
     if isinstance(value, timedelta):
         return value
     try:
         if isinstance(value, str):
-            return _parsed(trimmed(value))
+            return _parse(trim(value))
         if isinstance(value, int | float) and not isinstance(value, bool):
             return timedelta(seconds=value)
     except (OverflowError, ValueError):  # ValueError: not a number
@@ -118,7 +120,7 @@ def _converted(value: object) -> timedelta | None:
     return None
 
 
-def _parsed(text: str) -> timedelta | None:
+def _parse(text: str) -> timedelta | None:
     """Return the sum of parts such as ``1h 30m``. Only a number on its own needs no unit."""
     total, start = ZERO, 0
     while found := _PART.match(text, start):

@@ -26,8 +26,7 @@
     ├── UndecodablePayload         (ValueError) stored arguments that cannot be read
     ├── StoreError                 a database error
     │   ├── StoreUnavailable       a retry may help: lost connection, deadlock, lock timeout
-    │   ├── StoreBroken            a retry does not help
-    │   └── TurnFailed             a pump could report outcomes, but not claim jobs
+    │   └── StoreBroken            a retry does not help
     └── AttemptSignal              raised by a job function to decide how its attempt ends
         ├── RetryAfter
         ├── Snooze
@@ -44,8 +43,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from uuid import UUID
-
-    from backwave_django.core.contract import ReportAnswer
 
 
 class BackwaveError(Exception):
@@ -215,15 +212,6 @@ class StoreUnavailable(StoreError):
 
 class StoreBroken(StoreError):
     """A database error that a retry does not fix, such as a missing table."""
-
-
-class TurnFailed(StoreError):
-    """A pump reported outcomes but could not claim jobs. ``fault`` says why."""
-
-    def __init__(self, answer: ReportAnswer, fault: StoreError) -> None:
-        super().__init__(str(fault))
-        self.answer = answer
-        self.fault = fault
 
 
 class JobTimedOut(BaseException):

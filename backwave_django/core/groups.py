@@ -1,4 +1,4 @@
-"""The settings of a worker group, and what else one driver needs to know."""
+"""The settings of a worker group, and the configuration of one driver."""
 
 from __future__ import annotations
 
@@ -10,22 +10,29 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from backwave_django.core.bounds import LARGEST_DERIVED_BATCH, MAX_BATCH, MAX_QUEUE_CHARS
 from backwave_django.core.durations import ABOVE_ZERO, in_words, stored_duration
-from backwave_django.core.kinds import duration, one_of, optional, refusal, text, whole
-from backwave_django.core.limits import Declared
-from backwave_django.core.retention import JobRetention
-from backwave_django.core.retries import Retry, RetryTable
-from backwave_django.core.settings import Derived, Nested, Section, setting
+from backwave_django.core.jobs.retention import JobRetention
+from backwave_django.core.jobs.retries import Retry, RetryTable
+from backwave_django.core.limits.keys import Declared
+from backwave_django.core.settings.fields import Derived, Nested, Section, setting
+from backwave_django.core.settings.validators import (
+    duration,
+    one_of,
+    optional,
+    refusal,
+    text,
+    whole,
+)
 
 if TYPE_CHECKING:
     from uuid import UUID
 
-    from backwave_django.core.jobs import LeasedJob
+    from backwave_django.core.jobs.job import LeasedJob
 
 #: The names of queues in strict order, or the weight of each.
 QueueOrder: TypeAlias = tuple[str, ...] | Mapping[str, int]
 
 SECOND: Final = timedelta(seconds=1)
-_QUEUE: Final = text(most=MAX_QUEUE_CHARS)
+_QUEUE: Final = text(maximum=MAX_QUEUE_CHARS)
 _WEIGHT: Final = whole()
 
 
@@ -43,13 +50,13 @@ def _queues(value: object, name: str) -> QueueOrder:
     return MappingProxyType(dict(zip(names, weights, strict=True)))
 
 
-def _slows_down(group: GroupSettings) -> str:
+def _check_max_poll_interval(group: GroupSettings) -> str:
     if group.max_poll_interval is None or group.max_poll_interval >= group.poll_interval:
         return ""
     return f"POLL_INTERVAL ({in_words(group.poll_interval)}) or more, or None"
 
 
-def _beats_in_time(group: GroupSettings) -> str:
+def _check_heartbeat_interval(group: GroupSettings) -> str:
     if group.heartbeat_interval < group.lease_duration:
         return ""
     return f"a duration below LEASE_DURATION ({in_words(group.lease_duration)})"
@@ -63,7 +70,7 @@ _BATCH: Final = Derived(
 
 @dataclass(frozen=True, kw_only=True)
 class JobDefaults(Section):
-    """What holds for job types that do not say otherwise: of the project, or of one group."""
+    """The defaults for job types, of the project or of one group."""
 
     retry: Retry = setting(
         Nested(Retry),
@@ -72,7 +79,7 @@ class JobDefaults(Section):
         meaning="When failed attempts are tried again, for job types without a `retry=`.",
     )
     timeout: timedelta | None = setting(
-        optional(duration(least=ABOVE_ZERO)),
+        optional(duration(minimum=ABOVE_ZERO)),
         None,
         check="E018",
         meaning="How long an attempt may take, for job types without a `timeout=`.",
@@ -103,46 +110,46 @@ class GroupSettings(JobDefaults):
     )
     pumps: int = setting(whole(), 1, check="E008", meaning="How many pumps each process has.")
     max_claim_batch: int = setting(
-        whole(most=MAX_BATCH),
+        whole(maximum=MAX_BATCH),
         _BATCH,
         check="E009",
         meaning="Most jobs in one claim. A pump never claims more than it has free slots.",
     )
     max_outcome_batch: int = setting(
-        whole(most=MAX_BATCH), _BATCH, check="E010", meaning="Most outcomes in one report."
+        whole(maximum=MAX_BATCH), _BATCH, check="E010", meaning="Most outcomes in one report."
     )
     poll_interval: timedelta = setting(
-        duration(least=ABOVE_ZERO),
+        duration(minimum=ABOVE_ZERO),
         SECOND,
         check="E011",
         meaning="How often an idle pump looks for work, and tries again after a database error.",
     )
     max_poll_interval: timedelta | None = setting(
-        optional(duration(least=ABOVE_ZERO)),
+        optional(duration(minimum=ABOVE_ZERO)),
         None,
         check="E012",
-        rule=_slows_down,
+        rule=_check_max_poll_interval,
         meaning="Lets an idle pump sleep until the next job is due, up to this. If it does not "
         "know when that is, each empty poll doubles the wait.",
     )
     maintenance_interval: timedelta = setting(
-        duration(least=ABOVE_ZERO),
+        duration(minimum=ABOVE_ZERO),
         5 * SECOND,
         check="E013",
         meaning="How often a pump looks for expired leases, passed deadlines and schedules.",
     )
     lease_duration: timedelta = setting(
-        duration(least=SECOND),
+        duration(minimum=SECOND),
         60 * SECOND,
         check="E014",
         meaning="How long a lease lasts without renewal. Jobs of a killed pump wait at most "
         "this long plus `MAINTENANCE_INTERVAL`.",
     )
     heartbeat_interval: timedelta = setting(
-        duration(least=ABOVE_ZERO),
+        duration(minimum=ABOVE_ZERO),
         Derived(lambda group: group.lease_duration / 3, "a third of `LEASE_DURATION`"),
         check="E015",
-        rule=_beats_in_time,
+        rule=_check_heartbeat_interval,
         meaning="How often leases are renewed.",
     )
     shutdown_timeout: timedelta = setting(
@@ -175,7 +182,7 @@ class GroupSettings(JobDefaults):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StopRule:
-    """When a pump ends by itself; all bodies it began are waited for.
+    """The rule for when a pump stops by itself. It waits for all jobs that it started.
 
     ``when_idle``: once nothing is due and nothing runs. ``once``: after one claim.
     ``max_jobs``: after that many attempts were begun.
@@ -191,16 +198,16 @@ class StopRule:
 
 @dataclass(frozen=True, kw_only=True)
 class DriverConfig(GroupSettings):
-    """What one driver needs to know: the settings of its group, and what its process adds.
+    """The configuration of one driver: its group's settings, and values from its process.
 
-    ``declared`` is what code and settings say of limits and windows. ``retries`` and ``timeouts``
-    are those of the job types, by wire name; ``final_timeouts`` names the job types that are not
-    tried again after their timeout, ``own_process`` those whose attempts get a process each, and
-    ``on_loop`` those whose functions are async.
-    ``mints`` maps the wire names of the job types that this pump mints jobs of schedules for to the
-    newest payload version of each; ``None``: it mints none. ``purges`` is false where everything is
-    kept for ever. ``news_interval`` is how often the pump exchanges news of jobs that have been
-    running for that long; ``None``: only when it renews their leases.
+    ``declared`` has the limits and windows from code and settings. ``retries`` and ``timeouts`` are
+    those of the job types, by wire name; ``final_timeouts`` names the job types that are not tried
+    again after their timeout, ``own_process`` those whose attempts get a process each, and
+    ``on_loop`` those whose functions are async. ``job_versions`` maps the wire names of the job
+    types whose scheduled runs this pump enqueues to the newest payload version of each; ``None``:
+    it enqueues none. ``purges`` is false where everything is kept forever. ``news_interval`` is how
+    often the pump exchanges progress and cancellations of jobs that have been running for that
+    long; ``None``: only when it renews their leases.
     """
 
     pump_id: UUID
@@ -210,13 +217,13 @@ class DriverConfig(GroupSettings):
     final_timeouts: frozenset[str] = frozenset()
     own_process: frozenset[str] = frozenset()
     on_loop: frozenset[str] = frozenset()
-    mints: Mapping[str, int] | None = None
+    job_versions: Mapping[str, int] | None = None
     purges: bool = True
     news_interval: timedelta | None = None
     stop: StopRule = field(default_factory=StopRule)
 
     def timeout_of(self, job: LeasedJob) -> timedelta | None:
-        """Return how long the attempt may take, as the job says, else its type, else the group."""
+        """Return the attempt's timeout: that of the job, its type or the group, in this order."""
         if job.own_timeout_seconds is not None:
             return stored_duration(job.own_timeout_seconds)
         return self.timeouts.get(job.wire_name, self.timeout)

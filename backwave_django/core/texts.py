@@ -1,4 +1,4 @@
-"""Texts on their way in and out: what people type, what databases keep, what terminals show.
+"""Texts and JSON values on their way in and out: as typed, as stored, as shown.
 
 PostgreSQL refuses a NUL, and half of a surrogate pair is no text in any encoding.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -18,14 +18,14 @@ _REFUSED: Final = re.compile("[\0\ud800-\udfff]")
 _CONTROLS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
 
-def trimmed(text: str) -> str:
+def trim(text: str) -> str:
     """Return ``text`` without the blanks, line ends and invisible marks that copying adds."""
     return text.strip().strip("\ufeff\u200b").strip()
 
 
 def same_word(text: str, words: Iterable[str]) -> str | None:
     """Return the only one of ``words`` that ``text`` is, apart from blanks and letter case."""
-    known, word = set(words), trimmed(text)
+    known, word = set(words), trim(text)
     if word in known:
         return word
     alike = [each for each in known if each.lower() == word.lower()]
@@ -50,7 +50,7 @@ def shell_word(text: str) -> str:
 
 
 def flaw(text: str) -> str | None:
-    """Return what databases refuse in ``text`` first, and where it is, or ``None``."""
+    """Return the first character in ``text`` that databases refuse, with its index, or ``None``."""
     if text.isascii() and _NUL not in text:
         return None  # nearly every text, and this is all it costs
     found = _REFUSED.search(text)
@@ -61,10 +61,20 @@ def flaw(text: str) -> str | None:
 
 
 def is_storable(text: str) -> bool:
-    """Tell whether every database keeps ``text``."""
+    """Return whether every database keeps ``text``."""
     return flaw(text) is None
 
 
-def cleaned(text: str) -> str:
-    r"""Return ``text`` with what databases refuse spelled out, as ``\x00`` and ``\udcff``."""
+def make_storable(text: str) -> str:
+    r"""Escape the characters in ``text`` that databases refuse, as ``\x00`` and ``\udcff``."""
     return _REFUSED.sub(lambda found: ascii(found[0])[1:-1], text)
+
+
+def object_in(value: object) -> dict[str, Any]:
+    """Return ``value`` if it is a JSON object, otherwise an empty one."""
+    return value if isinstance(value, dict) else {}
+
+
+def names_in(value: object) -> list[str]:
+    """Return the texts in ``value`` if it is a JSON list, otherwise none."""
+    return [each for each in value if isinstance(each, str)] if isinstance(value, list) else []

@@ -1,0 +1,1 @@
+"""The API that declares, enqueues and follows jobs. Start with ``declare.decorators``."""

@@ -1,6 +1,7 @@
 """Ids of jobs, leases and pumps: UUID version 7, so that rows arrive in index order.
 
-The one place beside the pumps' clock that reads the wall clock, and the one that draws entropy.
+Apart from the pumps' clock, only this module reads the wall clock. It is also the only one that
+uses entropy.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.texts import trimmed
+from backwave_django.core.texts import trim
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,7 +40,7 @@ class IdSource:
         self.reseed()
 
     def reseed(self) -> None:
-        """Forget what a parent process also knows: the lock's state and unused entropy."""
+        """Reset the state inherited from a parent process: the lock and the unused entropy."""
         self._lock = threading.Lock()
         self._pool = b""
         self._used = 0
@@ -76,7 +77,7 @@ def as_id(value: object) -> UUID | None:
     if isinstance(value, UUID):
         return value
     try:
-        return UUID(trimmed(value)) if isinstance(value, str) else None
+        return UUID(trim(value)) if isinstance(value, str) else None
     except ValueError:
         return None
 

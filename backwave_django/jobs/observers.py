@@ -20,20 +20,19 @@ from typing import (
 )
 
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
-from backwave_django.core.observing import OutcomeEvent
-from backwave_django.core.shapes import object_in
-from backwave_django.core.states import TERMINAL, JobState
-from backwave_django.core.texts import cleaned
-from backwave_django.core.workflows import TRIAL_TYPE
-from backwave_django.jobs.decorators import job
-from backwave_django.jobs.job_type import JobType
-from backwave_django.jobs.names import is_task
-from backwave_django.jobs.registry import registry
-from backwave_django.jobs.tasks import as_job
+from backwave_django.core.jobs.observers import OutcomeEvent
+from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.core.jobs.workflows import TRIAL_TYPE
+from backwave_django.core.texts import make_storable, object_in
+from backwave_django.jobs.declare.decorators import job
+from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.tasks.adapter import as_job
+from backwave_django.jobs.validators import is_task
 
 if TYPE_CHECKING:
-    from backwave_django.core.jobs import NewJob
-    from backwave_django.core.observing import Ended
+    from backwave_django.core.jobs.job import NewJob
+    from backwave_django.core.jobs.observers import Ended
     from backwave_django.jobs.framework import Task
 
     Observed: TypeAlias = str | JobType[..., Any] | Task[..., Any]
@@ -41,13 +40,13 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-#: The tag that a job of an observer has: the id of the job that it is about. Also where another
-#: process does not know the observer, it tells that this job's own end is nobody's business.
+#: The tag on an observer's job, which holds the ID of the observed job. It also shows a process
+#: that does not know the observer that this job's own end must not be observed.
 MARK: Final = "backwave.observes"
 _MESSAGE_CHARS: Final = 1_000
 
 
-class Declared(NamedTuple):
+class DeclaredObserver(NamedTuple):
     """One declaration: which ends of which job types a job type observes."""
 
     states: frozenset[JobState]
@@ -55,19 +54,19 @@ class Declared(NamedTuple):
     job_type: JobType[..., Any]
 
 
-class Observers:
+class ObserverRegistry:
     """Every observer that this process's code declares. Safe to use from any thread.
 
-    What ``core.observing.Observers`` asks for.
+    Implements ``core.jobs.observers.Observers``.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._declared: tuple[Declared, ...] = ()
+        self._declared: tuple[DeclaredObserver, ...] = ()
         self._states: frozenset[JobState] = frozenset()
         self._matching: dict[tuple[str, JobState], tuple[JobType[..., Any], ...]] = {}
 
-    def add(self, declared: Declared) -> None:
+    def add(self, declared: DeclaredObserver) -> None:
         """Register a declaration. A module that is loaded again replaces its earlier ones."""
         with self._lock:
             kept = [other for other in self._declared if not _replaces(declared, other)]
@@ -77,7 +76,7 @@ class Observers:
 
     @property
     def states(self) -> frozenset[JobState]:
-        """The terminal states that anybody wants to know of."""
+        """The terminal states that have at least one observer."""
         return self._states
 
     def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
@@ -102,7 +101,7 @@ class Observers:
         return found
 
     def _match(self, wire_name: str, state: JobState) -> tuple[JobType[..., Any], ...]:
-        """Return each observer once, by the name that the job has in storage and its type's own."""
+        """Return each matching observer once, by the job's stored name and its type's name."""
         known = registry.find(wire_name)
         names = {wire_name} if known is None else {wire_name, known.wire_name}
         declared = self._declared
@@ -117,11 +116,11 @@ class Observers:
         return tuple(dict.fromkeys(wanting))
 
 
-observers: Final = Observers()
+observers: Final = ObserverRegistry()
 
 
 class Declare(Protocol):
-    """``@backwave.on_outcome(...)``, waiting for a job type or for a body."""
+    """The decorator that ``@backwave.on_outcome(...)`` returns, for a job type or function."""
 
     @overload
     def __call__(self, observer: JobType[P, R], /) -> JobType[P, R]: ...
@@ -151,7 +150,7 @@ def on_outcome(
         found = as_job(observer)
         job_type = found if isinstance(found, JobType) else job(found)
         _check(job_type)
-        observers.add(Declared(wanted, patterns, job_type))
+        observers.add(DeclaredObserver(wanted, patterns, job_type))
         return observer if is_task(observer) else job_type
 
     return declare
@@ -202,8 +201,8 @@ def _check(job_type: JobType[..., Any]) -> None:
         )
 
 
-def _replaces(new: Declared, old: Declared) -> bool:
-    """Tell whether a module was loaded again: the same code under another object."""
+def _replaces(new: DeclaredObserver, old: DeclaredObserver) -> bool:
+    """Return whether a module was loaded again: the same code under another object."""
     return new.job_type is not old.job_type and new.job_type.label == old.job_type.label
 
 
@@ -217,14 +216,14 @@ def _event(ended: Ended, tags: dict[str, object]) -> OutcomeEvent:
         attempt=ended.attempt,
         run=ended.run,
         finished_at=ended.finished_at,
-        error_class=_beginning(ended.error_class),
-        message=_beginning(ended.message),
+        error_class=_truncate(ended.error_class),
+        message=_truncate(ended.message),
         tags=tags,
     )
 
 
 def _with_tags(own: str, tags: dict[str, object]) -> str:
-    """Add the tags of the job that ended, so that whoever looks for one job finds both.
+    """Add the tags of the job that ended, so that a search by tag finds both jobs.
 
     An event repeats what its job was about: a deletion by tag must not miss it. Together, they may
     be larger than what one job may declare.
@@ -232,5 +231,5 @@ def _with_tags(own: str, tags: dict[str, object]) -> str:
     return json.dumps({**tags, **json.loads(own)}, ensure_ascii=False, separators=(",", ":"))
 
 
-def _beginning(text: str | None) -> str | None:
-    return None if text is None else cleaned(text)[:_MESSAGE_CHARS]
+def _truncate(text: str | None) -> str | None:
+    return None if text is None else make_storable(text)[:_MESSAGE_CHARS]

@@ -1,4 +1,4 @@
-"""What jobs ask of the rooms above them, as interfaces that the app's configuration wires.
+"""The interfaces that ``jobs`` needs from higher layers. The app's configuration wires them.
 
 So decorating and enqueueing import neither models nor store.
 """
@@ -11,22 +11,22 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from django.core.exceptions import AppRegistryNotReady
 
 from backwave_django.core.errors import UndecodablePayload
-from backwave_django.jobs.payload import UNNAMED, decode_call
+from backwave_django.jobs.payload.codec import UNNAMED, decode_call
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.contract import ActionAnswer, Actor, WorkflowAnswer
-    from backwave_django.core.jobs import Enqueued, NewJob
-    from backwave_django.core.outcomes import Failure, OutcomeKind
-    from backwave_django.core.states import Cause, JobState
-    from backwave_django.core.workflows import NewWorkflow, RetryScope
+    from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
+    from backwave_django.core.jobs.job import Enqueued, NewJob
+    from backwave_django.core.jobs.outcomes import Failure, OutcomeKind
+    from backwave_django.core.jobs.states import Cause, JobState
+    from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
 
 
 class Intake(Protocol):
-    """Where new jobs go."""
+    """Inserts new jobs."""
 
     def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Insert ``jobs`` on the jobs' database, in the transaction that is open there."""
@@ -38,7 +38,7 @@ class Intake(Protocol):
 
 
 class JobProgress(NamedTuple):
-    """How far a running job says it is. ``total`` is ``None`` if it does not know."""
+    """The progress that a running job reported. ``total`` is ``None`` if it is unknown."""
 
     done: int
     total: int | None
@@ -78,7 +78,7 @@ class Reason(NamedTuple):
 
 
 class PastAttempt(NamedTuple):
-    """How one attempt ended. ``failure`` is what was raised, if anything was."""
+    """How one attempt ended. ``failure`` is the exception, if there was one."""
 
     kind: OutcomeKind
     pump_id: UUID | None
@@ -114,7 +114,7 @@ class JobHistory:
 
 
 class JobAccess(Protocol):
-    """Where one job is looked up and acted upon."""
+    """Reads and cancels single jobs."""
 
     def read(self, job_id: UUID) -> JobRecord | None:
         """Return the job as it stands, or ``None`` when there is none."""
@@ -129,12 +129,12 @@ class JobAccess(Protocol):
         ...
 
     def cancel(self, job_id: UUID, *, actor: Actor) -> ActionAnswer:
-        """Cancel the job, or ask its body to stop. Audited."""
+        """Cancel the job, or ask its job function to stop. Audited."""
         ...
 
 
 class Ancestors(Protocol):
-    """Where a body looks up the jobs that its own waited for."""
+    """Looks up the ancestors of a running job."""
 
     def parents(self, job_id: UUID) -> tuple[JobRecord, ...]:
         """Return the jobs that this one waited for, in the order in which it named them."""
@@ -165,22 +165,22 @@ class WorkflowRecord:
 
 
 class Flows(Protocol):
-    """Where one workflow is looked up and acted upon. Actions are audited."""
+    """Reads and changes single workflows. Actions are audited."""
 
     def read(self, workflow_id: UUID) -> WorkflowRecord | None:
         """Return the workflow as it stands, or ``None`` when there is none."""
         ...
 
     def cancel(self, workflow_id: UUID, *, actor: Actor) -> WorkflowAnswer:
-        """Cancel what is left of it."""
+        """Cancel the workflow's unfinished jobs."""
         ...
 
     def retry(self, workflow_id: UUID, *, scope: RetryScope, actor: Actor) -> WorkflowAnswer:
-        """Bring failed members back in place."""
+        """Requeue the workflow's failed jobs in place."""
         ...
 
     def restart(self, workflow_id: UUID, *, actor: Actor) -> WorkflowAnswer:
-        """Insert it all once more, under new ids."""
+        """Insert a copy of the workflow, with new IDs."""
         ...
 
 
@@ -188,7 +188,7 @@ class Flows(Protocol):
 class Ports:
     """One complete wiring. ``now`` is the clock that ``delay`` and ``deadline`` count from.
 
-    ``advance`` is a harness's. It runs jobs over virtual time, until a condition is true.
+    Only a harness sets ``advance``. It runs jobs over virtual time, until a condition is true.
     """
 
     intake: Intake
@@ -199,25 +199,25 @@ class Ports:
     advance: Callable[[timedelta, Callable[[], bool]], object] | None = None
 
 
-class _Socket:
+class _Wiring:
     """Holds the wiring of this process."""
 
     def __init__(self) -> None:
         self.ports: Ports | None = None
 
 
-_socket: Final = _Socket()
+_wiring: Final = _Wiring()
 
 
 def wire(ports: Ports | None) -> Ports | None:
-    """Put ``ports`` in place and return what was there, for who wants to put it back."""
-    previous, _socket.ports = _socket.ports, ports
+    """Install ``ports`` and return the previous ones, so that the caller can restore them."""
+    previous, _wiring.ports = _wiring.ports, ports
     return previous
 
 
-def wired() -> Ports:
-    """Return the wiring. Raises ``AppRegistryNotReady`` before ``django.setup()`` is through."""
-    ports = _socket.ports
+def get_ports() -> Ports:
+    """Return the wiring. Raises ``AppRegistryNotReady`` before ``django.setup()`` has finished."""
+    ports = _wiring.ports
     if ports is None:
         raise AppRegistryNotReady(
             "jobs can be enqueued once django.setup() has run with 'backwave_django' in "

@@ -13,13 +13,13 @@ from backwave_django.core.bounds import MAX_SCHEDULE_CHARS
 from backwave_django.core.cron import read_cron, read_zone
 from backwave_django.core.durations import as_duration
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
-from backwave_django.core.schedules import CatchUp, ScheduleSpec
-from backwave_django.core.timetables import Rule
-from backwave_django.jobs.job_type import JobType
-from backwave_django.jobs.names import check_key
-from backwave_django.jobs.registry import registry
-from backwave_django.jobs.signatures import Signature
-from backwave_django.jobs.tasks import as_job
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
+from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.signatures import Signature
+from backwave_django.jobs.tasks.adapter import as_job
+from backwave_django.jobs.validators import check_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,7 +34,7 @@ _RULE_HINT: Final = 'pass a cron expression, "0 2 * * *", or every=timedelta(...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Declared:
+class DeclaredSchedule:
     """One declared schedule. Default names and the default time zone are added later."""
 
     name: str | None
@@ -62,9 +62,9 @@ class Schedules:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._declared: list[Declared] = []
+        self._declared: list[DeclaredSchedule] = []
 
-    def add(self, declared: Declared) -> None:
+    def add(self, declared: DeclaredSchedule) -> None:
         """Register a schedule. If a module is loaded again, its schedules replace the old ones."""
         with self._lock:
             self._declared = [other for other in self._declared if not _replaces(declared, other)]
@@ -74,7 +74,7 @@ class Schedules:
         """Return the schedules to store, sorted by name. Call this when Django is ready.
 
         Raises ``InvalidDeclaration`` if two schedules have the same name, and the exceptions of
-        ``Declared.spec``.
+        ``DeclaredSchedule.spec``.
         """
         with self._lock:
             declared = tuple(self._declared)
@@ -119,7 +119,7 @@ def schedule(
     Raises ``InvalidOption``.
     """
     rule = _rule(cron, every, timezone)
-    checked = _checked(name, catch_up)
+    checked = _validate_schedule(name, catch_up)
 
     def declare(scheduled: JobOrTask) -> JobOrTask:
         job_type = as_job(scheduled)
@@ -128,7 +128,7 @@ def schedule(
                 "@backwave.schedule goes above @backwave.job or @task: it schedules a job type"
             )
         schedules.add(
-            Declared(
+            DeclaredSchedule(
                 name=checked[0],
                 rule=rule,
                 timezone=timezone,
@@ -159,11 +159,11 @@ def add_schedule(
     the job was given, only ``queue``, ``priority``, ``tags`` and ``about`` apply. The other
     arguments are those of ``schedule``. Raises ``InvalidOption``.
     """
-    checked = _checked(name, catch_up)
+    checked = _validate_schedule(name, catch_up)
     call = job if isinstance(job, Signature) else Signature(as_job(job).options(), (), {})
     call.check_schedulable()
     schedules.add(
-        Declared(
+        DeclaredSchedule(
             name=checked[0],
             rule=_rule(cron, every, timezone),
             timezone=timezone,
@@ -174,7 +174,7 @@ def add_schedule(
     )
 
 
-def spec_for_person(
+def spec_for_user(
     *,
     name: str,
     wire_name: str,
@@ -187,13 +187,13 @@ def spec_for_person(
     catch_up: str = CatchUp.SKIP,
     no_overlap: bool = False,
 ) -> ScheduleSpec:
-    """Return the schedule that somebody creates in the admin.
+    """Return the schedule that an operator creates in the admin.
 
     ``arguments`` is a list, or a dictionary of arguments by name. If ``queue`` or ``priority`` is
     ``None``, that of the job type applies. Raises ``UnknownJobType`` if the job type does not exist
     or is not ``schedulable``, ``WrongArguments`` and ``InvalidOption``.
     """
-    job_type = registry.open_to_people(wire_name)
+    job_type = registry.get_schedulable(wire_name)
     args, kwargs = _call(arguments)
     return spec_of(
         Signature(job_type.options(queue=queue, priority=priority), args, kwargs),
@@ -218,7 +218,7 @@ def spec_of(
 ) -> ScheduleSpec:
     """Return the schedule of a call. Raises ``WrongArguments`` and ``InvalidOption``."""
     rule = _rule(cron, every, timezone)
-    checked = _checked(name, catch_up)
+    checked = _validate_schedule(name, catch_up)
     return call.schedule_spec(checked[0], rule=rule, catch_up=checked[1], no_overlap=no_overlap)
 
 
@@ -253,7 +253,7 @@ def _rule(cron: object, every: object, timezone: str | None) -> Rule:
     return rule
 
 
-def _checked(name: object, catch_up: object) -> tuple[str | None, CatchUp]:
+def _validate_schedule(name: object, catch_up: object) -> tuple[str | None, CatchUp]:
     if name is not None:
         check_key("name", name, cap=MAX_SCHEDULE_CHARS)
     if catch_up not in tuple(CatchUp):
@@ -261,8 +261,8 @@ def _checked(name: object, catch_up: object) -> tuple[str | None, CatchUp]:
     return (None if name is None else str(name)), CatchUp(str(catch_up))
 
 
-def _replaces(new: Declared, old: Declared) -> bool:
-    """Tell whether a module was loaded again: the same code under another object."""
+def _replaces(new: DeclaredSchedule, old: DeclaredSchedule) -> bool:
+    """Return whether a module was loaded again: the same code under another object."""
     return (
         new.name == old.name
         and new.call.caller.job_type is not old.call.caller.job_type

@@ -9,15 +9,15 @@ from typing import Final, TypeAlias
 
 from backwave_django.core.bounds import MAX_TAGS_BYTES
 from backwave_django.core.errors import InvalidOption, PayloadTooLarge
-from backwave_django.jobs.payload import encode
+from backwave_django.jobs.payload.codec import encode
 
 TagValue: TypeAlias = str | int | float | bool
 
 NO_TAGS: Final = "{}"
 
 
-def checked_tags(tags: object) -> dict[str, TagValue]:
-    """Return ``tags`` as a dict of its own. Raises ``InvalidOption`` for what tags cannot be."""
+def validate_tags(tags: object) -> dict[str, TagValue]:
+    """Return a copy of ``tags`` as a dict. Raises ``InvalidOption`` for invalid tags."""
     if not isinstance(tags, Mapping):
         raise InvalidOption(
             "tags", tags, 'must be a dict of names and values, such as {"tenant": "acme"}'
@@ -38,9 +38,9 @@ def encode_tags(tags: Mapping[str, TagValue]) -> str:
     Raises ``UnserializableValue`` for text that no database stores, ``PayloadTooLarge`` for
     tags over ``MAX_TAGS_BYTES`` together.
     """
-    least = sum(len(each) for pair in tags.items() for each in pair if isinstance(each, str))
-    if least > MAX_TAGS_BYTES:
-        raise PayloadTooLarge("tags", least, MAX_TAGS_BYTES)
+    minimum = sum(len(each) for pair in tags.items() for each in pair if isinstance(each, str))
+    if minimum > MAX_TAGS_BYTES:
+        raise PayloadTooLarge("tags", minimum, MAX_TAGS_BYTES)
     encode(dict(tags), where="tags")
     text = json.dumps(tags, ensure_ascii=False, separators=(",", ":"))
     size = len(text.encode())

@@ -11,13 +11,13 @@ from django.db import connections
 from django.utils import timezone
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.jobs.documents import read_json
-from backwave_django.jobs.registry import registry
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.signatures import Signature
+from backwave_django.jobs.payload.documents import read_json
 from backwave_django.jobs.schedules import spec_of
-from backwave_django.jobs.signatures import Signature
 
 if TYPE_CHECKING:
-    from backwave_django.core.schedules import ScheduleSpec
+    from backwave_django.core.schedules.schedule import ScheduleSpec
 
 TABLE: Final = "django_celery_beat_periodictask"
 #: Celery's own clean-up of results is left out: pumps purge old jobs without a schedule.
@@ -43,7 +43,7 @@ _IGNORED: Final = (
 
 @dataclass(frozen=True, slots=True)
 class BeatSchedule:
-    """One row of beat's, by the names of its columns."""
+    """One row of beat's table, by column name."""
 
     row: dict[str, Any]
 
@@ -59,11 +59,11 @@ class BeatSchedule:
 
     @property
     def ignored(self) -> tuple[str, ...]:
-        """The columns that are set, and that schedules of ours do not have."""
+        """The columns that are set, but that Backwave's schedules do not have."""
         return tuple(name for name in _IGNORED if self.row[name] not in {None, "", "{}"})
 
     def spec(self, *, now: datetime) -> ScheduleSpec:
-        """Return the same schedule as ours. Raises ``UsageError`` if there is none."""
+        """Return the equivalent Backwave schedule. Raises ``UsageError`` if there is none."""
         if self.row["one_off"]:
             raise InvalidOption("schedule", "one-off", "enqueue the job with options(due_at=...)")
         self._check_dates(now)
@@ -80,7 +80,7 @@ class BeatSchedule:
 
     def _check_dates(self, now: datetime) -> None:
         """Refuse a row that runs only for a time, because our schedules have no start or end."""
-        start, end = (_aware(self.row[name]) for name in ("start_time", "expires"))
+        start, end = (_make_aware(self.row[name]) for name in ("start_time", "expires"))
         if end is not None:
             hint = "it has ended" if end <= now else "schedules have no end: clear it in beat first"
             raise InvalidOption("expires", end.isoformat(), hint)
@@ -103,15 +103,15 @@ class BeatSchedule:
         return {"cron": cron, "timezone": row["timezone"]}
 
 
-def _aware(at: datetime | None) -> datetime | None:
-    """SQLite has no time zones: Django stores UTC there, or local time without ``USE_TZ``."""
+def _make_aware(at: datetime | None) -> datetime | None:
+    """Make a time aware. On SQLite, Django stores UTC, or local time without ``USE_TZ``."""
     if at is None or timezone.is_aware(at):
         return at
     return timezone.make_aware(at, UTC if settings.USE_TZ else None)
 
 
 def read_schedules(*, using: str) -> list[BeatSchedule] | None:
-    """Return beat's schedules by name; ``None`` if the database has no tables of beat's."""
+    """Return beat's schedules by name; ``None`` if the database has none of beat's tables."""
     with connections[using].cursor() as cursor:
         if TABLE not in connections[using].introspection.table_names(cursor):
             return None

@@ -1,4 +1,4 @@
-"""What the commands share that read the job manifest."""
+"""Reading and printing the job manifest, for the commands that use it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from django.core.management.base import CommandError
 
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.jobs import manifest
+from backwave_django.jobs.declare import manifest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -15,12 +15,12 @@ if TYPE_CHECKING:
 
     from django.core.management.base import BaseCommand
 
-    from backwave_django.jobs.manifest import Change, Entry
+    from backwave_django.jobs.declare.manifest import Change, Entry
 
 FILE: Final = "backwave_manifest.json"
 
 
-def committed(path: Path) -> dict[str, Entry] | None:
+def read_manifest(path: Path) -> dict[str, Entry] | None:
     """Return the manifest in a file, or ``None`` if there is no such file."""
     try:
         data = path.read_bytes()
@@ -34,7 +34,7 @@ def committed(path: Path) -> dict[str, Entry] | None:
         raise CommandError(f"{path}: {error}") from error
 
 
-def tell_changes(command: BaseCommand, changes: Sequence[Change]) -> None:
+def print_changes(command: BaseCommand, changes: Sequence[Change]) -> None:
     """Print each change, and mark those that break waiting jobs."""
     for change in changes:
         style = command.style.ERROR if change.breaks else command.style.NOTICE

@@ -20,7 +20,7 @@ _ERASE_LINE: Final = "\r\x1b[K"
 
 
 class LongWork:
-    """While it is entered, a signal lets the current batch finish, so that its count is exact.
+    """A context in which a signal lets the current batch finish, so that its count is exact.
 
     A second signal has its usual effect. Raises ``CommandError`` at the end if a signal came.
     """
@@ -34,8 +34,8 @@ class LongWork:
     def __enter__(self) -> Self:
         if threading.current_thread() is threading.main_thread():
             # A shell that starts a command in the background makes it ignore SIGINT.
-            heard = [each for each in _SIGNALS if signal.getsignal(each) != signal.SIG_IGN]
-            self._handlers = {each: signal.signal(each, self._interrupt) for each in heard}
+            handled = [each for each in _SIGNALS if signal.getsignal(each) != signal.SIG_IGN]
+            self._handlers = {each: signal.signal(each, self._interrupt) for each in handled}
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -45,7 +45,7 @@ class LongWork:
             raise CommandError(text, returncode=128 + self._signal)
 
     def until_interrupted(self, items: Iterable[T]) -> Iterator[T]:
-        """Yield the items, but ask for none after a signal."""
+        """Yield the items, but fetch no more after a signal."""
         rest = iter(items)
         with suppress(StopIteration):
             while not self._signal:

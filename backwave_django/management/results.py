@@ -1,4 +1,4 @@
-"""What an action did to jobs, in sentences."""
+"""Running an action on jobs from a command, and printing its results."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from django.core.management.base import CommandError
 
 from backwave_django import operations
 from backwave_django.core import bounds
-from backwave_django.core.contract import ActionResult
+from backwave_django.core.actions import ActionResult
 from backwave_django.management.progress import LongWork
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from django.core.management.base import BaseCommand
 
-    from backwave_django.core.contract import ActionAnswer
+    from backwave_django.core.actions import ActionAnswer
 
 _DONE: Final = {"requeue": "Requeued {}.", "cancel": "Cancelled {}.", "delete": "Deleted {}."}
 _OTHERS: Final = {
@@ -30,7 +30,7 @@ _OTHERS: Final = {
 }
 
 
-def counted(number: int, noun: str = "job") -> str:
+def format_job_count(number: int, noun: str = "job") -> str:
     """Return ``1 job`` or ``2,000 jobs``."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
@@ -55,12 +55,14 @@ def act_and_report(
                 if "chosen" not in options:
                     lines.append(_sentence(action, answer.result, f"job {answer.job_id}", answer))
                 if not counts.total() % bounds.MAX_BATCH:
-                    work.show(f"{counted(counts.total())} so far")
+                    work.show(f"{format_job_count(counts.total())} so far")
         finally:
             work.show("")
-            lines = lines or [_sentence(action, each, counted(n)) for each, n in counts.items()]
+            lines = lines or [
+                _sentence(action, each, format_job_count(n)) for each, n in counts.items()
+            ]
             for result, number in operations.tally(dependents.values()).items():
-                lines.append(_sentence(action, result, counted(number, "dependent job")))
+                lines.append(_sentence(action, result, format_job_count(number, "dependent job")))
             for line in lines:
                 command.stdout.write(line)
     return counts
@@ -71,7 +73,9 @@ def check_changed(counts: Counter[ActionResult]) -> None:
     unchanged = sum(number for result, number in counts.items() if not result.changed)
     if unchanged:
         verb = "was" if unchanged == 1 else "were"
-        raise CommandError(f"{unchanged:,} of {counted(counts.total())} {verb} not changed.")
+        raise CommandError(
+            f"{unchanged:,} of {format_job_count(counts.total())} {verb} not changed."
+        )
     if not counts:
         raise CommandError("No job matches.")
 

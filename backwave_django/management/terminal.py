@@ -1,4 +1,4 @@
-"""What commands print: stored texts can neither move the cursor nor forge a line."""
+"""Escaping of command output, so that stored texts can neither move the cursor nor forge a line."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The audit of what people asked for."""
+"""The operator log."""
 
 from __future__ import annotations
 

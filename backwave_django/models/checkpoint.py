@@ -1,4 +1,4 @@
-"""What jobs save to continue later."""
+"""The values that jobs save to continue later."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Labels that people read for the words that tables hold.
+"""Labels for the values that tables store.
 
-Plain strings, not enum members: Django writes what it is given into migrations, and a migration
-must not depend on names of ours.
+The values are plain strings, not enum members, because Django copies them into migrations, and a
+migration must not depend on Backwave's names.
 """
 
 from __future__ import annotations

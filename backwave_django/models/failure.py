@@ -1,4 +1,4 @@
-"""What is remembered of the ways in which jobs fail, longer than the jobs themselves are kept."""
+"""Groups of similar failures, which are kept longer than their jobs."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from django.utils.translation import gettext_lazy as _
 class FailureGroup(models.Model):
     """The jobs of one type whose last attempt failed in the same way.
 
-    The jobs are those with the same ``wire_name`` and ``fingerprint``. This row has what they do
-    not tell: when the first one failed like this, whether it stopped and came back, and who knows
-    about it. ``last_at`` is up to a minute behind. ``error_class`` is empty if nothing was raised.
+    The jobs are those with the same ``wire_name`` and ``fingerprint``. This row adds when the first
+    one failed like this, whether the failure stopped and came back, and who acknowledged it.
+    ``last_at`` is up to a minute behind. ``error_class`` is empty if nothing was raised.
     """
 
     id = models.BigAutoField(primary_key=True)

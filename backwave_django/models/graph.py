@@ -1,4 +1,4 @@
-"""Edges between jobs, the queue of parents whose edges wait, and named graphs."""
+"""Dependencies between jobs, the queue of parents whose edges wait for a sweep, and workflows."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from backwave_django.models.shapes import ObjectField
 class Dependency(models.Model):
     """``child`` waits until ``parent`` is terminal; a settled edge waits no more.
 
-    The edges of a deleted parent stay: they tell the next sweep who waits for it in vain.
+    The edges of a deleted parent stay, so that the next sweep finds the children that wait for it.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -1,4 +1,4 @@
-"""The wide row of a job. Heartbeats never touch it; a lease does that."""
+"""The wide row of a job. Heartbeats update the lease instead, and never touch it."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from backwave_django.models.shapes import ObjectField
 
 
 class Job(models.Model):
-    """One piece of work and where it stands.
+    """One piece of work and its state.
 
     ``priority`` is stored inverted (-100 is most urgent), so that one ascending index serves the
     claim order. ``unique_live`` repeats ``unique_key`` while the job is not terminal: a nullable
     unique column keeps live keys unique on every database. ``payload`` and ``output`` are JSON
     texts of the payload codec. ``fingerprint`` and ``failed_at`` say how and when the last attempt
     failed; NULL: it did not. ``lost`` and ``crashed`` count deaths of its process in a row. The
-    ``own_...`` columns hold for one job and go before what its type and the group say; NULL: not
+    ``own_...`` columns apply to one job and override the options of its type and group; NULL: not
     set. Jobs without a ``share`` have the empty one; those with one always have a ``limit_key``.
-    ``about`` names what the job is about, as ``jobs.about`` writes it. ``progress`` is the last
+    ``about`` names the job's subject, as ``jobs.enqueue.about`` writes it. ``progress`` is the last
     one of the last attempt; the lease has that of a running attempt.
     """
 
@@ -167,7 +167,8 @@ class Job(models.Model):
                 fields=["about", "terminal_at", "id"],
                 condition=Q(about__isnull=False),
             ),
-            # Few jobs fail, and only they are in here. With the state, it answers by itself.
+            # Only failing jobs are in this index, and they are few. With the state, it covers the
+            # query.
             models.Index(
                 name="backwave_job_failing",
                 fields=["wire_name", "fingerprint", "failed_at", "state"],

@@ -1,4 +1,4 @@
-"""The fence: one narrow row while a job is leased."""
+"""Leases: one narrow row for each running job, which fences its writes."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from django.utils.translation import gettext_lazy as _
 class Lease(models.Model):
     """A pump's time-bounded claim on one job for one attempt.
 
-    Deleted by exactly one of report, recover, expire and dispose. ``retry`` holds the numbers
-    that govern the attempt, so that any node can dispose of it. No foreign key constraint: its
-    trigger costs more than the statements; the store keeps the reference true. If somebody deletes
-    a job in SQL, the next sweep deletes its lease.
+    Deleted by exactly one of report, recover, expire and dispose. ``retry`` holds the numbers that
+    govern the attempt, so that any node can dispose of it. No foreign key constraint: its trigger
+    costs more than the statements; the store keeps the reference true. If a job is deleted in SQL,
+    the next sweep deletes its lease.
     """
 
     id = models.UUIDField(primary_key=True, editable=False)

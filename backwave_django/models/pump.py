@@ -1,4 +1,4 @@
-"""The registry of pumps: who runs, where, and what it knows."""
+"""The registry of pumps, with their hosts, queues and job types."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from backwave_django.models.shapes import NamesField, ObjectField
 
 
 class Pump(models.Model):
-    """One pump, live or gone. ``seen_at``: its last beat, as it sees the database's clock."""
+    """One pump, running or ended. ``seen_at`` is its last heartbeat, on the database's clock."""
 
     id = models.UUIDField(primary_key=True, editable=False)
     group = models.CharField(_("group"), max_length=100)

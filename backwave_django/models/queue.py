@@ -1,4 +1,4 @@
-"""What operators chose for queues and limit keys, and how far rates are used up."""
+"""Operators' settings for queues and limit keys, and the usage of rate limits."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from django.utils.translation import gettext_lazy as _
 
 
 class Queue(models.Model):
-    """A queue's switches. A queue without a row is not paused, and has the declared window.
+    """A queue's pause and window. Without a row, it is not paused and has the declared window.
 
-    ``window`` is an operator's, and goes before the declared one.
+    ``window`` is set by an operator, and overrides the declared one.
     """
 
     name = models.CharField(_("name"), max_length=100, primary_key=True)
@@ -74,8 +74,8 @@ class Limit(models.Model):
 class Bucket(models.Model):
     """How far the rate of one key is used up. Only pumps write here.
 
-    ``full_at`` is when as many jobs may start at once as the rate allows. A key without a row has
-    started nothing for as long as that takes.
+    ``full_at`` is when as many jobs may start immediately as the rate allows. A key without a row
+    has started nothing for as long as that takes.
     """
 
     key = models.CharField(max_length=200, primary_key=True)

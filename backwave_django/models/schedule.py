@@ -1,4 +1,4 @@
-"""Templates that mint jobs as time passes."""
+"""Schedules, which enqueue jobs as time passes."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.timetables import Rule
+from backwave_django.core.schedules.rules import Rule
 from backwave_django.models.shapes import ObjectField
 
 _ANY_INSTANT = datetime(2024, 1, 1, tzinfo=UTC)
 
 
 class Schedule(models.Model):
-    """A cron or interval template.
+    """A cron expression or an interval, with the job that it enqueues.
 
-    ``cursor`` is the instant up to which every tick was decided about, ``next_at`` the tick that
-    comes after it. ``priority`` is as a caller writes it, high first.
+    ``cursor`` is the instant up to which every scheduled time has been handled, and ``next_at`` is
+    the first scheduled time after it. ``priority`` is as a caller writes it, high first.
     """
 
     name = models.CharField(_("name"), max_length=200, primary_key=True)
@@ -81,7 +81,7 @@ class Schedule(models.Model):
         return self.name
 
     def clean(self) -> None:
-        """Refuse a rule that cannot work, by the name of its field. For forms: no ``save`` asks."""
+        """Raise ``ValidationError`` for an invalid rule, by field. ``save`` does not call this."""
         try:
             Rule(
                 cron=self.cron, every_seconds=self.every_seconds, timezone=self.timezone

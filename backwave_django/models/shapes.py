@@ -1,7 +1,7 @@
-"""JSON columns that always read as the kind of value that they are for.
+"""JSON columns that always read as the expected type.
 
-Anybody may have written into a row. What is of another kind reads as nothing, so that no page and
-no pump has to look twice.
+A row may have been edited outside Backwave. A value of another type reads as empty, so that pages
+and pumps need no check of their own.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from django.db import models
 from django.db.models.expressions import Col
 
-from backwave_django.core.shapes import names_in, object_in
+from backwave_django.core.texts import names_in, object_in
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class _ShapedField(models.JSONField):
-    """A JSON column that reads as ``shape`` returns it. What is inside of it reads as it is."""
+    """A JSON column that reads as ``shape`` returns it. Nested values are not checked."""
 
     shape: Callable[[object], Any]
 

@@ -1,28 +1,12 @@
-"""What is going on: counts, timelines, and why a job does not run. Reads only.
+"""Read-only queries for operators: counts, timelines, and why a job is not running.
 
-Nothing here looks at more rows than it shows: counts stop at ``CAP``, lists have a limit, and no
-statement walks the history. Ages of heartbeats and leases are measured by the database's clock,
+No query reads more rows than it shows: counts stop at ``CAP``, lists have a limit, and no statement
+walks the history. Ages of heartbeats and leases are measured by the database's clock,
 ``database_clock``, because the nodes' clocks differ.
 """
 
 from backwave_django.jobs.ports import Reason
-from backwave_django.monitor.activity import Activity, Minute
-from backwave_django.monitor.alerts import Alert, alerts
-from backwave_django.monitor.attempts import Runs, attempts_since, last_hour_of_queues
-from backwave_django.monitor.causes import cause_label, kind_label, outcome_label, state_label
-from backwave_django.monitor.checkpoints import have_saved
-from backwave_django.monitor.clock import (
-    database_clock,
-    local,
-    moment,
-    read_instant,
-    read_span,
-    read_time,
-    span,
-)
-from backwave_django.monitor.counts import CAP, Capped, LaneCounts, job_counts, lane_counts
-from backwave_django.monitor.details import Attempt, JobDetail, Relative, read_job
-from backwave_django.monitor.doctor import examine
+from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.failures import (
     TRIAL,
     FailureRow,
@@ -34,9 +18,37 @@ from backwave_django.monitor.failures import (
     failures,
     worst_failures,
 )
-from backwave_django.monitor.fleet import GroupHealth, group_health
-from backwave_django.monitor.graph import Graph, Node, workflow_graph
-from backwave_django.monitor.job_types import TypeView, type_view, type_views
+from backwave_django.monitor.formats import (
+    format_duration,
+    format_instant,
+    local,
+    parse_duration,
+    read_instant,
+    read_time,
+)
+from backwave_django.monitor.health.alerts import Alert, alerts
+from backwave_django.monitor.health.doctor import examine
+from backwave_django.monitor.health.overview import Overview, overview
+from backwave_django.monitor.health.preflight import Stranded, find_stranded
+from backwave_django.monitor.jobs.about import JobAbout, jobs_about
+from backwave_django.monitor.jobs.checkpoints import have_saved
+from backwave_django.monitor.jobs.details import AttemptDetail, JobDetail, Relative, read_job
+from backwave_django.monitor.jobs.explain import paused_text, why
+from backwave_django.monitor.jobs.graph import GraphNode, WorkflowGraph, workflow_graph
+from backwave_django.monitor.jobs.selection import (
+    CONDITIONS,
+    JobConditions,
+    Kind,
+    Selection,
+    ended_by,
+)
+from backwave_django.monitor.labels import (
+    cause_label,
+    kind_label,
+    outcome_label,
+    own_policy,
+    state_label,
+)
 from backwave_django.monitor.limits import (
     LimitView,
     closed_text,
@@ -47,10 +59,15 @@ from backwave_django.monitor.limits import (
     read_limit_key,
     set_by,
 )
-from backwave_django.monitor.overview import Overview, overview
-from backwave_django.monitor.policies import own_policy
-from backwave_django.monitor.preflight import Stranded, stranded
-from backwave_django.monitor.pumps import Pulse, PumpView, hide_problems, pump_of, pump_views
+from backwave_django.monitor.pumps import (
+    GroupHealth,
+    PumpLiveness,
+    PumpView,
+    group_health,
+    hide_problems,
+    pump_of,
+    pump_views,
+)
 from backwave_django.monitor.queues import (
     QueueView,
     known_queues,
@@ -60,18 +77,19 @@ from backwave_django.monitor.queues import (
     queues_in_use,
     worst_first,
 )
-from backwave_django.monitor.runs import Run
 from backwave_django.monitor.schedules import (
+    Run,
+    ScheduleStatus,
     ScheduleView,
-    Standing,
     next_runs,
     schedule_view,
     schedule_views,
 )
-from backwave_django.monitor.selection import CONDITIONS, JobFilter, Kind, Selection, ended_by
-from backwave_django.monitor.shares import WaitingShare, waiting_shares
-from backwave_django.monitor.subjects import JobAbout, jobs_about
-from backwave_django.monitor.why import paused_text, why
+from backwave_django.monitor.stats.attempts import Runs, attempts_since, last_hour_of_queues
+from backwave_django.monitor.stats.counts import CAP, Capped, LaneCounts, job_counts, lane_counts
+from backwave_django.monitor.stats.job_types import TypeView, type_view, type_views
+from backwave_django.monitor.stats.last_hour import LastHour, Minute
+from backwave_django.monitor.stats.shares import WaitingShare, waiting_shares
 from backwave_django.monitor.workflows import (
     Gate,
     Member,
@@ -86,25 +104,24 @@ __all__ = [
     "CAP",
     "CONDITIONS",
     "TRIAL",
-    "Activity",
     "Alert",
-    "Attempt",
+    "AttemptDetail",
     "Capped",
     "FailureRow",
     "Gate",
-    "Graph",
+    "GraphNode",
     "GroupHealth",
     "JobAbout",
+    "JobConditions",
     "JobDetail",
-    "JobFilter",
     "Kind",
     "LaneCounts",
+    "LastHour",
     "LimitView",
     "Member",
     "Minute",
-    "Node",
     "Overview",
-    "Pulse",
+    "PumpLiveness",
     "PumpView",
     "QueueView",
     "Reason",
@@ -112,14 +129,15 @@ __all__ = [
     "Run",
     "Runs",
     "Sample",
+    "ScheduleStatus",
     "ScheduleView",
     "Selection",
-    "Standing",
     "Stranded",
     "Trial",
     "TypeView",
     "WaitingShare",
     "WorkflowDetail",
+    "WorkflowGraph",
     "alerts",
     "attempts_since",
     "cause_label",
@@ -131,6 +149,9 @@ __all__ = [
     "failure_samples",
     "failure_trials",
     "failures",
+    "find_stranded",
+    "format_duration",
+    "format_instant",
     "group_health",
     "have_saved",
     "hide_problems",
@@ -146,11 +167,11 @@ __all__ = [
     "limit_views",
     "local",
     "member_counts",
-    "moment",
     "next_runs",
     "outcome_label",
     "overview",
     "own_policy",
+    "parse_duration",
     "paused_text",
     "pump_of",
     "pump_views",
@@ -161,16 +182,13 @@ __all__ = [
     "read_instant",
     "read_job",
     "read_limit_key",
-    "read_span",
     "read_time",
     "read_workflow",
     "schedule_view",
     "schedule_views",
     "set_by",
-    "span",
     "state_label",
     "status_label",
-    "stranded",
     "type_view",
     "type_views",
     "waiting_shares",

@@ -1,4 +1,4 @@
-"""What fails: the jobs of each type whose last attempt failed in the same way.
+"""Failures: the jobs of each type whose last attempt failed in the same way.
 
 Only jobs that fail are in the index that this reads, and of each group it counts the newest up to
 ``CAP``. So it costs the same with any number of jobs that succeed.
@@ -11,14 +11,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.conf import get_config
-from backwave_django.core.outcomes import OutcomeKind
-from backwave_django.core.states import JobState
-from backwave_django.core.workflows import TRIAL_TYPE
+from backwave_django.core.jobs.states import JobState
+from backwave_django.core.jobs.workflows import TRIAL_TYPE
 from backwave_django.models import Dependency, FailureGroup, Job, OperatorAction
 from backwave_django.models.choices import FAILING_STATES
-from backwave_django.monitor.causes import KIND_LABELS
-from backwave_django.monitor.clock import database_clock
-from backwave_django.monitor.counts import CAP, Capped
+from backwave_django.monitor.database import database_clock
+from backwave_django.monitor.labels import kind_label
+from backwave_django.monitor.stats.counts import CAP, Capped
 from backwave_django.store import default_store
 from backwave_django.store.database.statements import Statement
 
@@ -26,15 +25,15 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from datetime import datetime
 
-#: Groups that are looked at, those that failed last first.
-MOST_GROUPS: Final = 200
+#: The maximum number of groups that are read, most recent first.
+MAX_GROUPS: Final = 200
 #: How far back ``FailureRow.hours`` goes.
 HOURS: Final = 24
-#: Jobs that people requeue first, to see whether the rest would succeed.
+#: Jobs that users requeue first, to see whether the rest would succeed.
 TRIAL: Final = 10
-#: Actions on many jobs in which a trial is looked for, the newest first.
-_MOST_ACTIONS: Final = 50
-#: What is read of a traceback, from its end.
+#: The maximum number of recent actions on many jobs that are searched for a trial.
+_MAX_ACTIONS: Final = 50
+#: The number of characters that are read from the end of a traceback.
 _TAIL: Final = 4_000
 _NONE: Final = Capped(0, more=False)
 
@@ -44,7 +43,7 @@ class FailureRow(NamedTuple):
 
     ``dead`` counts the jobs that ended without success, ``retrying`` those that will run again or
     are running. ``hours`` counts them by the age of their last failure, the last hour first.
-    ``key`` names the row in addresses.
+    ``key`` names the row in URLs.
     """
 
     key: str
@@ -61,7 +60,7 @@ class FailureRow(NamedTuple):
     acknowledged_at: datetime | None
     acknowledged_by: str
     note: str
-    #: Those of ``dead`` that no pump could begin.
+    #: Those of ``dead`` that no pump could start.
     quarantined: Capped = _NONE
 
     @property
@@ -71,7 +70,7 @@ class FailureRow(NamedTuple):
 
     @property
     def is_acknowledged(self) -> bool:
-        """Whether somebody knows about it, and it has not come back since."""
+        """Whether an operator has acknowledged it, and it has not come back since."""
         at, back_at = self.acknowledged_at, self.back_at
         return at is not None and (back_at is None or back_at <= at)
 
@@ -86,7 +85,7 @@ class Sample(NamedTuple):
 
 
 class Trial(NamedTuple):
-    """What became of a few jobs of a failure that somebody requeued."""
+    """The results of the first jobs of a failure that an operator requeued."""
 
     at: datetime
     actor_name: str
@@ -114,16 +113,16 @@ class _Part(NamedTuple):
     last_at: datetime
 
 
-# Conditions repeat those of the partial index, word for word: SQLite wants it so.
-_ALIKE: Final = (
+# The conditions repeat those of the partial index exactly, because SQLite requires that.
+_SAME_FAILURE: Final = (
     "j.wire_name = f.wire_name AND j.fingerprint = f.fingerprint AND j.state IN {may_fail}"
 )
 # A subquery and not EXISTS, which the planner would answer by reading the whole index.
 _GROUPS: Final = f"""
-FROM {{failure}} f WHERE (SELECT j.id FROM {{job}} j WHERE {_ALIKE} LIMIT 1) IS NOT NULL
-ORDER BY f.last_at DESC LIMIT {MOST_GROUPS}"""  # noqa: S608 - constants
+FROM {{failure}} f WHERE (SELECT j.id FROM {{job}} j WHERE {_SAME_FAILURE} LIMIT 1) IS NOT NULL
+ORDER BY f.last_at DESC LIMIT {MAX_GROUPS}"""  # noqa: S608 - constants
 _NEWEST: Final = f"""
-SELECT j.state, j.failed_at FROM {{job}} j WHERE {_ALIKE}
+SELECT j.state, j.failed_at FROM {{job}} j WHERE {_SAME_FAILURE}
 ORDER BY j.failed_at DESC LIMIT {CAP + 1}"""  # noqa: S608 - constants
 _COUNTS: Final = """count(*) AS number,
   sum(CASE WHEN n.state IN ('dead_lettered', 'quarantined') THEN 1 ELSE 0 END) AS dead,
@@ -141,7 +140,7 @@ WITH f AS MATERIALIZED (
   SELECT f.id, f.wire_name, f.fingerprint,
     (SELECT min(n.failed_at) FROM ({_NEWEST}) n) AS since {_GROUPS})
 SELECT f.id AS failure, {{hours_since:n.failed_at}} AS hour, {_COUNTS}
-FROM f JOIN {{job}} n ON {_ALIKE.replace("j.", "n.")} AND n.failed_at >= f.since
+FROM f JOIN {{job}} n ON {_SAME_FAILURE.replace("j.", "n.")} AND n.failed_at >= f.since
 GROUP BY f.id, {{hours_since:n.failed_at}}
 """,  # noqa: S608 - constants
 )
@@ -152,7 +151,7 @@ SELECT f.id AS failure, o.job_id, o.message,
     THEN substr(o.traceback, length(o.traceback) - {_TAIL - 1}) ELSE o.traceback END AS traceback
 FROM {{failure}} f
 JOIN {{job}} l ON l.id = (
-  SELECT j.id FROM {{job}} j WHERE {_ALIKE} ORDER BY j.failed_at DESC LIMIT 1)
+  SELECT j.id FROM {{job}} j WHERE {_SAME_FAILURE} ORDER BY j.failed_at DESC LIMIT 1)
 JOIN {{outcome}} o ON o.id = (
   SELECT p.id FROM {{outcome}} p WHERE p.job_id = l.id AND p.run <= l.run AND p.kind IN {{failing}}
   ORDER BY p.run DESC LIMIT 1)
@@ -163,15 +162,15 @@ WHERE f.id {{any:failures}}
 
 
 def worst_failures(*, limit: int = 5) -> list[FailureRow]:
-    """Return the failures with the most jobs; those that somebody acknowledged come last."""
+    """Return the failures with the most jobs. Acknowledged ones come last."""
     found = failures(now=database_clock())
     return sorted(found, key=lambda row: row.is_acknowledged)[:limit]
 
 
 def failures(*, now: datetime) -> list[FailureRow]:
-    """Return what fails, the failures with the most jobs first, in two statements.
+    """Return the current failures, those with the most jobs first, in two statements.
 
-    Of more than ``MOST_GROUPS``, they are those that were seen last.
+    If there are more than ``MAX_GROUPS``, only the most recent ones are returned.
     """
     parts: dict[int, list[_Part]] = defaultdict(list)
     for part in default_store().executor.fetch(PARTS, {"now": now}):
@@ -203,7 +202,7 @@ def failure_trials(rows: Sequence[FailureRow]) -> dict[str, Trial]:
     alias = get_config().database
     log = OperatorAction.objects.using(alias)
     last: dict[tuple[str, str], OperatorAction] = {}
-    for action in log.filter(target_kind="jobs", target="").order_by("-pk")[:_MOST_ACTIONS]:
+    for action in log.filter(target_kind="jobs", target="").order_by("-pk")[:_MAX_ACTIONS]:
         if action.action == "requeue" and action.source != "trial":
             chosen = action.before.get("type", ""), action.before.get("fingerprint", "")
             last.setdefault(chosen, action)
@@ -251,7 +250,7 @@ def _row(group: FailureGroup, parts: Sequence[_Part]) -> FailureRow:
         key=str(group.pk),
         wire_name=group.wire_name,
         fingerprint=group.fingerprint,
-        error=_error(group),
+        error=group.error_class or kind_label(group.fingerprint),
         total=Capped(min(number, CAP), more=number > CAP),
         dead=_part(dead, of=number),
         retrying=_part(number - dead, of=number),
@@ -271,11 +270,3 @@ def _part(number: int, *, of: int) -> Capped:
     if of <= CAP:
         return Capped(number, more=False)
     return Capped(number // 1_000 * 1_000 or number, more=True)
-
-
-def _error(group: FailureGroup) -> str:
-    """Return the exception, or what happened where nothing was raised."""
-    if group.error_class:
-        return group.error_class
-    kind = group.fingerprint
-    return str(KIND_LABELS[OutcomeKind(kind)]) if kind in set(OutcomeKind) else kind

@@ -1,4 +1,4 @@
-"""What limits queues and keys: numbers, rates and windows, who set them, and their use."""
+"""The concurrency limits, rate limits and windows of queues and keys, with sources and usage."""
 
 from __future__ import annotations
 
@@ -10,49 +10,50 @@ from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits import (
+from backwave_django.core.limits.keys import (
     OPERATOR,
     PATTERN,
     UNLIMITED,
     Cap,
-    Holding,
+    EffectiveLimit,
     Limits,
-    holding,
     is_pattern,
     keys_of,
     queue_key,
     queue_of,
+    resolve_limit,
 )
-from backwave_django.core.rates import UnreadableRate, stored_rate
-from backwave_django.core.texts import shell_word, trimmed
-from backwave_django.core.windows import UnreadableWindow, stored_window
-from backwave_django.jobs.declared import declared
+from backwave_django.core.limits.rates import UnreadableRate, stored_rate
+from backwave_django.core.limits.windows import UnreadableWindow, stored_window
+from backwave_django.core.texts import shell_word, trim
+from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.models import Bucket, Job, Lease, Limit, Queue
-from backwave_django.monitor.clock import moment
-from backwave_django.monitor.patience import TookTooLong, patience
+from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.formats import format_instant
+from backwave_django.store.database.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping, Sequence
     from datetime import datetime
 
-    from backwave_django.core.limits import Origin
+    from backwave_django.core.limits.keys import Origin
 
-#: Who set what holds for a queue, beside ``OPERATOR``.
+#: The source of a queue's limit, if it is not ``OPERATOR``.
 SETTINGS: Final = "settings"
-#: More limits than a person reads on one page.
-MOST_SHOWN: Final = 200
+#: The maximum number of limits on one page.
+MAX_SHOWN: Final = 200
 #: More limits than operators set by hand.
-MOST_LIMITS: Final = 1_000
+MAX_LIMITS: Final = 1_000
 
 
 class LimitView(NamedTuple):
-    """What holds for one key, what would hold without operators, and how far it is used.
+    """The effective limit of one key, its declared limit, and its usage.
 
     ``next_start`` is ``None`` unless the rate is used up.
     """
 
     key: str
-    holding: Holding
+    holding: EffectiveLimit
     declared: Cap
     running: int
     next_start: datetime | None
@@ -64,10 +65,10 @@ class LimitView(NamedTuple):
 
 
 def limit_views(keys: Sequence[str], *, clock: datetime) -> dict[str, LimitView]:
-    """Return what holds for each of ``keys``. ``clock`` is the database's time."""
-    chosen, known = _chosen(keys), declared().limits_of(_job_types_of(keys))
-    held = {key: holding(key, chosen=chosen, declared=known) for key in keys}
-    running = _running(keys)
+    """Return the limit of each of ``keys``. ``clock`` is the database's time."""
+    chosen, known = _read_operator_limits(keys), declared_limits().limits_of(_job_types_of(keys))
+    held = {key: resolve_limit(key, chosen=chosen, declared=known) for key in keys}
+    running = _count_running(keys)
     full = _buckets([key for key, found in held.items() if found.cap.rate is not None])
     views = {}
     for key, found in held.items():
@@ -77,7 +78,7 @@ def limit_views(keys: Sequence[str], *, clock: datetime) -> dict[str, LimitView]
         views[key] = LimitView(
             key=key,
             holding=found,
-            declared=holding(key, chosen=Limits(), declared=known).cap,
+            declared=resolve_limit(key, chosen=Limits(), declared=known).cap,
             running=running.get(key, 0),
             next_start=at if at > clock else None,
         )
@@ -86,7 +87,7 @@ def limit_views(keys: Sequence[str], *, clock: datetime) -> dict[str, LimitView]
 
 def _job_types_of(keys: Sequence[str]) -> dict[str, str]:
     """Return the wire name of a waiting job of each key, if its type has the key's numbers."""
-    config, names, found = get_config(), declared().by_job_type, {}
+    config, names, found = get_config(), declared_limits().by_job_type, {}
     waiting = Job.objects.using(config.database).filter(state="scheduled", queue__in=config.queues)
     for key in keys if names else ():
         first = waiting.filter(limit_key=key).values_list("wire_name", flat=True)[:1]
@@ -106,12 +107,16 @@ def known_limits(beginning: str = "", *, clock: datetime) -> Sequence[LimitView]
     running = Lease.objects.using(alias).filter(limit_key__startswith=beginning).order_by()
     starts = Q(key__startswith=beginning) | Q(key__startswith=queue_key(beginning))
     found = {
-        *(key for key in declared().limits.caps if (queue_of(key) or key).startswith(beginning)),
-        *chosen.filter(starts).values_list("key", flat=True)[: MOST_SHOWN + 1],
-        *filter(None, running.values_list("limit_key", flat=True).distinct()[: MOST_SHOWN + 1]),
+        *(
+            key
+            for key in declared_limits().limits.caps
+            if (queue_of(key) or key).startswith(beginning)
+        ),
+        *chosen.filter(starts).values_list("key", flat=True)[: MAX_SHOWN + 1],
+        *filter(None, running.values_list("limit_key", flat=True).distinct()[: MAX_SHOWN + 1]),
     }
-    views = limit_views(sorted(found, key=_place), clock=clock).values()
-    return [view for view in views if view.cap != UNLIMITED][:MOST_SHOWN]
+    views = limit_views(sorted(found, key=_sort_key), clock=clock).values()
+    return [view for view in views if view.cap != UNLIMITED][:MAX_SHOWN]
 
 
 def read_limit_key(text: str, *, undo: bool = False) -> str:
@@ -121,32 +126,32 @@ def read_limit_key(text: str, *, undo: bool = False) -> str:
     do if an operator set it so.
     """
     alias = get_config().database
-    if trimmed(text) == text or text in declared().limits.caps:
+    if trim(text) == text or text in declared_limits().limits.caps:
         return text
     if undo and Limit.objects.using(alias).filter(pk=text).exists():
         return text
     try:
-        with patience():
+        with statement_timeout():
             jobs = Job.objects.using(alias).filter(state="scheduled", limit_key=text)
-            return text if jobs.exists() else trimmed(text)
-    except TookTooLong:
+            return text if jobs.exists() else trim(text)
+    except StatementTimeout:
         raise InvalidOption("key", text, "remove the blanks around it") from None
 
 
 def limited_queues() -> set[str]:
     """Return the queues that operators or settings limit, or give a window."""
     rows = Limit.objects.using(get_config().database).filter(pk__startswith=queue_key(""))
-    chosen = rows.values_list("key", flat=True)[:MOST_SHOWN]
-    known = declared()
+    chosen = rows.values_list("key", flat=True)[:MAX_SHOWN]
+    known = declared_limits()
     named = {queue_of(key) for key in (*chosen, *known.limits.caps)}
     return {queue for queue in (*named, *known.windows) if queue is not None}
 
 
-def _place(key: str) -> tuple[bool, bool, str]:
+def _sort_key(key: str) -> tuple[bool, bool, str]:
     return queue_of(key) is None, not is_pattern(key), key
 
 
-def _chosen(keys: Sequence[str]) -> Limits:
+def _read_operator_limits(keys: Sequence[str]) -> Limits:
     """Read the operators' limits of ``keys`` with the patterns, which are few."""
     which = Q(pk__in=keys, source=OPERATOR) | Q(source=PATTERN)
     rows = Limit.objects.using(get_config().database).filter(which)
@@ -154,7 +159,7 @@ def _chosen(keys: Sequence[str]) -> Limits:
     return Limits({key: Cap(number, stored_rate(rate)) for key, number, rate in found})
 
 
-def _running(keys: Collection[str]) -> Mapping[str, int]:
+def _count_running(keys: Collection[str]) -> Mapping[str, int]:
     leases = Lease.objects.using(get_config().database).order_by()
     queues = [queue for key in keys if (queue := queue_of(key)) is not None]
     held = leases.filter(Q(queue__in=queues) | Q(limit_key__in=keys))
@@ -188,22 +193,22 @@ def set_by(key: str, origin: Origin) -> str:
 
 
 def limit_notes(view: LimitView) -> list[str]:
-    """Return the number and the rate that hold for a key, each in sentences with who set it."""
+    """Return a key's concurrency limit and rate limit in sentences, each with its source."""
     cap, number_from, rate_from = view.holding
     notes = []
     if number_from is not None:
         text = _("Concurrency limit: %(limit)d.") % {"limit": cap.number or 0}
-        notes.append(f"{text} {_origins(view.key, number_from, view.declared.number)}")
+        notes.append(f"{text} {_describe_origin(view.key, number_from, view.declared.number)}")
     if isinstance(cap.rate, UnreadableRate):
         notes.append(unreadable_rate_text(view.key, cap.rate))
     elif rate_from is not None:
         text = _("Rate limit: %(rate)s.") % {"rate": cap.rate}
-        notes.append(f"{text} {_origins(view.key, rate_from, view.declared.rate)}")
+        notes.append(f"{text} {_describe_origin(view.key, rate_from, view.declared.rate)}")
     return notes
 
 
-def _origins(key: str, origin: Origin, declared_value: object) -> str:
-    """Say who set what holds, and what is declared beside it."""
+def _describe_origin(key: str, origin: Origin, declared_value: object) -> str:
+    """Return the source of the effective limit, and the declared value that it overrides."""
     text = set_by(key, origin)
     if not origin.by_operator or declared_value is None:
         return text
@@ -213,7 +218,7 @@ def _origins(key: str, origin: Origin, declared_value: object) -> str:
 
 
 def full_text(view: LimitView) -> str:
-    """Return a sentence that says that as many jobs are running as may."""
+    """Return a sentence about a concurrency limit that has been reached."""
     queue = queue_of(view.key)
     words = {"name": queue or view.key, "running": view.running, "limit": view.cap.number}
     if queue is None:
@@ -226,7 +231,11 @@ def full_text(view: LimitView) -> str:
 def rate_text(view: LimitView, next_start: datetime, *, clock: datetime) -> str:
     """Return a sentence or two that say why the rate lets no job start, and until when."""
     queue, rate = queue_of(view.key), view.cap.rate
-    words = {"name": queue or view.key, "rate": str(rate), "at": moment(next_start, now=clock)}
+    words = {
+        "name": queue or view.key,
+        "rate": str(rate),
+        "at": format_instant(next_start, now=clock),
+    }
     if isinstance(rate, UnreadableRate):
         return unreadable_rate_text(view.key, rate)
     if queue is None:
@@ -239,7 +248,7 @@ def rate_text(view: LimitView, next_start: datetime, *, clock: datetime) -> str:
 
 
 def unreadable_rate_text(key: str, rate: UnreadableRate) -> str:
-    """Return a sentence that says that a stored rate means nothing to this code."""
+    """Return a sentence about a stored rate that this code cannot read."""
     queue = queue_of(key)
     words = {"name": queue or key, "rate": rate.text, "hint": rate.problem}
     if queue is None:
@@ -252,7 +261,7 @@ def unreadable_rate_text(key: str, rate: UnreadableRate) -> str:
 def closed_text(queue: str, window: str, opening: datetime, *, clock: datetime) -> str:
     """Return a sentence or two that say that a queue is closed, and until when."""
     found = stored_window(window)
-    words = {"queue": queue, "window": window, "at": moment(opening, now=clock)}
+    words = {"queue": queue, "window": window, "at": format_instant(opening, now=clock)}
     if isinstance(found, UnreadableWindow):
         text = _("Queue %(queue)s is closed. The window “%(window)s” is not valid: %(hint)s.")
         return text % {**words, "hint": found.problem}
@@ -260,17 +269,17 @@ def closed_text(queue: str, window: str, opening: datetime, *, clock: datetime) 
 
 
 def unreadable() -> Iterator[tuple[str, str]]:
-    """Iterate over what operators set and this code cannot read: a sentence, and what to run."""
+    """Yield a sentence and a command for each operator's setting that this code cannot read."""
     alias = get_config().database
     rates = Limit.objects.using(alias).filter(rate__isnull=False, source__in=(OPERATOR, PATTERN))
-    for key, text in rates.values_list("key", "rate")[:MOST_LIMITS]:
+    for key, text in rates.values_list("key", "rate")[:MAX_LIMITS]:
         rate = stored_rate(text)
         if isinstance(rate, UnreadableRate):
             queue = queue_of(key)
             target = f"--key {shell_word(key)}" if queue is None else f"--queue {shell_word(queue)}"
             yield unreadable_rate_text(key, rate), f"backwave_limit {target} --rate RATE"
     windows = Queue.objects.using(alias).filter(window__isnull=False)
-    for queue, text in windows.values_list("name", "window")[:MOST_LIMITS]:
+    for queue, text in windows.values_list("name", "window")[:MAX_LIMITS]:
         window = stored_window(text or "")
         if isinstance(window, UnreadableWindow):
             words = {"queue": queue, "window": window.text, "hint": window.problem}

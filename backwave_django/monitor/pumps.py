@@ -1,32 +1,33 @@
-"""Which pumps are running, by the database's clock."""
+"""Which pumps are running, and how healthy each worker group is."""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from datetime import timedelta
 from enum import StrEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from django.utils.translation import gettext_lazy as _
 
 from backwave_django.conf import get_config
 from backwave_django.core.durations import stored_duration
-from backwave_django.core.leases import can_run, is_running
+from backwave_django.core.jobs.leases import DIED, PumpHealth, can_run, is_running
 from backwave_django.models import Pump
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Mapping, Sequence
     from datetime import datetime
     from uuid import UUID
 
     from django_stubs_ext import StrPromise
 
 #: Registry rows of dead pumps are purged after a day; a page shows no more than this anyway.
-MOST_PUMPS = 500
-#: The share of its lease that a pump may be silent for: by default it has missed two beats then.
+MAX_PUMPS = 500
+#: The fraction of its lease that a pump may be silent for: two missed heartbeats by default.
 LATE_AFTER = 2 / 3
 
 
-class Pulse(StrEnum):
+class PumpLiveness(StrEnum):
     """Whether a pump is alive, and whether it takes work."""
 
     LIVE = "live"
@@ -38,28 +39,28 @@ class Pulse(StrEnum):
     GONE = "gone"
 
 
-PULSE_LABELS: dict[Pulse, StrPromise] = {
-    Pulse.LIVE: _("running"),
-    Pulse.LATE: _("heartbeat late"),
-    Pulse.DEGRADED: _("database errors"),
-    Pulse.DRAINING: _("shutting down"),
-    Pulse.HALTED: _("halted"),
-    Pulse.STOPPED: _("stopped"),
-    Pulse.GONE: _("not responding"),
+LIVENESS_LABELS: dict[PumpLiveness, StrPromise] = {
+    PumpLiveness.LIVE: _("running"),
+    PumpLiveness.LATE: _("heartbeat late"),
+    PumpLiveness.DEGRADED: _("database errors"),
+    PumpLiveness.DRAINING: _("shutting down"),
+    PumpLiveness.HALTED: _("halted"),
+    PumpLiveness.STOPPED: _("stopped"),
+    PumpLiveness.GONE: _("not responding"),
 }
-#: Pulses of pumps that claim jobs.
-CLAIMING = frozenset({Pulse.LIVE, Pulse.LATE, Pulse.DEGRADED})
-#: Pulses of pumps that run nothing any more. One that is draining still finishes its jobs.
-ENDED = frozenset({Pulse.HALTED, Pulse.STOPPED, Pulse.GONE})
+#: The liveness values of pumps that claim jobs.
+CLAIMING = frozenset({PumpLiveness.LIVE, PumpLiveness.LATE, PumpLiveness.DEGRADED})
+#: The liveness values of pumps that have ended. A pump that is draining still finishes its jobs.
+ENDED = frozenset({PumpLiveness.HALTED, PumpLiveness.STOPPED, PumpLiveness.GONE})
 
 
 class PumpView(NamedTuple):
-    """One pump with its pulse. ``silent`` is how long ago its last heartbeat was."""
+    """One pump with its liveness. ``silent`` is how long ago its last heartbeat was."""
 
     pump: Pump
-    pulse: Pulse
+    pulse: PumpLiveness
     silent: timedelta
-    lapses_at: datetime
+    expires_at: datetime
 
     @property
     def claims(self) -> bool:
@@ -68,15 +69,15 @@ class PumpView(NamedTuple):
 
     @property
     def label(self) -> StrPromise:
-        """The pulse as people read it."""
-        return PULSE_LABELS[self.pulse]
+        """The liveness in words."""
+        return LIVENESS_LABELS[self.pulse]
 
     def serves(self, queue: str) -> bool:
-        """Tell whether this pump claims from ``queue``."""
+        """Return whether this pump claims from ``queue``."""
         return self.claims and queue in self.pump.queues
 
     def knows(self, wire_name: str, version: int) -> bool:
-        """Tell whether this pump can run jobs of that type with that payload version."""
+        """Return whether this pump can run jobs of that type with that payload version."""
         return can_run(dict(self.pump.wire_names), wire_name, version)
 
 
@@ -84,14 +85,14 @@ def view(pump: Pump, *, clock: datetime) -> PumpView:
     """Return ``pump`` as it is at the database's time ``clock``."""
     lease = stored_duration(pump.lease_seconds)
     silent = max(clock - pump.seen_at, timedelta(0))
-    lapses_at = min(pump.seen_at, clock) + lease
-    return PumpView(pump, _pulse(pump, lease, clock=clock), silent, lapses_at)
+    expires_at = min(pump.seen_at, clock) + lease
+    return PumpView(pump, _liveness(pump, lease, clock=clock), silent, expires_at)
 
 
 def pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
     """Return the pumps, those seen last first; without ``gone`` only those that are alive."""
     pumps = Pump.objects.using(get_config().database).order_by("-seen_at", "-id")
-    views = [view(pump, clock=clock) for pump in pumps[:MOST_PUMPS]]
+    views = [view(pump, clock=clock) for pump in pumps[:MAX_PUMPS]]
     return views if gone else [each for each in views if each.claims]
 
 
@@ -108,15 +109,85 @@ def pump_of(pump_id: UUID, *, clock: datetime) -> PumpView | None:
     return None if pump is None else view(pump, clock=clock)
 
 
-def _pulse(pump: Pump, lease: timedelta, *, clock: datetime) -> Pulse:
-    if pump.health == Pulse.HALTED:
-        return Pulse.HALTED
+def _liveness(pump: Pump, lease: timedelta, *, clock: datetime) -> PumpLiveness:
+    if pump.health == PumpLiveness.HALTED:
+        return PumpLiveness.HALTED
     if pump.stopped_at is not None:
-        return Pulse.STOPPED
+        return PumpLiveness.STOPPED
     if not is_running(seen_at=pump.seen_at, lease_duration=lease, stopped_at=None, now=clock):
-        return Pulse.GONE
-    if pump.health == Pulse.DRAINING or pump.drain_requested:
-        return Pulse.DRAINING
-    if pump.health == Pulse.DEGRADED:
-        return Pulse.DEGRADED
-    return Pulse.LATE if clock - pump.seen_at > lease * LATE_AFTER else Pulse.LIVE
+        return PumpLiveness.GONE
+    if pump.health == PumpLiveness.DRAINING or pump.drain_requested:
+        return PumpLiveness.DRAINING
+    if pump.health == PumpLiveness.DEGRADED:
+        return PumpLiveness.DEGRADED
+    return PumpLiveness.LATE if clock - pump.seen_at > lease * LATE_AFTER else PumpLiveness.LIVE
+
+
+_UNHEALTHY: Final = frozenset({PumpLiveness.LATE, PumpLiveness.DEGRADED})
+#: How long a vanished pump counts against its group. Its row is deleted at this age.
+LOST_FOR: Final = timedelta(days=1)
+
+
+class GroupHealth(StrEnum):
+    """The combined health of a group's pumps."""
+
+    HEALTHY = "healthy"
+    #: Some pumps are running. Others have halted, are gone, or have trouble with the database.
+    DEGRADED = "degraded"
+    #: No pump is running, and the last one did not stop in an orderly way.
+    HALTED = "halted"
+    #: No pump is running, and the last one stopped in an orderly way.
+    STOPPED = "stopped"
+
+
+def group_health(views: Iterable[PumpView]) -> Mapping[str, GroupHealth]:
+    """Return the health of each group that has had a pump lately."""
+    return {name: _health(group) for name, group in sorted(_by_group(views).items())}
+
+
+def missed_pumps(views: Iterable[PumpView], pulse: PumpLiveness) -> Sequence[PumpView]:
+    """Return the pumps that have halted, or are gone, without another one in their place."""
+    missed = (view for group in _by_group(views).values() for view in _unreplaced(group))
+    return [view for view in missed if view.pulse is pulse]
+
+
+def _by_group(views: Iterable[PumpView]) -> Mapping[str, list[PumpView]]:
+    groups: defaultdict[str, list[PumpView]] = defaultdict(list)
+    for view in views:
+        groups[view.pump.group].append(view)
+    return groups
+
+
+def _health(group: Sequence[PumpView]) -> GroupHealth:
+    running = [view for view in group if view.pulse not in ENDED]
+    if not running:
+        last = max(group, key=_ended_at)
+        return GroupHealth.STOPPED if last.pulse is PumpLiveness.STOPPED else GroupHealth.HALTED
+    if _unreplaced(group) or any(view.pulse in _UNHEALTHY for view in running):
+        return GroupHealth.DEGRADED
+    return GroupHealth.HEALTHY
+
+
+def _unreplaced(group: Sequence[PumpView]) -> list[PumpView]:
+    """Return the unreplaced losses. Each loss, latest first, takes the last start after it."""
+    starts = sorted(view.pump.started_at for view in group)
+    halted = [view for view in group if view.pulse is PumpLiveness.HALTED or _is_lost(view)]
+    missed = []
+    for view in sorted(halted, key=_ended_at, reverse=True):
+        if starts and starts[-1] >= _ended_at(view):
+            starts.pop()
+        else:
+            missed.append(view)
+    return missed
+
+
+def _is_lost(view: PumpView) -> bool:
+    """Return whether a pump vanished although nobody had asked it to stop."""
+    was_stopping = view.pump.drain_requested or view.pump.health == PumpHealth.DRAINING
+    return view.pulse is PumpLiveness.GONE and view.silent < LOST_FOR and not was_stopping
+
+
+def _ended_at(view: PumpView) -> datetime:
+    # A death is recorded by the pump that takes its place, so after that one has started.
+    pump = view.pump
+    return pump.seen_at if pump.stopped_at is None or pump.problem == DIED else pump.stopped_at

@@ -5,12 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from backwave_django.conf import get_config
-from backwave_django.core.limits import OPERATOR, queue_key
-from backwave_django.jobs.declared import declared
-from backwave_django.jobs.registry import registry
+from backwave_django.core.limits.keys import OPERATOR, queue_key
+from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.models import Queue
-from backwave_django.monitor.clock import connection, database_clock
-from backwave_django.monitor.counts import NOTHING, LaneCounts, lane_counts
+from backwave_django.monitor.database import connection, database_clock
 from backwave_django.monitor.limits import (
     SETTINGS,
     LimitView,
@@ -19,16 +17,17 @@ from backwave_django.monitor.limits import (
     opens_at,
 )
 from backwave_django.monitor.pumps import PumpView, pump_views
+from backwave_django.monitor.stats.counts import NOTHING, LaneCounts, lane_counts
 from backwave_django.store.database.statements import table
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
     from datetime import datetime
 
-    from backwave_django.core.limits import Cap
+    from backwave_django.core.limits.keys import Cap
 
-#: More queues than a person reads; a queue name made of data could bring any number.
-MOST_QUEUES = 200
+#: The maximum number of queues, because names that are built from data can be countless.
+MAX_QUEUES = 200
 
 # Jumps from one queue name to the next along the claim index, whatever lies between them.
 _WITH_JOBS = """
@@ -39,12 +38,12 @@ SELECT name FROM (WITH RECURSIVE lane(name) AS (
             WHERE state = 'scheduled' AND limit_key IS {null} AND queue > lane.name)
     FROM lane WHERE lane.name IS NOT NULL
 )
-SELECT name FROM lane WHERE name IS NOT NULL LIMIT {most}) found
+SELECT name FROM lane WHERE name IS NOT NULL LIMIT {maximum}) found
 """
 
 
 class QueueView(NamedTuple):
-    """One queue: its jobs, its pumps, its limit, and its switches if anybody ever touched them."""
+    """One queue: its jobs, its pumps, its limit, and its row (``switches``) if it has one."""
 
     name: str
     counts: LaneCounts
@@ -57,7 +56,7 @@ class QueueView(NamedTuple):
 
     @property
     def paused(self) -> bool:
-        """Whether claims pass this queue over now."""
+        """Whether claims skip this queue now."""
         return self.switches is not None and is_paused(self.switches, now=self.clock)
 
     @property
@@ -67,7 +66,7 @@ class QueueView(NamedTuple):
 
     @property
     def sources(self) -> Mapping[str, str]:
-        """Who set the ``limit``, the ``rate`` and the ``window``, as far as it has them."""
+        """The source of the ``limit``, the ``rate`` and the ``window``, as far as it has them."""
         held = self.limit.holding
         set_by = {
             name: OPERATOR if origin.by_operator else SETTINGS
@@ -104,7 +103,7 @@ class QueueView(NamedTuple):
 
 
 def is_paused(queue: Queue, *, now: datetime) -> bool:
-    """Tell whether ``queue`` yields nothing at ``now``: a pause with an end ends by itself."""
+    """Return whether ``queue`` is paused at ``now``. A pause with an end expires by itself."""
     return queue.paused and (queue.paused_until is None or queue.paused_until > now)
 
 
@@ -114,9 +113,9 @@ def queue_views(
     names: Sequence[str] | None = None,
     pumps: Sequence[PumpView] | None = None,
 ) -> Sequence[QueueView]:
-    """Return the named queues; else every one with jobs, a group, a type, a pump or a switch.
+    """Return the named queues, or every one with jobs, a group, a type, a pump or a row.
 
-    ``pumps`` spares a caller that has read them a second look.
+    A caller that has read the pumps can pass ``pumps`` to save a query.
     """
     found = pump_views(clock=clock) if pumps is None else pumps
     pumps = [view for view in found if view.claims]
@@ -124,19 +123,19 @@ def queue_views(
         return _views(names, pumps, clock)
     switched = Queue.objects.using(get_config().database).values_list("pk", flat=True)
     known = known_queues(pumps) | limited_queues()
-    known |= set(switched[:MOST_QUEUES]) | _queues_with_jobs()
-    return _views(sorted(known)[:MOST_QUEUES], pumps, clock)
+    known |= set(switched[:MAX_QUEUES]) | _queues_with_jobs()
+    return _views(sorted(known)[:MAX_QUEUES], pumps, clock)
 
 
 def worst_first(views: Iterable[QueueView]) -> list[QueueView]:
-    """Return first the queues that nobody serves, then those whose jobs have been due longest."""
+    """Return first the queues that no pump serves, then those whose jobs have been due longest."""
 
-    def trouble(view: QueueView) -> tuple[bool, float, int, int]:
+    def severity(view: QueueView) -> tuple[bool, float, int, int]:
         oldest = view.counts.oldest_due
         waited = 0.0 if oldest is None else (view.clock - oldest).total_seconds()
         return view.unserved, waited, view.counts.due.number, view.counts.running.number
 
-    return sorted(views, key=trouble, reverse=True)
+    return sorted(views, key=severity, reverse=True)
 
 
 def queue_view(name: str, *, clock: datetime) -> QueueView:
@@ -149,7 +148,7 @@ def _views(names: Sequence[str], pumps: Sequence[PumpView], clock: datetime) -> 
     switches = Queue.objects.using(config.database).in_bulk(names)
     counts = lane_counts(names, now=clock)
     limits = limit_views([queue_key(name) for name in names], clock=clock)
-    windows = declared().windows
+    windows = declared_limits().windows
     return [
         QueueView(
             name=name,
@@ -166,7 +165,7 @@ def _views(names: Sequence[str], pumps: Sequence[PumpView], clock: datetime) -> 
 
 
 def known_queues(pumps: Iterable[PumpView]) -> set[str]:
-    """Return the queues that the settings, the job types and ``pumps`` speak of."""
+    """Return the queues that the settings, the job types and ``pumps`` name."""
     named = {queue for pump in pumps for queue in pump.pump.queues}
     return named | get_config().queues | {job_type.queue for job_type in registry.all()}
 
@@ -184,7 +183,7 @@ def known_wire_names(pumps: Iterable[PumpView]) -> set[str]:
 
 def _queues_with_jobs() -> set[str]:
     both = (
-        _WITH_JOBS.format(job=table("job"), null=null, most=MOST_QUEUES)
+        _WITH_JOBS.format(job=table("job"), null=null, maximum=MAX_QUEUES)
         for null in ("NULL", "NOT NULL")
     )
     with connection().cursor() as cursor:

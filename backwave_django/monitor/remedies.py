@@ -1,4 +1,4 @@
-"""Commands and advice that several alerts and reasons print. People copy them as they are."""
+"""Commands and advice that several alerts and reasons print. Users copy them as they are."""
 
 from __future__ import annotations
 

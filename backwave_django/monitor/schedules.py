@@ -1,44 +1,98 @@
-"""The schedules with their rules in words, next runs and last jobs."""
+"""The schedules with their rules in words, their next runs, and how their last runs ended."""
 
 from __future__ import annotations
 
 import json
-from datetime import timedelta
+from collections import defaultdict
+from datetime import datetime, timedelta
 from enum import StrEnum
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple
+from uuid import UUID
 
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import UsageError
-from backwave_django.core.schedule_changes import differences
-from backwave_django.core.schedules import ScheduleRow, ScheduleSpec
-from backwave_django.core.timetables import Rule
+from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.core.jobs.workflows import FAILURES
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
+from backwave_django.core.schedules.transitions import differences
 from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Schedule
-from backwave_django.monitor.runs import is_failing, last_runs
+from backwave_django.monitor.labels import state_label
+from backwave_django.store import default_store
+from backwave_django.store.database.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
-    from datetime import datetime
 
     from django.db.models import QuerySet
     from django_stubs_ext import StrPromise
 
-    from backwave_django.core.timetables import Timetable
-    from backwave_django.monitor.runs import Run
+    from backwave_django.core.schedules.rules import Timetable
 
-#: More schedules than a person reads.
-MOST_SCHEDULES: Final = 500
+#: Runs that are shown of each schedule.
+MAX_RUNS: Final = 30
+#: A schedule is failing when so many runs in a row failed, or all that there are.
+IN_A_ROW: Final = 3
+
+
+class Run(NamedTuple):
+    """The job of one scheduled time."""
+
+    schedule: str
+    id: UUID
+    state: JobState
+    scheduled_for: datetime
+    terminal_at: datetime | None
+
+    @property
+    def label(self) -> str:
+        """The state of the job in words."""
+        return state_label(self.state)
+
+
+# The inner query finds the oldest run to show, the outer one reads from there on: both walk the
+# index of scheduled times, however long the history is.
+_RUNS: Final = Statement(
+    f"""
+SELECT j.schedule, j.id, j.state, j.scheduled_for, j.terminal_at
+FROM {{texts:names}} JOIN {{job}} j ON j.schedule = s.value AND j.scheduled_for >=
+  (SELECT min(scheduled_for) FROM
+    (SELECT scheduled_for FROM {{job}} WHERE schedule = s.value AND scheduled_for IS NOT NULL
+     ORDER BY scheduled_for DESC LIMIT {MAX_RUNS}) AS last)
+ORDER BY j.scheduled_for DESC
+""",  # noqa: S608 - constants
+    Run,
+)
+
+
+def last_runs(schedules: Sequence[str]) -> Mapping[str, tuple[Run, ...]]:
+    """Return the last runs of each schedule, newest first, in one statement."""
+    found: defaultdict[str, list[Run]] = defaultdict(list)
+    for run in default_store().executor.fetch(_RUNS, {"names": list(schedules)}):
+        found[run.schedule].append(run)
+    return {name: tuple(runs) for name, runs in found.items()}
+
+
+def is_failing(runs: Sequence[Run]) -> bool:
+    """Return whether the last runs that have ended failed, each of them."""
+    ended = [run for run in runs if run.state in TERMINAL][:IN_A_ROW]
+    return bool(ended) and all(run.state in FAILURES for run in ended)
+
+
+#: The maximum number of schedules in a list.
+MAX_SCHEDULES: Final = 500
 NEXT_RUNS: Final = 10
 #: A run this late means that no pump takes care of the schedule.
 OVERDUE_AFTER: Final = timedelta(minutes=1)
 
 
-class Standing(StrEnum):
-    """How a schedule is."""
+class ScheduleStatus(StrEnum):
+    """The status of a schedule."""
 
     ACTIVE = "active"
     PAUSED = "paused"
@@ -48,13 +102,13 @@ class Standing(StrEnum):
     FAILING = "failing"
 
 
-STANDING_LABELS: Final[dict[Standing, StrPromise]] = {
-    Standing.ACTIVE: gettext_lazy("active"),
-    Standing.PAUSED: gettext_lazy("paused"),
-    Standing.RETIRED: gettext_lazy("retired"),
-    Standing.ERROR: gettext_lazy("error"),
-    Standing.OVERDUE: gettext_lazy("overdue"),
-    Standing.FAILING: gettext_lazy("failing"),
+STATUS_LABELS: Final[dict[ScheduleStatus, StrPromise]] = {
+    ScheduleStatus.ACTIVE: gettext_lazy("active"),
+    ScheduleStatus.PAUSED: gettext_lazy("paused"),
+    ScheduleStatus.RETIRED: gettext_lazy("retired"),
+    ScheduleStatus.ERROR: gettext_lazy("error"),
+    ScheduleStatus.OVERDUE: gettext_lazy("overdue"),
+    ScheduleStatus.FAILING: gettext_lazy("failing"),
 }
 
 
@@ -68,15 +122,15 @@ class ScheduleView(NamedTuple):
     schedule: Schedule
     rule: str
     raw: str
-    standing: Standing
+    standing: ScheduleStatus
     problem: str
     runs: tuple[Run, ...]
     drift: tuple[str, ...]
 
     @property
     def label(self) -> str:
-        """The standing in words."""
-        return str(STANDING_LABELS[self.standing])
+        """The status in words."""
+        return str(STATUS_LABELS[self.standing])
 
     @property
     def of_code(self) -> bool:
@@ -86,16 +140,18 @@ class ScheduleView(NamedTuple):
     @property
     def next_at(self) -> datetime | None:
         """The time of the next run, if there is one."""
-        return self.schedule.next_at if self.standing in _TICKING else None
+        return self.schedule.next_at if self.standing in _ENQUEUING else None
 
 
-_PLACES: Final = {
-    Standing.ERROR: -1,
-    Standing.OVERDUE: -1,
-    Standing.FAILING: -1,
-    Standing.RETIRED: 1,
+_SORT_ORDER: Final = {
+    ScheduleStatus.ERROR: -1,
+    ScheduleStatus.OVERDUE: -1,
+    ScheduleStatus.FAILING: -1,
+    ScheduleStatus.RETIRED: 1,
 }
-_TICKING: Final = frozenset({Standing.ACTIVE, Standing.OVERDUE, Standing.FAILING})
+_ENQUEUING: Final = frozenset(
+    {ScheduleStatus.ACTIVE, ScheduleStatus.OVERDUE, ScheduleStatus.FAILING}
+)
 
 
 def schedule_views(*, clock: datetime) -> Sequence[ScheduleView]:
@@ -103,8 +159,8 @@ def schedule_views(*, clock: datetime) -> Sequence[ScheduleView]:
 
     Those with a problem come first, and retired ones last.
     """
-    views = _views(_rows().order_by("name")[:MOST_SCHEDULES], clock=clock)
-    return sorted(views, key=lambda view: _PLACES.get(view.standing, 0))
+    views = _views(_rows().order_by("name")[:MAX_SCHEDULES], clock=clock)
+    return sorted(views, key=lambda view: _SORT_ORDER.get(view.standing, 0))
 
 
 def schedule_view(name: str, *, clock: datetime) -> ScheduleView | None:
@@ -117,22 +173,22 @@ def next_runs(
     view: ScheduleView, *, clock: datetime, count: int = NEXT_RUNS, until: datetime | None = None
 ) -> Sequence[datetime]:
     """Return the times of the next runs; none for a schedule that is paused or retired."""
-    if view.standing not in _TICKING:
+    if view.standing not in _ENQUEUING:
         return ()
     row = view.schedule
     since = max(row.cursor or clock, clock)
-    ticks = _ticks(rule_of(row).timetable(anchor=row.created_at), since)
+    times = _scheduled_times(rule_of(row).timetable(anchor=row.created_at), since)
     if until is not None:
-        ticks = takewhile(lambda tick: tick <= until, ticks)
-    return tuple(islice(ticks, count))
+        times = takewhile(lambda at: at <= until, times)
+    return tuple(islice(times, count))
 
 
 def rule_of(row: Schedule) -> Rule:
-    """Return when a stored schedule ticks."""
+    """Return the rule of a stored schedule."""
     return Rule(cron=row.cron, every_seconds=row.every_seconds, timezone=row.timezone)
 
 
-def kept_row(row: Schedule) -> ScheduleRow:
+def to_schedule_row(row: Schedule) -> ScheduleRow:
     """Return a stored schedule as the core knows it."""
     spec = ScheduleSpec(
         name=row.name,
@@ -158,11 +214,11 @@ def kept_row(row: Schedule) -> ScheduleRow:
     )
 
 
-def _ticks(timetable: Timetable, since: datetime) -> Iterator[datetime]:
-    tick = timetable.next_after(since)
-    while tick is not None:
-        yield tick
-        tick = timetable.next_after(tick)
+def _scheduled_times(timetable: Timetable, since: datetime) -> Iterator[datetime]:
+    at = timetable.next_after(since)
+    while at is not None:
+        yield at
+        at = timetable.next_after(at)
 
 
 def _rows() -> QuerySet[Schedule]:
@@ -172,7 +228,7 @@ def _rows() -> QuerySet[Schedule]:
 def _views(rows: Iterable[Schedule], *, clock: datetime) -> list[ScheduleView]:
     found = list(rows)
     runs = last_runs([row.pk for row in found]) if found else {}
-    declared = _declared()
+    declared = _declared_specs()
     return [_view(row, runs=runs.get(row.pk, ()), declared=declared, clock=clock) for row in found]
 
 
@@ -183,11 +239,11 @@ def _view(
     declared: Mapping[str, ScheduleSpec],
     clock: datetime,
 ) -> ScheduleView:
-    rule, broken = _in_words(row)
+    rule, broken = _describe_rule(row)
     problem = broken or row.problem
-    standing = _standing(row, problem=problem, clock=clock)
-    if standing is Standing.ACTIVE and is_failing(runs):
-        standing = Standing.FAILING
+    standing = _find_status(row, problem=problem, clock=clock)
+    if standing is ScheduleStatus.ACTIVE and is_failing(runs):
+        standing = ScheduleStatus.FAILING
     return ScheduleView(
         schedule=row,
         rule=rule,
@@ -199,7 +255,7 @@ def _view(
     )
 
 
-def _in_words(row: Schedule) -> tuple[str, str]:
+def _describe_rule(row: Schedule) -> tuple[str, str]:
     """Return the rule in words, or what is wrong with it."""
     try:
         return rule_of(row).timetable(anchor=row.created_at).describe(), ""
@@ -207,22 +263,22 @@ def _in_words(row: Schedule) -> tuple[str, str]:
         return "", str(error)
 
 
-def _standing(row: Schedule, *, problem: str, clock: datetime) -> Standing:
+def _find_status(row: Schedule, *, problem: str, clock: datetime) -> ScheduleStatus:
     if row.retired_at is not None:
-        return Standing.RETIRED
+        return ScheduleStatus.RETIRED
     if not row.enabled:
-        return Standing.PAUSED
+        return ScheduleStatus.PAUSED
     if problem:
-        return Standing.ERROR
+        return ScheduleStatus.ERROR
     overdue = row.next_at is not None and clock - row.next_at > OVERDUE_AFTER
-    return Standing.OVERDUE if overdue else Standing.ACTIVE
+    return ScheduleStatus.OVERDUE if overdue else ScheduleStatus.ACTIVE
 
 
-def _declared() -> dict[str, ScheduleSpec]:
+def _declared_specs() -> dict[str, ScheduleSpec]:
     try:
         return {spec.name: spec for spec in schedules.specs()}
     except UsageError:
-        return {}  # a system check says so
+        return {}  # a system check reports it
 
 
 def _drift(row: Schedule, declared: Mapping[str, ScheduleSpec]) -> tuple[str, ...]:
@@ -231,4 +287,4 @@ def _drift(row: Schedule, declared: Mapping[str, ScheduleSpec]) -> tuple[str, ..
     spec = declared.get(row.name)
     if spec is None:
         return () if row.retired_at is not None else ("no longer declared",)
-    return tuple(differences(kept_row(row), spec))
+    return tuple(differences(to_schedule_row(row), spec))

@@ -1,4 +1,4 @@
-"""Workflows as they stand: their members by state, from which their status is derived."""
+"""The current state of workflows: their members by state, from which the status is derived."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs import EdgeMode
-from backwave_django.core.states import REQUEUEABLE, Cause, JobState
-from backwave_django.core.workflows import WorkflowStatus, status_of
+from backwave_django.core.jobs.job import EdgeMode
+from backwave_django.core.jobs.states import REQUEUEABLE, Cause, JobState
+from backwave_django.core.jobs.workflows import WorkflowStatus, status_of
 from backwave_django.jobs.ports import WorkflowRecord
 from backwave_django.models import Dependency, Job, OperatorAction, Workflow
-from backwave_django.monitor.details import MOST_ACTIONS, SENSITIVE_JOB
+from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
     from django_stubs_ext import StrPromise
 
-#: A workflow of a hundred thousand jobs still opens.
-MOST_MEMBERS: Final = 200
-MOST_GATES: Final = 1_000
+#: These limits keep the page fast for a workflow of 100,000 jobs.
+MAX_MEMBERS: Final = 200
+MAX_GATES: Final = 1_000
 
 _LABELS: Final[dict[WorkflowStatus, StrPromise]] = {
     WorkflowStatus.RUNNING: gettext_lazy("running"),
@@ -38,7 +38,7 @@ _LABELS: Final[dict[WorkflowStatus, StrPromise]] = {
 
 
 def read_workflow(workflow_id: UUID) -> WorkflowRecord | None:
-    """Return the workflow as it stands, or ``None`` when there is none."""
+    """Return the current state of a workflow, or ``None`` when there is none."""
     row = Workflow.objects.using(get_config().database).filter(pk=workflow_id).first()
     if row is None:
         return None
@@ -52,7 +52,7 @@ def read_workflow(workflow_id: UUID) -> WorkflowRecord | None:
 
 
 def _steps(row: Workflow) -> Iterator[tuple[str, UUID]]:
-    """Yield the steps of a workflow whose jobs can be told from what stands in its row."""
+    """Yield the steps of a workflow that have a valid job id in its row."""
     for name, job_id in (row.steps or {}).items():
         with suppress(ValueError, TypeError, AttributeError):
             yield name, UUID(job_id)
@@ -116,7 +116,7 @@ def workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
         return None
     alias = get_config().database
     jobs = Job.objects.using(alias).filter(workflow=workflow_id).defer(*SENSITIVE_JOB)
-    listed = list(jobs.order_by("id")[:MOST_MEMBERS])
+    listed = list(jobs.order_by("id")[:MAX_MEMBERS])
     gates = _gates([job.pk for job in listed if job.pending_parents])
     steps = {job_id: name for name, job_id in record.steps.items()}
     log = OperatorAction.objects.using(alias).filter(
@@ -128,24 +128,24 @@ def workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
         members=tuple(
             Member(job, steps.get(job.pk, ""), tuple(gates.get(job.pk, ()))) for job in listed
         ),
-        actions=tuple(log.order_by("-id")[:MOST_ACTIONS]),
+        actions=tuple(log.order_by("-id")[:MAX_ACTIONS]),
         stranded=JobState.CANCELLED in record.counts and _is_stranded(workflow_id),
     )
 
 
 def _is_stranded(workflow_id: UUID) -> bool:
     jobs = Job.objects.using(get_config().database)
-    sound = jobs.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE)
+    not_failed = jobs.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE)
     needed = Dependency.objects.filter(child_id=OuterRef("pk"), mode=EdgeMode.ON_SUCCESS.value)
-    doomed = Exists(needed.filter(~Exists(sound)))
-    return jobs.filter(~doomed, workflow=workflow_id, cause=Cause.PARENT.value).exists()
+    has_failed_parent = Exists(needed.filter(~Exists(not_failed)))
+    return jobs.filter(~has_failed_parent, workflow=workflow_id, cause=Cause.PARENT.value).exists()
 
 
 def _gates(children: Iterable[UUID]) -> Mapping[UUID, list[Gate]]:
     """Return the parents that each job still waits for."""
     alias = get_config().database
     edges = Dependency.objects.using(alias).filter(child_id__in=list(children), settled=False)
-    pairs = list(edges.order_by("id").values_list("child_id", "parent_id")[:MOST_GATES])
+    pairs = list(edges.order_by("id").values_list("child_id", "parent_id")[:MAX_GATES])
     parents = Job.objects.using(alias).filter(pk__in={parent for _child, parent in pairs})
     names = dict(parents.values_list("pk", "wire_name"))
     found: defaultdict[UUID, list[Gate]] = defaultdict(list)
@@ -155,5 +155,5 @@ def _gates(children: Iterable[UUID]) -> Mapping[UUID, list[Gate]]:
 
 
 def status_label(status: WorkflowStatus | None) -> str:
-    """Return the status as a person reads it."""
+    """Return the label of a status."""
     return str(_LABELS[status]) if status is not None else _("empty")

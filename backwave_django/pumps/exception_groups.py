@@ -1,6 +1,7 @@
-"""What an exception group means for an attempt.
+"""How an exception group ends an attempt.
 
-A task group wraps whatever its tasks raise, also the exceptions that decide how an attempt ends.
+A task group wraps every exception of its tasks, including the exceptions that decide how an attempt
+ends.
 """
 
 from __future__ import annotations

@@ -43,8 +43,8 @@ def _reset_sigterm() -> None:
 def end_if_forked(process: int) -> None:
     """End this process if a job function that began in ``process`` has forked it, and returned.
 
-    It is a copy of a worker: it would report the attempt a second time and wait for jobs for ever,
-    and what it closed would be its parent's.
+    It is a copy of a worker, so it would report the attempt a second time and wait for jobs
+    forever. It would also close connections that its parent still uses.
     """
     if os.getpid() != process:
         os.write(2, b"backwave: ended a forked process that returned from its job function\n")

@@ -1,4 +1,4 @@
-"""Who this process is, and which processes of this host are gone."""
+"""The identity of this process, and which processes of this host have died."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ _PAGE_FIELD = 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
-    """What the registry knows of a process.
+    """The fields that identify a process in the registry of pumps.
 
-    ``boot_id`` and ``pid_namespace`` are empty where the system has none: then nobody is told
-    dead by its process id.
+    ``boot_id`` and ``pid_namespace`` are empty where the system has none. No pump is then declared
+    dead by its process ID.
     """
 
     hostname: str
@@ -29,12 +29,12 @@ class Identity:
 
     @property
     def node(self) -> str:
-        """The name of this process among all."""
+        """The unique name of this process."""
         return f"{self.hostname}:{self.pid}"
 
 
 def this_process() -> Identity:
-    """Return who this process is."""
+    """Return the identity of this process."""
     return Identity(
         hostname=socket.gethostname(),
         pid=os.getpid(),
@@ -45,10 +45,10 @@ def this_process() -> Identity:
 
 
 def is_gone(pid: int) -> bool:
-    """Tell whether no process ``pid`` runs here: it never was, ended, or waits to be reaped.
+    """Return whether process ``pid`` never existed here, has ended, or is a zombie.
 
-    A pid that was given to another process counts as running. Our own pid counts as gone: it
-    must have been somebody else's before, as this process has just started.
+    A pid that was given to another process counts as running. Our own pid counts as gone: it must
+    have belonged to another process before, because this process has just started.
     """
     if pid == os.getpid():
         return True
@@ -62,7 +62,7 @@ def is_gone(pid: int) -> bool:
 
 
 def memory_bytes() -> int:
-    """Return the resident memory of this process, or 0 where the system does not say."""
+    """Return the resident memory of this process, or 0 where the system does not report it."""
     try:
         pages = Path("/proc/self/statm").read_text().split()[_PAGE_FIELD]
     except OSError:
@@ -75,7 +75,7 @@ def _is_zombie(pid: int) -> bool:
         stat = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
         return False
-    # The command's name stands in brackets and may hold anything.
+    # The command's name is in parentheses and may contain any character.
     return stat.rpartition(")")[2].split()[:1] == ["Z"]
 
 

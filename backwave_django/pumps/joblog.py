@@ -1,7 +1,7 @@
 """Log lines and the attempts they belong to.
 
-While a body runs, every record made in its context is kept with the attempt, within a cap. To
-have the job's fields on records, name ``JobFilter`` in a handler's filters::
+While a job function runs, every record made in its context is kept with the attempt, up to a limit.
+To have the job's fields on records, name ``JobFilter`` in a handler's filters::
 
     "filters": {"job": {"()": "backwave_django.pumps.joblog.JobFilter"}}
 
@@ -19,38 +19,38 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 from backwave_django.conf import get_config
-from backwave_django.core.texts import cleaned
-from backwave_django.jobs.registry import registry
-from backwave_django.pumps.activity import FIELDS, fields_of
-from backwave_django.pumps.failures import cut
+from backwave_django.core.texts import make_storable
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.pumps.reporting.attempt_log import FIELDS, fields_of
+from backwave_django.pumps.reporting.tracebacks import cut
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from backwave_django.core.jobs import LeasedJob
-    from backwave_django.core.leases import PumpInfo
-    from backwave_django.pumps.progress import ProgressBoard
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.leases import PumpInfo
+    from backwave_django.pumps.reporting.progress import ProgressBoard
 
-#: A log is read next to the outcome; whoever needs more has a log system.
+#: A log is read next to the outcome. Longer logs belong in a logging system.
 MAX_LOG_CHARS: Final = 16_000
 _MAX_LINE_CHARS: Final = 1_000
-#: Lines after these are counted, not kept: a chatty body must not grow the process.
+#: Later lines are only counted, so that a verbose job cannot grow the process.
 _MAX_LINES: Final = 500
 #: Lines that people see while the attempt is running.
 _LAST_LINES: Final = 10
-_NOTHING: Final = dict.fromkeys(FIELDS)
+_NO_JOB_FIELDS: Final = dict.fromkeys(FIELDS)
 
 
 class JobLog:
     """The lines that one attempt has logged so far."""
 
-    __slots__ = ("_board", "_job", "_last", "_lines", "_pump", "_untold")
+    __slots__ = ("_board", "_dropped", "_job", "_last", "_lines", "_pump")
 
     def __init__(self, job: LeasedJob, *, pump: PumpInfo | None, board: ProgressBoard) -> None:
         self._job = job
         self._pump = pump
         self._lines: list[str] = []
-        self._untold = 0
+        self._dropped = 0
         self._board = board
         self._last: tuple[str, ...] = ()
 
@@ -64,11 +64,11 @@ class JobLog:
             message = "<a message that has no text form>"
         at = datetime.fromtimestamp(record.created, UTC).strftime("%H:%M:%S.%f")[:-3]
         line = f"{at} {record.levelname} {record.name}: {message}"
-        line = cut(cleaned(line), most=_MAX_LINE_CHARS)
+        line = cut(make_storable(line), maximum=_MAX_LINE_CHARS)
         if len(self._lines) < _MAX_LINES:
             self._lines.append(line)
         else:
-            self._untold += 1
+            self._dropped += 1
         self._last = (*self._last[1 - _LAST_LINES :], line)
         self._board.note_lines(self._job.lease_id, self._last)
 
@@ -91,8 +91,8 @@ class JobLog:
         """Return the lines, or ``None`` when there are none."""
         if not self._lines:
             return None
-        untold = [f"... {self._untold:,} more lines ..."] if self._untold else []
-        return cut("\n".join([*self._lines, *untold]), most=MAX_LOG_CHARS)
+        dropped_note = [f"... {self._dropped:,} more lines ..."] if self._dropped else []
+        return cut("\n".join([*self._lines, *dropped_note]), maximum=MAX_LOG_CHARS)
 
 
 def _has_level(logger: logging.Logger) -> bool:
@@ -119,14 +119,14 @@ class JobFilter(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         """Let every record pass."""
         log = current_log.get()
-        for name, value in (_NOTHING if log is None else log.fields()).items():
+        for name, value in (_NO_JOB_FIELDS if log is None else log.fields()).items():
             if not hasattr(record, name):
                 setattr(record, name, value)
         return True
 
 
 class _KeepingFactory:
-    """Makes records as before, and shows each to the attempt that it was made in."""
+    """A record factory that wraps the previous one, and adds each record to its attempt's log."""
 
     def __init__(self, make: Any) -> None:
         self._make = make
@@ -134,14 +134,14 @@ class _KeepingFactory:
     def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
         record: logging.LogRecord = self._make(*args, **kwargs)
         log = current_log.get()
-        # Without a name it comes from makeLogRecord(), which fills in what it says only later.
+        # Without a name it comes from makeLogRecord(), which fills in its fields only later.
         if log is not None and record.name is not None:
             log.add(record)
         return record
 
 
 def keep_log_lines() -> None:
-    """Begin to keep the lines of bodies with their attempts, in this process, for good."""
+    """Keep the log lines of job functions with their attempts from now on, in this process."""
     make = logging.getLogRecordFactory()
     if not isinstance(make, _KeepingFactory):
         logging.setLogRecordFactory(_KeepingFactory(make))

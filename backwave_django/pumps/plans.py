@@ -1,4 +1,4 @@
-"""What one process is to run: the settings and the command line, put together."""
+"""The plan of one process, built from the settings and the command line."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Any
 from backwave_django.core.bounds import NEWS_INTERVAL
 from backwave_django.core.errors import ConfigurationError, JobTimedOut
 from backwave_django.core.groups import DriverConfig, StopRule
-from backwave_django.jobs.declared import declared
-from backwave_django.jobs.registry import registry
+from backwave_django.jobs.declare.registry import declared_limits, registry
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,7 +29,7 @@ class NodePlan:
 
     @property
     def slots(self) -> int:
-        """How many bodies may run at once."""
+        """How many jobs may run at the same time."""
         return sum(group.pumps * group.pool_size for group in self.groups)
 
 
@@ -43,7 +42,7 @@ def plan_node(
 ) -> NodePlan:
     """Return the plan for ``groups``; with ``queues``, only for those of their queues.
 
-    Raises ``ConfigurationError`` for a group or queue that is not there, or a group given twice.
+    Raises ``ConfigurationError`` for a group or queue that does not exist, or a group given twice.
     """
     twice = sorted({name for name in groups if groups.count(name) > 1})
     if twice:
@@ -53,14 +52,14 @@ def plan_node(
         )
     chosen = [config.group(name) for name in groups]
     if queues is not None:
-        chosen = _narrowed(chosen, queues)
+        chosen = _narrow(chosen, queues)
     return NodePlan(groups=tuple(chosen), stop=stop or StopRule())
 
 
 def driver_config(
     group: GroupSettings, *, pump_id: UUID, stop: StopRule, purges: bool = True
 ) -> DriverConfig:
-    """Return what one driver of ``group`` needs to know; ``purges`` as in ``DriverConfig``."""
+    """Return the config of one driver of ``group``. See ``DriverConfig`` for ``purges``."""
     return DriverConfig(
         **group.values(),
         name=group.name,
@@ -91,9 +90,9 @@ def config_with(wire_name: str, config: DriverConfig) -> DriverConfig | None:
 def _job_type_tables(group: GroupSettings) -> dict[str, Any]:
     return {
         # First, because other threads may declare types: the tables must cover each known name.
-        "mints": dict(registry.known()),
+        "job_versions": dict(registry.known()),
         "retries": registry.retry_table(group.retry),
-        "declared": declared(),
+        "declared": declared_limits(),
         "timeouts": registry.timeouts(),
         "final_timeouts": registry.final_timeouts(),
         "own_process": registry.own_process(),
@@ -107,7 +106,7 @@ def drain_seconds(plan: NodePlan) -> float:
     return longest.total_seconds()
 
 
-def _narrowed(groups: Sequence[GroupSettings], queues: Sequence[str]) -> list[GroupSettings]:
+def _narrow(groups: Sequence[GroupSettings], queues: Sequence[str]) -> list[GroupSettings]:
     served = {queue for group in groups for queue in group.queues}
     unknown = [queue for queue in queues if queue not in served]
     if unknown or not queues:

@@ -1,6 +1,6 @@
 """Adds to the counts of ended attempts.
 
-No driver decides anything by them, so they are no part of the storage contract. Rows are shared by
+No driver decides anything by them, so they are not part of the storage contract. Rows are shared by
 all pumps, and each transaction here is short and takes them in the same order.
 """
 
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from backwave_django.core.attempt_counts import ALL_TIME, AttemptCount
+from backwave_django.core.jobs.attempt_counts import ALL_TIME, AttemptCount
 from backwave_django.store.database.statements import Statement
 
 if TYPE_CHECKING:

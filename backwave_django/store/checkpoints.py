@@ -1,17 +1,17 @@
-"""Checkpoints: what a job saves is committed with its own writes, under the fence of its lease."""
+"""Checkpoints: saved values commit with the job's own writes, under the fence of its lease."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.checkpoints import Checkpoint
+from backwave_django.core.jobs.checkpoints import Checkpoint
 from backwave_django.store.database.statements import Statement
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.checkpoints import Setbacks
+    from backwave_django.core.jobs.checkpoints import Setbacks
     from backwave_django.store.database.session import Session
 
 _LOAD: Final = Statement(
@@ -37,9 +37,9 @@ WHERE {checkpoint}.saves = %(saves)s
 RETURNING job_id
 """
 # The lease is locked last, for the moment until the commit: a heartbeat that meets the lock passes
-# the lease over. A process that is frozen in this moment would keep the lock, and nobody could take
-# the job over: so the server ends a session that stays silent here. The lock is one that heartbeats
-# do not wait for, because they change no key.
+# the lease over. A process that is frozen in this moment would keep the lock, and no pump could
+# take the job over: so the server ends a session that stays idle here. The lock is one that
+# heartbeats do not wait for, because they change no key.
 SAVE: Final = Statement(
     _INSERT  # noqa: S608 - constants
     + """
@@ -83,11 +83,11 @@ def save_checkpoint(
     *,
     lease_id: UUID,
     setbacks: Setbacks | None,
-    patience: timedelta | None,
+    max_wait: timedelta | None,
     now: datetime,
 ) -> bool:
     """Save a value in the transaction that is open; see ``Store.save_checkpoint``."""
-    milliseconds = None if patience is None else f"{int(patience.total_seconds() * 1000)}ms"
+    milliseconds = None if max_wait is None else f"{int(max_wait.total_seconds() * 1000)}ms"
     parameters = checkpoint._asdict() | {"lease": lease_id, "patience": milliseconds, "now": now}
     saved = session.executor.fetch(SAVE, parameters)
     if saved and setbacks is not None:

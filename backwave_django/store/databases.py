@@ -1,23 +1,24 @@
-"""What databases do in their own way. All other code of the store runs on each of them as it is.
+"""The differences between databases. All other code of the store runs unchanged on each.
 
 ``Database`` does everything in plain SQL, step by step. SQLite leaves it at that, and support for
 another database would begin with the same: its words and a connection of its own. ``PostgreSQL``
-does what is hot in one statement each.
+runs the hot operations in one statement each.
 """
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from abc import abstractmethod
+from typing import TYPE_CHECKING, Final
 
 from django.db import connections
 
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.core.limits import queue_key
+from backwave_django.core.limits.keys import queue_key
 from backwave_django.store import insert
 from backwave_django.store.claim import lease, limited
 from backwave_django.store.claim import postgresql as claim_postgresql
 from backwave_django.store.database import time_limits
+from backwave_django.store.database.session import Operations, Session
 from backwave_django.store.database.sqlite import SqlitePump, sqlite_values
 from backwave_django.store.database.statements import Statement, Word, table
 from backwave_django.store.database.values import DjangosValues
@@ -25,67 +26,41 @@ from backwave_django.store.report import portable
 from backwave_django.store.report import postgresql as report_postgresql
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
     from contextlib import AbstractContextManager
     from datetime import datetime, timedelta, tzinfo
 
     from django.db.backends.base.base import BaseDatabaseWrapper
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.jobs import LeasedJob
-    from backwave_django.core.outcomes import Outcome
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.outcomes import Outcome
     from backwave_django.store.database.executor import Executor
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.database.rows import Applied
     from backwave_django.store.database.values import Values
-    from backwave_django.store.report.applied import Applied
 
 #: The key of a queue's limit.
 _KEY_OF: Final = Word(f"('{queue_key('')}' || ?)")
 
 
-class Database(ABC):
+class Database(Operations):
     """The operations that databases do in their own way, here in plain SQL.
 
     There is one object for each, which a session has had since it was opened.
     """
 
-    #: As Django calls it.
-    name: ClassVar[str]
-    #: What stands in the text of a statement as ``{word}`` or ``{word:argument}``.
-    words: ClassVar[Mapping[str, object]]
-    #: Whether it knows LATERAL. Some statements have a second text without.
-    has_lateral: ClassVar[bool] = False
-    #: Whether ``{now}`` is its clock, in the form in which instants are kept.
-    has_now: ClassVar[bool] = False
-    #: Whether one transaction at a time can write.
-    has_one_writer: ClassVar[bool] = False
-    #: Takes the only write lock: who began by reading could not wait for it later.
-    take_write_lock: ClassVar[Statement[Any] | None] = None
-    #: Tells other processes of a hint, on ``%(channel)s``.
-    notify: ClassVar[Statement[Any] | None] = None
-
-    #: Forbids writing in the rest of a transaction. Empty where there is no such statement.
-    read_only: ClassVar[str] = ""
-    #: Lets a transaction see what others commit meanwhile, whatever the project or the server sets.
-    read_committed: ClassVar[Statement[Any] | None] = None
-
-    #: Insert rows of jobs; return the ids of those whose unique keys were free.
     insert = staticmethod(insert.insert_one_by_one)
-    #: Lease due jobs of lanes that a survey found unlimited, in their order.
-    claim = staticmethod(limited.take_carefully)
-    #: Lease jobs that the transaction has locked.
+    claim = staticmethod(limited.take_within_limits)
     lease = staticmethod(lease.lease_one_by_one)
-    #: Apply a batch of outcomes under their fences.
     apply = staticmethod(portable.apply)
-    #: Wait for a lease and its job, to report under it next.
     lock_lease = staticmethod(portable.lock_lease)
 
-    def claim_known(  # noqa: B027 - it may do nothing
+    def claim_known(
         self, session: Session, request: ClaimRequest, *, now: datetime
     ) -> list[LeasedJob] | None:
         """Lease due jobs, if it is known where they are: here it never is."""
 
-    def turn(  # noqa: B027 - as above
+    def turn(
         self, session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
     ) -> tuple[list[Applied], list[LeasedJob]] | None:
         """Apply outcomes and lease jobs at one commit, if it is known where they are."""
@@ -94,7 +69,7 @@ class Database(ABC):
     def time_limit(
         self, connection: BaseDatabaseWrapper, *, seconds: float
     ) -> AbstractContextManager[None]:
-        """Give up reading on Django's connection after ``seconds``. Raises ``TookTooLong``."""
+        """Limit reads on Django's connection to ``seconds``. Raises ``StatementTimeout``."""
 
     @abstractmethod
     def values(self, zone: tzinfo | None) -> Values:
@@ -108,7 +83,7 @@ class Database(ABC):
 
 
 class PostgreSQL(Database):
-    """PostgreSQL does what is hot in one statement each, and steps over rows that others hold."""
+    """PostgreSQL runs each hot operation in one statement, and skips rows that are locked."""
 
     name = "postgresql"
     words = {
@@ -162,7 +137,10 @@ class PostgreSQL(Database):
     def open_pump(
         self, using: str, *, application_name: str, lease_duration: timedelta, pooler: bool
     ) -> Executor:
-        """Return a pump's own connection; ``pooler`` says that it leads to one of transactions."""
+        """Return a pump's own connection.
+
+        ``pooler`` means that it leads to a transaction pooler.
+        """
         # Here, because a project on SQLite has no psycopg.
         from backwave_django.store.database.postgresql import PostgresPump  # noqa: PLC0415
 
@@ -192,7 +170,7 @@ class SQLite(Database):
         " JOIN json_each(%(untils)s) u ON u.key = p.key) AS s",
         "instant": Word("%(?)s"),
         "now": "NULL",
-        # Milliseconds are all that SQLite 3.35 tells; it cuts, so nothing is due in the future.
+        # SQLite 3.35 has only milliseconds. It truncates, so nothing is due in the future.
         "clock": "strftime('%%Y-%%m-%%d %%H:%%M:%%f', 'now')",
         "hours_since": Word("CAST((julianday(%(now)s) - julianday(?)) * 24 AS INTEGER)"),
         "true": "1",
@@ -231,7 +209,7 @@ DATABASES: Final = {database.name: database for database in (PostgreSQL(), SQLit
 
 
 def database_of(using: str) -> Database:
-    """Return the database behind an alias. Raises ``ConfigurationError`` if it is no such one."""
+    """Return the database behind an alias. Raises ``ConfigurationError`` if it is unsupported."""
     vendor = connections[using].vendor
     if vendor not in DATABASES:
         raise ConfigurationError(

@@ -1,7 +1,7 @@
 """Repairs of jobs that somebody has set back by hand, or overwritten with an old instance.
 
-Such a job would get a second lease, or a second outcome for one run. The database refuses both,
-and with them the whole batch. Nobody looks for these jobs before that happens.
+Such a job would get a second lease, or a second outcome for one run. The database refuses both, and
+with them the whole batch. The store does not look for these jobs before that happens.
 """
 
 from __future__ import annotations
@@ -41,13 +41,15 @@ RETURNING id
 )
 
 
-def repairing(verb: Callable[Concatenate[Session, P], R]) -> Callable[Concatenate[Session, P], R]:
-    """Let ``verb`` repair edited jobs and try once more, if the database refuses a duplicate."""
+def repair_and_retry(
+    method: Callable[Concatenate[Session, P], R],
+) -> Callable[Concatenate[Session, P], R]:
+    """Let ``method`` repair edited jobs and try once more, if the database refuses a duplicate."""
 
-    @wraps(verb)
+    @wraps(method)
     def call(session: Session, /, *args: P.args, **kwargs: P.kwargs) -> R:
         try:
-            return verb(session, *args, **kwargs)
+            return method(session, *args, **kwargs)
         except database_errors() as error:
             if not is_duplicate(error):
                 raise
@@ -56,6 +58,6 @@ def repairing(verb: Callable[Concatenate[Session, P], R]) -> Callable[Concatenat
             repaired = session.executor.fetch(_FOLLOW_LEASE, {})
         for job in repaired:
             logger.warning("job %s was changed by hand, repaired it to match its lease", job.id)
-        return verb(session, *args, **kwargs)
+        return method(session, *args, **kwargs)
 
     return call

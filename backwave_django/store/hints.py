@@ -1,9 +1,9 @@
-"""Wake-up hints: something may be due, look now. Nothing depends on them.
+"""Wake-up notifications (hints) that a job may be due. Correctness never depends on them.
 
-Pumps of this process are told at once when the transaction commits. Other processes hear a
-NOTIFY: one for a queue, then none for a moment, because each takes a lock that all committing
-transactions share. A pump that was told looks once more after that moment, which covers the
-swallowed ones.
+Pumps of this process are notified immediately when the transaction commits. Other processes receive
+a NOTIFY: one for a queue, then none for a moment, because each takes a lock that all committing
+transactions share. A pump that was notified polls once more after that moment, which covers the
+suppressed ones.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ logger = SafeLogger("backwave.store")
 
 #: The channel of NOTIFY. A channel belongs to one database, so its name need not.
 CHANNEL: Final = "backwave"
-#: What begins the payload that a process sends to itself, to find out whether hints arrive.
+#: The prefix of the payload that a process sends to itself, to find out whether hints arrive.
 _PROBE: Final = '{"probe": '
 #: PostgreSQL refuses a payload of 8,000 bytes.
 _LONGEST_PAYLOAD: Final = 7_999
@@ -38,7 +38,7 @@ _PRIORITIES: Final = range(MIN_PRIORITY, MAX_PRIORITY + 1)
 class Hint(NamedTuple):
     """Something may be due in ``queue`` (``None``: in any) at ``priority``, as callers write it.
 
-    ``cancel`` says instead that a running job may have been asked to stop.
+    ``cancel`` means instead that a running job may have been asked to stop.
     """
 
     queue: str | None
@@ -58,37 +58,37 @@ def encode(hint: Hint) -> str:
 
 
 def probe(token: str) -> str:
-    """Return the payload of a NOTIFY that hints at nothing: its sender looks out for it."""
+    """Return the payload of a NOTIFY that only tests delivery to its own sender."""
     return f'{_PROBE}"{token}"}}'
 
 
 def is_probe(payload: str) -> bool:
-    """Tell whether ``probe`` made this payload, here or in another process."""
+    """Return whether ``probe`` made this payload, here or in another process."""
     return payload.startswith(_PROBE)
 
 
 @lru_cache(maxsize=256)
 def decode(payload: str) -> Hint:
-    """Return what ``encode`` wrote; for anything else, a hint that names no queue.
+    """Return the hint that ``encode`` wrote; for anything else, a hint that names no queue.
 
     Any role of the database may notify, so this takes every text.
     """
     try:
-        said = json.loads(payload)
+        fields = json.loads(payload)
     except (ValueError, RecursionError):
         return ANY
-    if not isinstance(said, dict):
+    if not isinstance(fields, dict):
         return ANY
-    if said.get("cancel") is True:
+    if fields.get("cancel") is True:
         return Hint(None, cancel=True)
-    queue, priority = said.get("q"), said.get("p")
+    queue, priority = fields.get("q"), fields.get("p")
     if isinstance(queue, str) and isinstance(priority, int) and priority in _PRIORITIES:
         return Hint(queue, priority)
     return ANY
 
 
 class Hub:
-    """Passes hints to the listeners of this process, and says which go out of it.
+    """Passes hints to the listeners of this process, and decides which go to other processes.
 
     Safe to use from any thread. ``clock`` counts seconds from anywhere.
     """
@@ -100,7 +100,7 @@ class Hub:
         self._sent: dict[tuple[str, str | None], float] = {}
 
     def subscribe(self, listener: Callable[[Hint], object]) -> Callable[[], None]:
-        """Let ``listener`` hear of every hint; return what ends that.
+        """Call ``listener`` with every hint. Return a function that unsubscribes it.
 
         It is called on the thread that committed, and must only put the hint into an inbox.
         """
@@ -113,8 +113,8 @@ class Hub:
 
         return unsubscribe
 
-    def tell(self, hint: Hint) -> None:
-        """Pass ``hint`` on. A listener that fails is logged and stays nobody else's problem."""
+    def publish(self, hint: Hint) -> None:
+        """Pass ``hint`` to the listeners. A listener's error is logged and affects no other."""
         for listener in self._listeners:
             try:
                 listener(hint)
@@ -122,14 +122,14 @@ class Hub:
                 logger.exception("a listener for hints failed on %r", hint)
 
     def may_send(self, using: str, hint: Hint) -> bool:
-        """Tell whether no hint for the same queue of ``using`` went out a moment ago."""
+        """Return whether no hint for the same queue of ``using`` went out a moment ago."""
         sent_at = self._sent.get((using, hint.queue))
         return (
             hint.cancel or sent_at is None or self._clock() - sent_at >= HINT_WINDOW.total_seconds()
         )
 
     def sent(self, using: str, hint: Hint) -> None:
-        """Note that a hint went out: nobody needs another one for a moment."""
+        """Record that a hint was sent, so that the next ones are suppressed for a moment."""
         self._sent[using, hint.queue] = self._clock()
 
 
@@ -138,50 +138,50 @@ hub: Final = Hub()
 
 
 def announce(session: Session, lanes: Iterable[tuple[str, int]]) -> None:
-    """Tell pumps, once what was written is committed, that something is due in ``lanes``.
+    """Notify pumps after the commit that a job is due in ``lanes``.
 
     Lanes are queues with priorities as callers write them.
     """
     hints = dict.fromkeys(Hint(queue, priority) for queue, priority in lanes)
     if hints and session.hints:
-        _promise(session, hints)
+        _send_on_commit(session, hints)
 
 
 def announce_any(session: Session) -> None:
-    """Tell pumps, once it is committed, that something may be due in any queue."""
+    """Notify pumps after the commit that a job may be due in any queue."""
     if session.hints:
-        _promise(session, {ANY: None})
+        _send_on_commit(session, {ANY: None})
 
 
 def announce_cancel(session: Session) -> None:
-    """Tell pumps, once it is committed, that a running job was asked to stop."""
+    """Notify pumps after the commit that a running job was asked to stop."""
     if session.hints:
-        _promise(session, {Hint(None, cancel=True): None})
+        _send_on_commit(session, {Hint(None, cancel=True): None})
 
 
 class _Announcement:
-    """Hints to be spread when their transaction commits; more may join until then."""
+    """Hints to be sent when their transaction commits; more may join until then."""
 
     def __init__(self, session: Session, hints: dict[Hint, None]) -> None:
         self._session = session
         self.hints = hints
 
     def __call__(self) -> None:
-        _spread(self._session, self.hints)
+        _broadcast(self._session, self.hints)
 
 
-def _promise(session: Session, hints: dict[Hint, None]) -> None:
-    """Spread ``hints`` at the commit, each once, however many jobs the transaction enqueues."""
-    waiting = session.executor.last_promise()
+def _send_on_commit(session: Session, hints: dict[Hint, None]) -> None:
+    """Send ``hints`` at the commit, each once, however many jobs the transaction enqueues."""
+    waiting = session.executor.last_commit_callback()
     if isinstance(waiting, _Announcement):
         waiting.hints.update(hints)
     else:
         session.executor.on_commit(_Announcement(session, hints))
 
 
-def _spread(session: Session, hints: Iterable[Hint]) -> None:
+def _broadcast(session: Session, hints: Iterable[Hint]) -> None:
     for hint in hints:
-        hub.tell(hint)
+        hub.publish(hint)
     notify = session.database.notify
     if notify is not None:
         using = session.executor.using
@@ -194,7 +194,7 @@ def _send(session: Session, notify: Statement[Any], hint: Hint) -> None:
     try:
         session.executor.fetch(notify, {"channel": CHANNEL, "payload": encode(hint)})
     except database_errors() as error:
-        # What was enqueued is committed: the caller must not hear of this.
+        # The jobs are committed, so this error must not reach the caller.
         logger.warning("a hint was not sent, pumps of other processes will poll: %s", error)
     else:
         hub.sent(session.executor.using, hint)

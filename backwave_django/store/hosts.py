@@ -1,4 +1,4 @@
-"""The registry as one host sees it: which pumps were started here and never said good-bye."""
+"""The pumps in the registry that started on this host and never recorded a stop."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class HostPump(NamedTuple):
 def pumps_of_host(*, using: str, boot_id: str, pid_namespace: str) -> tuple[HostPump, ...]:
     """Return the pumps registered under one boot of one host that have not stopped.
 
-    Nothing when the host cannot be told from others.
+    Returns nothing if the host cannot be identified.
     """
     if not boot_id or not pid_namespace:
         return ()

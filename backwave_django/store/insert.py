@@ -6,7 +6,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.core.bounds import ENQUEUE_CHUNK
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.store.database.statements import Statement
 
 if TYPE_CHECKING:
@@ -14,12 +14,12 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs import NewJob
+    from backwave_django.core.jobs.job import NewJob
     from backwave_django.store.database.session import Session
 
     NewRow = Mapping[str, Any]
 
-#: What a new job may have, with its type on PostgreSQL. The rest is 0 or NULL.
+#: The columns that a new job may set, with their types on PostgreSQL. The rest is 0 or NULL.
 _COLUMNS: Final = {
     "id": "uuid",
     "wire_name": "text",
@@ -47,7 +47,7 @@ _COLUMNS: Final = {
     "cause": "text",
     "terminal_at": "timestamptz",
 }
-#: What a text has to say to make a value of a parameter, where that is not the parameter alone.
+#: The placeholders for types whose parameter needs a cast.
 _WRITTEN: Final = {"timestamptz": "{instant:?}", "jsonb": "{json:?}"}
 _RETURNING: Final = "\nRETURNING id, created_at"
 _IF_FREE: Final = "\nON CONFLICT (unique_live) WHERE unique_live IS NOT NULL DO NOTHING"
@@ -170,8 +170,8 @@ def _alone(given: tuple[str, ...]) -> Statement[_Moment]:
 def _one(given: tuple[str, ...]) -> Statement[Any]:
     """Return the statement for one row.
 
-    On Django's connection it is read and planned for each enqueue, so it names what there is to
-    insert, and leaves the rest to be NULL.
+    On Django's connection it is read and planned for each enqueue, so it names only the columns
+    with values, and leaves the rest to be NULL.
     """
     values = {
         name: _WRITTEN.get(kind, "%(?)s").replace("?", name)

@@ -1,4 +1,4 @@
-"""Where stores come from: on Django's connection, or on a connection of a pump's own."""
+"""Opening a store: on Django's connection, or on a pump's own connection."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from django.db import connections, transaction
 
 from backwave_django.conf import get_config
 from backwave_django.jobs.observers import observers
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.statements import Dialect, Statement
 from backwave_django.store.databases import database_of
 from backwave_django.store.store import DatabaseStore
 
@@ -33,8 +33,9 @@ class DjangoExecutor:
 
     def __init__(self, using: str) -> None:
         self.using = using
-        self.database = database_of(using)
-        self.values = self.database.values(connections[using].timezone)
+        database = database_of(using)
+        self.database: Dialect = database
+        self.values = database.values(connections[using].timezone)
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -46,10 +47,10 @@ class DjangoExecutor:
             yield
 
     def limit_lock_wait(self, seconds: float | None) -> None:
-        """Nothing: the project has set how long its connection waits."""
+        """Do nothing, because the project sets how long its connection waits."""
 
     def relax(self) -> None:
-        """Nothing: no setting was made."""
+        """Do nothing, because no planner setting was made."""
 
     def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
         """Run one statement and return its rows."""
@@ -95,10 +96,10 @@ class DjangoExecutor:
             wrapper.on_commit(callback, robust=True)
         else:
             # Django does not tell when a transaction ends that was begun by turning autocommit off.
-            # What the callback sends to other processes, the server delivers at the commit.
+            # The server delivers the callback's notifications at the commit.
             callback()
 
-    def last_promise(self) -> Callable[[], object] | None:
+    def last_commit_callback(self) -> Callable[[], object] | None:
         """Return the last callback of this transaction, if no savepoint lies in between."""
         wrapper = connections[self.using]
         if not wrapper.run_on_commit:
@@ -139,11 +140,11 @@ def default_store(using: str | None = None, *, config: Config | None = None) -> 
     """
     config = config or get_config()
     executor = DjangoExecutor(using or config.database)
-    return DatabaseStore(executor, observed(config.store_settings), hints=config.hints)
+    return DatabaseStore(executor, with_observers(config.store_settings), hints=config.hints)
 
 
 @lru_cache(maxsize=4)
-def observed(settings: StoreSettings) -> StoreSettings:
+def with_observers(settings: StoreSettings) -> StoreSettings:
     """Return the settings of a store that knows the observers of this process's code."""
     return replace(settings, observers=observers)
 

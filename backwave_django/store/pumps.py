@@ -1,4 +1,4 @@
-"""The registry of pumps: who runs, and what each knows how to run."""
+"""The registry of pumps: which are running, and the job types that each can run."""
 
 from __future__ import annotations
 
@@ -7,9 +7,8 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.core.durations import stored_duration
-from backwave_django.core.leases import PumpHealth, can_run, is_running
-from backwave_django.core.shapes import names_in, object_in
-from backwave_django.core.texts import cleaned
+from backwave_django.core.jobs.leases import PumpHealth, can_run, is_running
+from backwave_django.core.texts import make_storable, names_in, object_in
 from backwave_django.store.database.statements import Statement
 
 if TYPE_CHECKING:
@@ -17,7 +16,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.leases import PumpInfo
+    from backwave_django.core.jobs.leases import PumpInfo
     from backwave_django.store.database.session import Session
 
 _REGISTER: Final = Statement(
@@ -72,12 +71,12 @@ class RunningPump(NamedTuple):
     wire_names: Mapping[str, int]
 
     def can_run(self, queue: str, wire_name: str, version: int) -> bool:
-        """Tell whether the pump serves ``queue`` and can run this version of a job type."""
+        """Return whether the pump serves ``queue`` and can run this version of a job type."""
         return queue in self.queues and can_run(self.wire_names, wire_name, version)
 
 
 def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
-    """Write the pump's registry row anew; see ``Store.register``."""
+    """Write the pump's registry row again; see ``Store.register``."""
     session.executor.execute(
         _REGISTER,
         {
@@ -106,7 +105,8 @@ def retire(session: Session, *, pump_id: UUID, problem: str, now: datetime) -> N
     """Note that a pump stopped or halted; see ``Store.retire``."""
     health = PumpHealth.HALTED if problem else PumpHealth.STOPPED
     session.executor.execute(
-        _RETIRE, {"id": pump_id, "health": health.value, "problem": cleaned(problem), "now": now}
+        _RETIRE,
+        {"id": pump_id, "health": health.value, "problem": make_storable(problem), "now": now},
     )
 
 

@@ -1,71 +1,71 @@
-"""The storage contract over Django, as a table of contents: each verb is one module's work."""
+"""The storage contract over Django, as a table of contents: one module implements each method."""
 
 from __future__ import annotations
 
 from backwave_django.store import attempt_counts, checkpoints, pumps
 from backwave_django.store.claim import claim, turn
-from backwave_django.store.database.faults import guarded
+from backwave_django.store.database.faults import translate_errors
 from backwave_django.store.database.session import Session
 from backwave_django.store.enqueue import enqueue
 from backwave_django.store.operators import delete, jobs, limits, move, queues, requeue, workflows
-from backwave_django.store.report import atomic, hand_backs, report
-from backwave_django.store.schedules import actions, mint
+from backwave_django.store.report import atomic, report, unroutable
+from backwave_django.store.schedules import actions, runs
 from backwave_django.store.upkeep import deadlines, expired, heartbeat, purge
 
 
 class DatabaseStore(Session):
     """The contract (``core.contract.Store``) on one database session. Used by one thread at a time.
 
-    What a verb promises stands in the contract. Each verb is a function whose first argument is
+    The contract states each method's guarantees. Each method is a function whose first argument is
     the session, that is, this store. Every exception of a database comes out as
     ``StoreUnavailable`` or ``StoreBroken``.
     """
 
-    enqueue = guarded(enqueue.enqueue)
-    start_workflow = guarded(workflows.start_workflow)
+    enqueue = translate_errors(enqueue.enqueue)
+    start_workflow = translate_errors(workflows.start_workflow)
 
-    claim = guarded(claim.claim)
-    report = guarded(report.report)
-    turn = guarded(turn.turn)
-    report_inside = guarded(atomic.report_inside)
-    is_recorded = guarded(atomic.is_recorded)
-    load_checkpoint = guarded(checkpoints.load_checkpoint)
-    save_checkpoint = guarded(checkpoints.save_checkpoint)
+    claim = translate_errors(claim.claim)
+    report = translate_errors(report.report)
+    turn = translate_errors(turn.turn)
+    report_inside = translate_errors(atomic.report_inside)
+    is_recorded = translate_errors(atomic.is_recorded)
+    load_checkpoint = translate_errors(checkpoints.load_checkpoint)
+    save_checkpoint = translate_errors(checkpoints.save_checkpoint)
 
-    register = guarded(pumps.register)
-    retire = guarded(pumps.retire)
-    heartbeat = guarded(heartbeat.heartbeat)
-    recover = guarded(expired.recover)
-    dispose = guarded(expired.dispose)
-    expire_leases = guarded(expired.expire_leases)
-    settle = guarded(deadlines.settle)
-    purge = guarded(purge.purge)
+    register = translate_errors(pumps.register)
+    retire = translate_errors(pumps.retire)
+    heartbeat = translate_errors(heartbeat.heartbeat)
+    recover = translate_errors(expired.recover)
+    dispose = translate_errors(expired.dispose)
+    expire_leases = translate_errors(expired.expire_leases)
+    settle = translate_errors(deadlines.settle)
+    purge = translate_errors(purge.purge)
 
     # Beside the contract:
-    retry_unroutable = guarded(hand_backs.retry_unroutable)
-    add_attempts = guarded(attempt_counts.add_attempts)
-    count_dependents = guarded(requeue.count_dependents)
+    retry_unroutable = translate_errors(unroutable.retry_unroutable)
+    add_attempts = translate_errors(attempt_counts.add_attempts)
+    count_dependents = translate_errors(requeue.count_dependents)
 
-    cancel = guarded(jobs.cancel)
-    requeue = guarded(requeue.requeue)
-    run_now = guarded(jobs.run_now)
-    move = guarded(move.move)
-    delete = guarded(delete.delete)
-    cancel_workflow = guarded(workflows.cancel_workflow)
-    retry_workflow = guarded(workflows.retry_workflow)
-    restart_workflow = guarded(workflows.restart_workflow)
-    pause = guarded(queues.pause)
-    resume = guarded(queues.resume)
-    request_drain = guarded(queues.request_drain)
+    cancel = translate_errors(jobs.cancel)
+    requeue = translate_errors(requeue.requeue)
+    run_now = translate_errors(jobs.run_now)
+    move = translate_errors(move.move)
+    delete = translate_errors(delete.delete)
+    cancel_workflow = translate_errors(workflows.cancel_workflow)
+    retry_workflow = translate_errors(workflows.retry_workflow)
+    restart_workflow = translate_errors(workflows.restart_workflow)
+    pause = translate_errors(queues.pause)
+    resume = translate_errors(queues.resume)
+    request_drain = translate_errors(queues.request_drain)
 
-    set_limit = guarded(limits.set_limit)
-    set_window = guarded(limits.set_window)
+    set_limit = translate_errors(limits.set_limit)
+    set_window = translate_errors(limits.set_window)
 
-    load_schedules = guarded(mint.load_schedules)
-    mint = guarded(mint.mint)
-    declare_schedules = guarded(actions.declare_schedules)
-    save_schedule = guarded(actions.save_schedule)
-    delete_schedule = guarded(actions.delete_schedule)
-    trigger_schedule = guarded(actions.trigger_schedule)
-    pause_schedule = guarded(actions.pause_schedule)
-    resume_schedule = guarded(actions.resume_schedule)
+    load_schedules = translate_errors(runs.load_schedules)
+    enqueue_runs = translate_errors(runs.enqueue_runs)
+    declare_schedules = translate_errors(actions.declare_schedules)
+    save_schedule = translate_errors(actions.save_schedule)
+    delete_schedule = translate_errors(actions.delete_schedule)
+    trigger_schedule = translate_errors(actions.trigger_schedule)
+    pause_schedule = translate_errors(actions.pause_schedule)
+    resume_schedule = translate_errors(actions.resume_schedule)

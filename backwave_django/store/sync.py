@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import UsageError
-from backwave_django.core.schedule_answers import DeclareResult, DeclareRow
+from backwave_django.core.schedules.schedule import DeclareResult, DeclareRow
 from backwave_django.jobs.schedules import schedules
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Schedule
@@ -72,7 +72,7 @@ def _sync_release(*, owner: str, release: int, now: datetime) -> tuple[DeclareRo
     )
 
 
-def greet_with_schedules(store: Store, *, only_missing: bool, now: datetime) -> None:
+def sync_at_start(store: Store, *, only_missing: bool, now: datetime) -> None:
     """Sync schedules as a starting pump, which does not fail because of them."""
     try:
         sync_schedules(store, only_missing=only_missing, now=now)

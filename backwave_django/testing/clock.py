@@ -27,7 +27,7 @@ class VirtualClock:
         return (self._now - self._start).total_seconds()
 
     def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
-        """Agree when it is the same clock, as it is for a store that was given this one."""
+        """Return true for the same time, as from a store that was given this clock."""
         return database_clock == self._now and sent_at <= received_at
 
     def adopt(self, database_clock: datetime, *, sent_at: float, received_at: float) -> None:

@@ -49,7 +49,7 @@ class CommitHooks:
             vars(wrapper).pop("on_commit", None)
 
     def run(self) -> Iterator[Exception]:
-        """Run the waiting callbacks. Yield what those raise that are not ``robust``."""
+        """Run the waiting callbacks. Yield the exceptions of those that are not ``robust``."""
         for wrapper in filter(_is_only_in_test, self._wrappers):
             # Django has removed those of savepoints that were rolled back. Callbacks may add more.
             while waiting := [each for each in wrapper.run_on_commit if _is_waiting(each[1])]:
@@ -61,7 +61,7 @@ class CommitHooks:
                             yield error
 
     def count_earlier(self) -> int:
-        """Count the project's callbacks from before ``open``. Nothing tells whether they ran."""
+        """Count the project's callbacks from before ``open``. They may have run already."""
         return sum(
             not isinstance(callback, _Once)
             and not str(getattr(callback, "__module__", "")).startswith("backwave_django.store.")
@@ -79,6 +79,6 @@ def _is_waiting(callback: object) -> bool:
 
 
 def _is_only_in_test(wrapper: BaseDatabaseWrapper) -> bool:
-    """Tell whether a transaction is open, and production would have committed it by now."""
+    """Return whether a transaction is open, and production would have committed it by now."""
     blocks = wrapper.atomic_blocks
     return bool(blocks) and all(getattr(block, "_from_testcase", False) for block in blocks)

@@ -7,13 +7,14 @@ from functools import cache
 from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
-from backwave_django.pumps.event_loop.errands import Errands
-from backwave_django.pumps.event_loop.families import Family
+from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.event_loop.loops import EventLoop
+from backwave_django.pumps.event_loop.task_groups import AttemptTasks
 
 if TYPE_CHECKING:
-    from backwave_django.core.events import AttemptEnded
-    from backwave_django.pumps.attempts import Assignment, Attempts
+    from backwave_django.core.driver.events import AttemptEnded
+    from backwave_django.pumps.attempts.assignment import Assignment
+    from backwave_django.pumps.attempts.runner import AttemptRunner
 
 
 @cache
@@ -23,34 +24,34 @@ def _event_loop(_process: int) -> EventLoop:
 
 
 class CallingThread:
-    """Stands for a pump's threads and connections: the test's own make all synchronous calls."""
+    """Replaces a pump's threads and connections with the test's own, for synchronous calls."""
 
     def __init__(self) -> None:
-        self._news: SimpleQueue[Errands | list[AttemptEnded]] = SimpleQueue()
+        self._events: SimpleQueue[SyncCallExecutor | list[AttemptEnded]] = SimpleQueue()
 
-    def new_errands(self) -> Errands:
+    def new_sync_calls(self) -> SyncCallExecutor:
         """Return the executor for the synchronous calls of one attempt."""
-        return Errands(self, self)
+        return SyncCallExecutor(self, self)
 
-    def run(self, attempts: Attempts, assignment: Assignment) -> AttemptEnded:
+    def run(self, attempts: AttemptRunner, assignment: Assignment) -> AttemptEnded:
         """Run an attempt on the loop, and make its calls until it has ended."""
 
         async def attempt() -> None:
-            self._news.put([await attempts.arun(assignment)])
+            self._events.put([await attempts.arun(assignment)])
 
         assignment.is_task = True
-        _event_loop(os.getpid()).begin([(Family(assignment.job, pump=None), attempt)])
-        while isinstance(news := self._news.get(), Errands):
-            news.run()
-            if news.has_more():
-                self._news.put(news)
-        return news[0]
+        _event_loop(os.getpid()).begin([(AttemptTasks(assignment.job, pump=None), attempt)])
+        while isinstance(message := self._events.get(), SyncCallExecutor):
+            message.run()
+            if message.has_more():
+                self._events.put(message)
+        return message[0]
 
-    def ask(self, errands: Errands) -> None:
-        """Have the next call of an attempt made on the test's thread."""
-        self._news.put(errands)
+    def ask(self, sync_calls: SyncCallExecutor) -> None:
+        """Schedule the next call of an attempt on the test's thread."""
+        self._events.put(sync_calls)
 
-    def replace(self, errands: Errands) -> None:
+    def replace(self, sync_calls: SyncCallExecutor) -> None:
         """Keep the thread: no timeout applies in a harness."""
 
     def arrive(self) -> None:

@@ -16,11 +16,11 @@ from django.utils import timezone
 from backwave_django.conf import get_config
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.tasks import as_job
+from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.logs import SafeLogger
-from backwave_django.monitor.horizon import next_instant, queues_in_use, waiting
-from backwave_django.monitor.why import explain
-from backwave_django.store.opening import DjangoExecutor, observed
+from backwave_django.monitor.jobs.explain import explain
+from backwave_django.monitor.next_due import list_waiting_jobs, next_instant, queues_in_use
+from backwave_django.store.opening import DjangoExecutor, with_observers
 from backwave_django.store.store import DatabaseStore
 from backwave_django.testing.clock import VirtualClock
 from backwave_django.testing.commit_hooks import CommitHooks
@@ -28,13 +28,13 @@ from backwave_django.testing.inline import InlineAttempts
 from backwave_django.testing.turns import Round, Run
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
     from types import TracebackType
     from uuid import UUID
 
-    from backwave_django.core.contract import ActionAnswer, Actor, WorkflowAnswer
-    from backwave_django.core.jobs import Enqueued, LeasedJob, NewJob
-    from backwave_django.core.workflows import NewWorkflow, RetryScope
+    from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.workflows import RetryScope
 
 logger = SafeLogger("backwave")
 
@@ -62,7 +62,7 @@ class Harness:
         self._clock = VirtualClock(now or timezone.now())
         self._store = DatabaseStore(
             DjangoExecutor(self._using),
-            observed(config.store_settings),
+            with_observers(config.store_settings),
             exact=True,
             hints=False,
             fixed_clock=self._clock.now,
@@ -74,11 +74,11 @@ class Harness:
         self._has_run = False
 
     def __enter__(self) -> Self:
-        self._wired = ports.wired()
+        self._wired = ports.get_ports()
         ports.wire(
             replace(
                 self._wired,
-                intake=_Intake(self._store, self._wired.intake),
+                intake=self._store,
                 jobs=_JobAccess(self._store, self._wired.jobs, self._clock),
                 flows=_Flows(self._store, self._wired.flows, self._clock),
                 now=self._clock.now,
@@ -148,7 +148,7 @@ class Harness:
         """Return the waiting jobs, soonest first. ``job`` selects one job type."""
         self._commit()
         wire_name = None if job is None else _wire_name(job)
-        return waiting(wire_name, using=self._using)
+        return list_waiting_jobs(wire_name, using=self._using)
 
     def fail_next(self, job: Any, error: BaseException | None = None) -> None:
         """Let the next attempt of ``job`` (a job type or wire name) fail with ``error``."""
@@ -212,20 +212,6 @@ def _die(_job: LeasedJob, _pump_id: UUID) -> None:
 def _wire_name(job: Any) -> str:
     """Return the wire name of a job type or task. A wire name is returned as it is."""
     return job if isinstance(job, str) else str(as_job(job).wire_name)
-
-
-class _Intake:
-    """Inserts jobs with the harness's clock."""
-
-    def __init__(self, store: DatabaseStore, wired: ports.Intake) -> None:
-        self._store = store
-        self._wired = wired
-
-    def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
-        return self._store.enqueue(jobs)
-
-    def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
-        return self._store.start_workflow(workflow, jobs)
 
 
 class _JobAccess:

@@ -13,20 +13,21 @@ from django.db import DatabaseError, connections
 from django.utils import timezone, translation
 
 from backwave_django.conf import get_config
-from backwave_django.core import events as e
+from backwave_django.core.driver import events as e
 from backwave_django.core.signals import GiveUp, RetryAfter
-from backwave_django.jobs import services
-from backwave_django.jobs.registry import registry
-from backwave_django.jobs.signals import Signals
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.runtime import services
+from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.activity import Activity, AttemptEnd
-from backwave_django.pumps.atomic import Transactions
-from backwave_django.pumps.attempts import Assignment, Attempts
-from backwave_django.pumps.execution import failed
-from backwave_django.pumps.nodes import load_middleware
-from backwave_django.pumps.progress import ProgressBoard
-from backwave_django.pumps.retrying import decide
-from backwave_django.pumps.scope import Scopes
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.atomic import AtomicRunner
+from backwave_django.pumps.attempts.execution import make_failure_event
+from backwave_django.pumps.attempts.runner import AttemptRunner
+from backwave_django.pumps.attempts.scope import Scopes
+from backwave_django.pumps.attempts.setup import load_middleware
+from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
+from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.retries import decide
 from backwave_django.testing.event_loop import CallingThread
 from backwave_django.testing.turns import harness_group
 
@@ -36,10 +37,10 @@ if TYPE_CHECKING:
 
     from django.db.backends.base.base import BaseDatabaseWrapper
 
-    from backwave_django.core.checkpoints import Setbacks
-    from backwave_django.core.jobs import LeasedJob
-    from backwave_django.core.outcomes import Failure
-    from backwave_django.pumps.retrying import Decision
+    from backwave_django.core.jobs.checkpoints import Setbacks
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.outcomes import Failure
+    from backwave_django.pumps.retries import RetryDecision
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock
     from backwave_django.testing.commit_hooks import CommitHooks
@@ -60,7 +61,7 @@ class TestsConnections:
         """Keep all connections."""
 
 
-class _Errors(Activity):
+class _Errors(AttemptLogger):
     """Keeps the exceptions of job functions for the test, and logs them as a pump does."""
 
     def __init__(self) -> None:
@@ -73,7 +74,7 @@ class _Errors(Activity):
         error: BaseException,
         failure: Failure,
         *,
-        decision: Decision | None = None,
+        decision: RetryDecision | None = None,
     ) -> None:
         super().failed(end, error, failure, decision=decision)
         if not isinstance(error, GiveUp | RetryAfter):  # these are decisions, not mistakes
@@ -114,7 +115,7 @@ class _VirtualSignals(Signals):
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class _Assignment(Assignment):
-    """An attempt that may meet a shutdown, once it has saved so many positions and answers."""
+    """An attempt whose shutdown begins after ``saves_left`` saved positions and results."""
 
     saves_left: int | None
 
@@ -135,17 +136,17 @@ class InlineAttempts:
         self._thread = CallingThread()
         self._errors = _Errors()
         self.progress = ProgressBoard()
-        self._attempts = Attempts(
+        self._attempts = AttemptRunner(
             clock=clock,
             scopes=Scopes(new_container=services.new_container, connections=TestsConnections()),
             progress=self.progress,
-            # Nobody else holds a lock here, and a patience would outlive the attempt.
-            transactions=Transactions(
-                open_store=lambda: store, clock=clock, patience=None, progress=self.progress
+            # No other connection holds a lock here, and a lock timeout would outlive the attempt.
+            transactions=AtomicRunner(
+                open_store=lambda: store, clock=clock, max_wait=None, progress=self.progress
             ),
             middleware=load_middleware(get_config().middleware),
             activity=self._errors,
-            new_errands=self._thread.new_errands,
+            new_sync_calls=self._thread.new_sync_calls,
         )
         self._failures: dict[str, list[BaseException]] = {}
         self._stops: dict[str, list[int]] = {}
@@ -159,7 +160,7 @@ class InlineAttempts:
         self._stops.setdefault(wire_name, []).append(after)
 
     def take_errors(self) -> list[BaseException]:
-        """Return what job functions have raised since the last call."""
+        """Return the exceptions that job functions have raised since the last call."""
         raised, self._errors.raised = self._errors.raised, []
         return raised
 
@@ -179,7 +180,7 @@ class InlineAttempts:
         savepoints = [(wrapper, wrapper.savepoint()) for wrapper in inside]
         ended = copy_context().run(self._run_attempt, assignment)
         for wrapper, savepoint in savepoints:
-            _leave(wrapper, savepoint)
+            _end_savepoint(wrapper, savepoint)
         raised = self._errors.raised
         for error in self._hooks.run():
             raised.append(error)
@@ -190,10 +191,10 @@ class InlineAttempts:
         return (*told, ended)
 
     def _run_attempt(self, assignment: Assignment) -> e.AttemptEnded:
-        # A pump knows nothing of what the test, or its last request, has activated.
+        # A pump does not inherit the language or time zone of the test or its last request.
         translation.deactivate()
         timezone.deactivate()
-        if self._attempts.are_tasks(assignment.job):
+        if self._attempts.runs_on_loop(assignment.job):
             return self._thread.run(self._attempts, assignment)
         return self._attempts.run(assignment)
 
@@ -205,16 +206,16 @@ class InlineAttempts:
     def _failed(self, job: LeasedJob, error: BaseException) -> e.AttemptFailed:
         now = self._clock.now()
         decision = decide(error, job=job, job_type=registry.find(job.wire_name))
-        return failed(
-            error, job=job, decision=decision, started_at=now, now=now, activity=Activity()
+        return make_failure_event(
+            error, job=job, decision=decision, started_at=now, now=now, activity=AttemptLogger()
         )
 
 
-def _leave(wrapper: BaseDatabaseWrapper, savepoint: str | None) -> None:
-    """Keep what a body wrote, unless it left a broken transaction behind.
+def _end_savepoint(wrapper: BaseDatabaseWrapper, savepoint: str | None) -> None:
+    """Keep a job's writes, unless it left a broken transaction behind.
 
-    Then what it wrote is lost, as it would be on a connection of its own, and the test's
-    transaction goes on.
+    In that case its writes are lost, as they would be on its own connection, and the test's
+    transaction continues.
     """
     assert savepoint is not None, "inside an atomic block there are savepoints"
     try:

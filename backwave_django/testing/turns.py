@@ -8,34 +8,34 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, TypeAlias
 
 from backwave_django.conf import get_config
-from backwave_django.core import commands as c
-from backwave_django.core import events as e
 from backwave_django.core.bounds import SWEEP_BATCH
-from backwave_django.core.driver import Driver
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.driver import Driver
 from backwave_django.core.groups import StopRule
-from backwave_django.core.leases import PumpInfo, PumpStatus
+from backwave_django.core.jobs.leases import PumpInfo, PumpStatus
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.registry import registry
-from backwave_django.pumps.exchange import Exchange, Turn, merged
-from backwave_django.pumps.health import Vitals
 from backwave_django.pumps.identity import this_process
 from backwave_django.pumps.plans import driver_config
-from backwave_django.pumps.tally import Tally
+from backwave_django.pumps.pump.health import HealthTracker
+from backwave_django.pumps.pump.store_client import StoreClient, Turn, merge_turns
+from backwave_django.pumps.reporting.counts import AttemptCounter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from uuid import UUID
 
     from backwave_django.conf import GroupSettings
-    from backwave_django.core.jobs import LeasedJob
-    from backwave_django.pumps.progress import ProgressBoard
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.pumps.reporting.progress import ProgressBoard
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock
 
 Run: TypeAlias = "Callable[[LeasedJob, UUID], tuple[e.Event, ...] | None]"
-_Errand: TypeAlias = "c.Command | Turn | e.Event"
+_Step: TypeAlias = "c.Command | Turn | e.Event"
 
-#: More attempts than this without virtual time moving are a job that enqueues itself for ever.
+#: More attempts than this without virtual time moving mean that a job enqueues itself forever.
 MAX_ATTEMPTS_AT_ONCE = 10_000
 
 
@@ -68,50 +68,50 @@ class Round:
         self._driver = Driver(
             replace(config, timeout=None, timeouts={}, news_interval=None), now=clock.now()
         )
-        self._exchange = Exchange(
+        self._client = StoreClient(
             store=store,
             clock=clock,
             info=info,
-            vitals=Vitals(name="harness", clock=clock, heartbeat_interval=timedelta(days=1)),
+            vitals=HealthTracker(name="harness", clock=clock, heartbeat_interval=timedelta(days=1)),
             status=PumpStatus,
             progress=progress,
-            tally=Tally(),
+            tally=AttemptCounter(),
         )
         self._store = store
         self._clock = clock
         self._run = run
         self._pump_id = info.id
-        self._pending: deque[_Errand] = deque()
+        self._pending: deque[_Step] = deque()
         self._attempts = 0
         self._dead = False
 
     def run(self) -> int:
         """Run all due jobs, and return the number of attempts."""
-        self._exchange.register()
+        self._client.register()
         # The driver would wait until its peers have had the time to renew; here there are none.
         while self._store.expire_leases(limit=SWEEP_BATCH, now=self._clock.now()).full:
             continue
-        self._tell(e.InboxEmpty())
-        while self._more():
-            self._tell(e.InboxEmpty())
+        self._handle(e.InboxEmpty())
+        while self._has_work():
+            self._handle(e.InboxEmpty())
         if not self._dead:
-            self._exchange.retire(problem="")
+            self._client.retire(problem="")
         return self._attempts
 
-    def _more(self) -> bool:
+    def _has_work(self) -> bool:
         """Return whether the driver has more to do at this virtual time."""
         wake_at = self._driver.wake_at
         return not self._dead and wake_at is not None and wake_at <= self._clock.now()
 
-    def _tell(self, event: e.Event) -> None:
+    def _handle(self, event: e.Event) -> None:
         self._pending.append(event)
         while self._pending and not self._dead:
-            self._obey(self._pending.popleft())
+            self._perform(self._pending.popleft())
 
-    def _obey(self, errand: _Errand) -> None:
-        match errand:
+    def _perform(self, step: _Step) -> None:
+        match step:
             case Turn():
-                first, second = self._exchange.turn(errand)
+                first, second = self._client.turn(step)
                 if second is not None:
                     self._pending.appendleft(second)
                 self._pending.appendleft(first)
@@ -120,17 +120,17 @@ class Round:
             case c.Halt(reason=problem) | e.StoreFaulted(problem=problem):
                 raise RuntimeError(f"the harness's pump cannot continue: {problem}")
             case c.SignalStopping() | c.SignalCancel() | c.Abandon() | c.ReplaceSlot() | c.Exit():
-                raise AssertionError(f"{errand}: no body runs while the driver is asked")
+                raise AssertionError(f"{step}: no body runs while the driver is asked")
             case _:
-                self._pending.extendleft(reversed(self._answers(errand)))
+                self._pending.extendleft(reversed(self._answers(step)))
 
-    def _answers(self, errand: c.StoreCommand | e.Event) -> Sequence[_Errand]:
-        if isinstance(errand, c.StoreCommand):
-            return (self._exchange.ask(errand),)
-        return merged(self._driver.step(errand, now=self._clock.now()))
+    def _answers(self, step: c.StoreCommand | e.Event) -> Sequence[_Step]:
+        if isinstance(step, c.StoreCommand):
+            return (self._client.ask(step),)
+        return merge_turns(self._driver.step(step, now=self._clock.now()))
 
     def _execute(self, jobs: tuple[LeasedJob, ...]) -> None:
-        ended: list[_Errand] = []
+        ended: list[_Step] = []
         for job in jobs:
             self._attempts += 1
             if self._attempts > MAX_ATTEMPTS_AT_ONCE:

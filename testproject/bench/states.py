@@ -14,11 +14,11 @@ from django.utils import timezone
 
 from backwave_django.conf import get_config
 from backwave_django.core.contract import ClaimRequest
-from backwave_django.core.events import AttemptSucceeded
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.outcomes import Outcome
-from backwave_django.core.retries import Retry, RetryTable
-from backwave_django.core.verdicts import judge
+from backwave_django.core.driver.events import AttemptSucceeded
+from backwave_django.core.driver.verdicts import judge
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.outcomes import Outcome
+from backwave_django.core.jobs.retries import Retry, RetryTable
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import PumpStore, open_pump_store

@@ -9,7 +9,7 @@ from django.db import connection
 from django.db.models import Count, Sum
 
 from backwave_django import JobHandle
-from backwave_django.core.states import TERMINAL, JobState
+from backwave_django.core.jobs.states import TERMINAL, JobState
 from backwave_django.models import Job
 from testproject.shop.models import Invoice, Order
 

@@ -97,7 +97,7 @@ def test_all_jobs_of_a_failure_are_requeued_and_stay_until_they_succeed(person):
     assert "Nothing fails." in text_of(client.get(PAGE))
 
 
-def test_few_jobs_can_be_requeued_first_and_the_page_tells_what_became_of_them(person):
+def test_few_jobs_can_be_requeued_first_and_the_page_shows_what_became_of_them(person):
     fail("mail.send")
     failed = {"fingerprint": "ab12", "failed_at": timezone.now() - timedelta(hours=1)}
     for _ in range(20):
@@ -143,9 +143,7 @@ def test_page_takes_as_many_queries_for_one_failure_as_for_many(person):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_person_with_a_phone_requeues_what_failed(
-    live_server, admin_client, need_program, tmp_path
-):
+def test_user_with_a_phone_requeues_what_failed(live_server, admin_client, need_program, tmp_path):
     fail("mail.send_" + "a_very_long_name_" * 10)
     with browser(need_program("chromium"), tmp_path) as page:
         page.log_in(admin_client.cookies, live_server.url)

@@ -53,7 +53,7 @@ def test_page_says_in_one_line_that_all_is_well(person):
     assert "3 jobs succeeded and 0 failed." in text
 
 
-def test_page_tells_dead_letters_retries_and_lost_pumps_with_what_to_do(person):
+def test_page_shows_dead_letters_retries_and_lost_pumps_with_what_to_do(person):
     pump()
     for _ in range(2):
         fail("mail.campaign")
@@ -78,7 +78,7 @@ def test_page_tells_dead_letters_retries_and_lost_pumps_with_what_to_do(person):
     assert Job.objects.filter(state="dead_lettered").count() == 2, "it only asks"
 
 
-def test_lost_pump_is_no_news_once_another_took_its_place(person):
+def test_lost_pump_raises_no_alert_once_it_is_replaced(person):
     now = timezone.now()
     PumpFactory.create(seen_at=now - timedelta(minutes=9))
     pump(started_at=now - timedelta(minutes=8))
@@ -108,7 +108,7 @@ def test_page_shows_queues_running_jobs_schedules_and_actions(person):
     assert reverse("admin:backwave_queue_resume", args=["reports"]) in text
 
 
-def test_people_see_only_what_they_may_see_and_do(person):
+def test_users_see_only_what_they_may_see_and_do(person):
     fail("mail.campaign")
     QueueFactory.create(name="reports", paused=True)
     JobFactory.create(queue="reports")

@@ -13,7 +13,7 @@ from django.utils import timezone
 import backwave_django as backwave
 from backwave_django import monitor
 from backwave_django.admin import job_types
-from backwave_django.core.attempt_counts import ALL_TIME
+from backwave_django.core.jobs.attempt_counts import ALL_TIME
 from backwave_django.models import Job, OperatorAction
 from testproject.shop.models import Order
 from tests.admin.conftest import confirm, text_of, told
@@ -56,7 +56,7 @@ def closed() -> None:
 @pytest.fixture(autouse=True)
 def _room_for_all(monkeypatch):
     """The tests together declare more job types than the page shows."""
-    monkeypatch.setattr(job_types, "MOST_SHOWN", 100_000)
+    monkeypatch.setattr(job_types, "MAX_SHOWN", 100_000)
 
 
 def url(page, name="tests.admin.export"):
@@ -95,13 +95,13 @@ def test_list_takes_the_same_statements_for_any_number_of_types_and_shows_the_wo
             client.get(LIST)
         counts.append(len(captured))
     assert counts[0] == counts[1] <= 6
-    monkeypatch.setattr(job_types, "MOST_SHOWN", 30)
+    monkeypatch.setattr(job_types, "MAX_SHOWN", 30)
     response = client.get(LIST)
     assert len(response.context["rows"]) == 30
     assert "more job types are not shown." in text_of(response)
 
 
-def test_hours_are_those_of_the_persons_clock(settings):
+def test_hours_are_in_the_users_time_zone(settings):
     settings.TIME_ZONE = "Asia/Kolkata"  # 5:30 ahead: at noon in UTC, it is 17:30
     with timezone.override("Asia/Kolkata"):
         count(1, period=NOON - timedelta(minutes=35))  # 16:55
@@ -190,7 +190,7 @@ def test_empty_fields_leave_their_arguments_to_the_function(person):
         ("extra", '{"a": NaN}', "NaN is not a finite number"),
     ],
 )
-def test_what_is_wrong_stands_beside_its_field(person, argument, value, words):
+def test_error_is_shown_beside_its_field(person, argument, value, words):
     sent = {"argument-order": "42", "argument-day": "2027-03-01", f"argument-{argument}": value}
     assert words in text_of(confirm(person(VIEW, "run_jobtype"), url("run"), **sent))
     assert not Job.objects.exists()
@@ -198,7 +198,7 @@ def test_what_is_wrong_stands_beside_its_field(person, argument, value, words):
 
 
 @pytest.mark.parametrize("name", ["tests.admin.closed", "elsewhere"])
-def test_types_that_are_not_open_to_people_are_not_run(person, name):
+def test_types_that_are_not_open_to_users_are_not_run(person, name):
     count(1, name="elsewhere")
     client = person(VIEW, "run_jobtype")
     assert "This action has nothing to change now." in text_of(client.get(url("run", name)))

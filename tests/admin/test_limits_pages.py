@@ -153,7 +153,9 @@ def test_form_shows_what_operators_chose_and_names_what_is_declared(person, sett
         (("view_limit", "set_limit"), "gateway", "queue:mail"),
     ],
 )
-def test_right_to_limit_queues_is_not_the_right_to_limit_keys(person, rights, may, may_not):
+def test_permission_to_limit_queues_is_not_the_permission_to_limit_keys(
+    person, rights, may, may_not
+):
     client, values = person(*rights), {"number": "3", "reason": "x"}
     assert client.get(limit_of(may_not)).status_code == 403
     (text,) = told(confirm(client, limit_of(may), **values))
@@ -185,14 +187,14 @@ def test_window_is_set_and_forgotten(person):
         (ADD, {"key": "gateway", "number": "1", "reason": "x"}, "This key has a limit."),
     ],
 )
-def test_what_cannot_be_is_asked_again(person, url, values, words):
+def test_invalid_values_show_the_form_again(person, url, values, words):
     LimitFactory.create(key="gateway", limit=5)
     assert words in text_of(confirm(person(*OPERATOR), url, **values)).replace("&quot;", '"')
     assert actions() == []
 
 
 @pytest.mark.parametrize("url", [LIMIT, WINDOW, ADD])
-def test_person_who_may_only_look_changes_nothing(person, url):
+def test_user_who_may_only_view_changes_nothing(person, url):
     client = person(*VIEW, "view_limit")
     assert client.get(url).status_code == 403
     values = {"key": "a", "number": "1", "window": "always", "reason": "x"}

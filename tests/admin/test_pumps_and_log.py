@@ -25,7 +25,7 @@ def drain(pump):
     return reverse("admin:backwave_pump_drain", args=[pump.pk])
 
 
-def test_page_shows_pumps_that_live_first_with_their_health(person):
+def test_page_shows_running_pumps_first_with_their_health(person):
     now = timezone.now()
     PumpFactory.create(hostname="halted-1", health="halted", problem="no such column", seen_at=now)
     PumpFactory.create(hostname="gone-1", seen_at=now - timedelta(hours=2))
@@ -68,7 +68,7 @@ def test_pump_that_is_gone_is_not_drained(person):
     assert text.startswith(f"The pump {pump.pk} does not exist")
 
 
-def test_person_who_may_only_look_drains_nothing(person):
+def test_user_who_may_only_view_drains_nothing(person):
     pump = PumpFactory.create(seen_at=timezone.now())
     client = person()
     assert client.get(drain(pump)).status_code == 403
@@ -134,7 +134,7 @@ def test_user_is_deleted_without_a_look_at_the_tables_of_jobs(django_user_model)
     assert entry.actor_name == "ops"
 
 
-def test_log_without_its_right_is_refused(person):
+def test_log_without_its_permission_is_refused(person):
     assert person("view_job").get(LOG).status_code == 403
 
 

@@ -142,7 +142,7 @@ def test_pause_until_a_time(person):
         ({"length": "7", "reason": "x"}, "not one of the available choices"),
     ],
 )
-def test_what_is_missing_is_asked_again(person, values, words):
+def test_missing_values_show_the_form_again(person, values, words):
     assert words in text_of(confirm(person(*VIEW, "pause_queue"), PAUSE, **values))
     assert not Queue.objects.filter(paused=True).exists()
 
@@ -160,7 +160,7 @@ def test_queue_with_an_odd_name_is_paused_as_well(person):
 
 
 @pytest.mark.parametrize("url", [PAUSE, RESUME])
-def test_person_who_may_only_look_switches_nothing(person, url):
+def test_user_who_may_only_view_switches_nothing(person, url):
     QueueFactory.create(name="mail", paused=True)
     client = person()
     assert client.get(url).status_code == 403
@@ -170,7 +170,7 @@ def test_person_who_may_only_look_switches_nothing(person, url):
     assert not OperatorAction.objects.exists()
 
 
-def test_right_to_pause_without_right_to_look_is_not_enough(person):
+def test_permission_to_pause_without_permission_to_view_is_not_enough(person):
     assert person("pause_queue").post(PAUSE, {"length": "", "reason": "x"}).status_code == 403
 
 

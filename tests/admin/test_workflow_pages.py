@@ -134,7 +134,7 @@ def test_action_that_comes_too_late_says_so(person, failed):
 
 
 @pytest.mark.parametrize("name", ["cancel", "retry", "restart"])
-def test_each_action_has_a_right_of_its_own(person, failed, name):
+def test_each_action_has_a_permission_of_its_own(person, failed, name):
     others = {"cancel_workflow", "retry_workflow", "restart_workflow"} - {f"{name}_workflow"}
     client = person(*LOOK, *others)
     assert client.get(url(name, failed.id)).status_code == 403
@@ -149,7 +149,7 @@ def test_no_action_without_a_reason(person, failed, name):
     assert not OperatorAction.objects.exists()
 
 
-def test_nobody_sees_workflows_without_the_right(person, failed):
+def test_nobody_sees_workflows_without_the_permission(person, failed):
     client = person("view_job")
     assert client.get(LIST).status_code == 403
     assert client.get(url("change", failed.id)).status_code == 403

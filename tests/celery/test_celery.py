@@ -10,7 +10,7 @@ from django.db import transaction
 import backwave_django as backwave
 from backwave_django import celery
 from backwave_django.celery import AsyncResult, shared_task
-from backwave_django.jobs.registry import registry
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.celery.club import tasks

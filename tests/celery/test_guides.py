@@ -8,7 +8,7 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django.celery import shared_task
-from backwave_django.jobs.registry import registry
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.testing import Harness
 

@@ -48,7 +48,7 @@ def test_requeue_of_cancelled_jobs_has_to_ask_for_them(dead):
     assert run("backwave_requeue", "--state=cancelled") == "Requeued 1 job.\n"
 
 
-def test_delete_wants_to_hear_the_number_first(dead):
+def test_delete_requires_the_number_first(dead):
     chosen = ("backwave_delete", "--error=SMTPServerDisconnected", "--reason=request 881")
     for number in ((), ("--number=4",)):
         with pytest.raises(CommandError, match=r"Found 3 jobs\. To confirm, pass --number 3"):

@@ -12,7 +12,7 @@ from django.db.migrations.recorder import MigrationRecorder
 from django.test.utils import override_settings
 
 from backwave_django import monitor
-from backwave_django.monitor.doctor import examine
+from backwave_django.monitor.health.doctor import examine
 from tests.factories import (
     BucketFactory,
     DependencyFactory,
@@ -111,7 +111,7 @@ def test_doctor_finds_nothing_in_a_sound_system(live_pump):
     assert set(codes(monitor.database_clock())) <= {"backwave.W001"}
 
 
-def test_doctor_tells_alerts_and_exits_with_1_if_they_are_severe(clock):
+def test_doctor_prints_alerts_and_exits_with_1_if_they_are_severe(clock):
     PumpFactory.create(health="halted", problem="no such column", seen_at=clock)
     out, code = run("backwave_doctor")
     assert code == 1
@@ -163,7 +163,7 @@ def test_doctor_asks_for_migrations_before_anything_else(clock):
     assert found[0].remedy == "python manage.py migrate backwave --database default"
 
 
-def test_alerts_tell_late_degraded_and_lapsed_apart(clock):
+def test_alerts_distinguish_late_pumps_degraded_pumps_and_expired_leases(clock):
     PumpFactory.create(seen_at=clock - timedelta(seconds=50), queues=[])
     PumpFactory.create(seen_at=clock, health="degraded", problem="connection refused", queues=[])
     LeaseFactory.create(pump_id=uuid7(1), expires_at=clock - timedelta(seconds=1))
@@ -172,7 +172,7 @@ def test_alerts_tell_late_degraded_and_lapsed_apart(clock):
     assert [alert.severe for alert in found] == [True, False, False]
 
 
-def test_paused_queue_with_due_jobs_is_told_but_not_severe(clock, live_pump):
+def test_paused_queue_with_due_jobs_is_reported_but_not_severe(clock, live_pump):
     JobFactory.create()
     QueueFactory.create(name="default", paused=True, pause_reason="vendor outage")
     (alert,) = monitor.alerts(clock=clock)

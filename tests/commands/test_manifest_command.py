@@ -5,8 +5,8 @@ import pytest
 from django.core.management import call_command
 from django.core.management.base import CommandError
 
-from backwave_django.jobs import manifest
-from backwave_django.jobs.registry import registry
+from backwave_django.jobs.declare import manifest
+from backwave_django.jobs.declare.registry import registry
 
 
 @pytest.fixture

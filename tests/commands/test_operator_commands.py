@@ -11,7 +11,7 @@ from django.core.management.base import CommandError
 import backwave_django as backwave
 from backwave_django import monitor
 from backwave_django.core.errors import UnknownJobType
-from backwave_django.jobs.registry import registry
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Limit, OperatorAction, Queue
 from tests.factories import JobFactory, LeaseFactory, uuid7
 
@@ -26,7 +26,7 @@ def run(*arguments):
     return out.getvalue()
 
 
-def test_cancel_tells_what_came_of_each_job():
+def test_cancel_reports_the_result_of_each_job():
     waiting, running = JobFactory.create(), LeaseFactory.create().job
     out = run("backwave_cancel", waiting.pk, running.pk, "--reason=vendor outage", "--actor=ops")
     assert f"Cancelled job {waiting.pk}." in out
@@ -60,7 +60,7 @@ def test_requeue_brings_jobs_back():
 
 
 @pytest.mark.parametrize("command", ["backwave_cancel", "backwave_requeue", "backwave_why"])
-def test_what_is_no_id_is_refused(command):
+def test_invalid_id_is_refused(command):
     with pytest.raises(CommandError, match="'nonsense' is not a job ID: use all 36"):
         run(command, "nonsense")
 
@@ -105,7 +105,7 @@ def test_pause_lasts_for_a_span_until_a_time_or_until_resumed():
         (["backwave_enqueue", "shop.send_receipt", "--args=7"], "--args: '7' is neither"),
     ],
 )
-def test_wrong_usage_is_told_and_changes_nothing(arguments, words):
+def test_wrong_usage_is_reported_and_changes_nothing(arguments, words):
     with pytest.raises(CommandError, match=words):
         run(*arguments)
     assert not OperatorAction.objects.exists()

@@ -6,7 +6,7 @@ import pytest
 from django.core.management import call_command
 
 import backwave_django as backwave
-from backwave_django.jobs.registry import registry
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Checkpoint, Job
 from tests.factories import T0, JobFactory, ScheduleFactory
 

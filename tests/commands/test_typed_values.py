@@ -14,12 +14,12 @@ from hypothesis import strategies as st
 
 import backwave_django as backwave
 from backwave_django import monitor, operations, views
-from backwave_django.admin.cells import exact
-from backwave_django.core.contract import Actor
+from backwave_django.admin.display.cells import exact
+from backwave_django.core.actions import Actor
 from backwave_django.core.errors import InvalidOption
-from backwave_django.jobs.about import about_text, read_about
-from backwave_django.jobs.documents import read_json
-from backwave_django.jobs.options import NO_OPTIONS
+from backwave_django.jobs.enqueue.about import about_text, read_about
+from backwave_django.jobs.enqueue.options import NO_OPTIONS
+from backwave_django.jobs.payload.documents import read_json
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Job, Limit, Queue
 from testproject.shop.models import Order

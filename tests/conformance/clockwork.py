@@ -8,9 +8,10 @@ from uuid import UUID
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from backwave_django.core.contract import ScheduleAnswer, Store
-from backwave_django.core.schedules import CatchUp, Decision, ScheduleSpec, decide
-from backwave_django.core.timetables import Rule
+from backwave_django.core.actions import ScheduleAnswer
+from backwave_django.core.contract import Store
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import CatchUp, Decision, ScheduleSpec, decide
 from tests import builders as b
 from tests.conformance.machine import RivalMachine
 
@@ -69,7 +70,7 @@ class Clockwork(RivalMachine):
         decisions = [one for one in found if one is not None]
         if late:
             decisions, self.earlier = self.earlier, decisions
-        self.take_up(self.rivals.mint(decisions))
+        self.take_up(self.rivals.enqueue_runs(decisions))
 
     @rule(which=st.integers(0, 4), name=names, spec=specs)
     def operate(self, which: int, name: str, spec: ScheduleSpec) -> None:

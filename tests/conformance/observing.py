@@ -8,15 +8,15 @@ from typing import Any
 from uuid import UUID
 
 from backwave_django import models
-from backwave_django.core.checkpoints import Checkpoint
-from backwave_django.core.jobs import EdgeMode
-from backwave_django.core.leases import PumpInfo
-from backwave_django.core.limits import Cap, source_of
-from backwave_django.core.outcomes import Failure
-from backwave_django.core.rates import stored_rate
-from backwave_django.core.schedules import ScheduleRow, ScheduleSpec
-from backwave_django.core.states import TERMINAL
-from backwave_django.core.timetables import Rule
+from backwave_django.core.jobs.checkpoints import Checkpoint
+from backwave_django.core.jobs.job import EdgeMode
+from backwave_django.core.jobs.leases import PumpInfo
+from backwave_django.core.jobs.outcomes import Failure
+from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.limits.keys import Cap, source_of
+from backwave_django.core.limits.rates import stored_rate
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
 from tests.memory import Snapshot
 from tests.memory.rows import ActionRow, CheckpointRow, WorkflowRow
 

@@ -15,13 +15,14 @@ from itertools import count
 from typing import Any
 from uuid import UUID
 
-from backwave_django.core.checkpoints import Checkpoint, Setbacks
-from backwave_django.core.contract import ClaimRequest, ScheduleAnswer, Store, StoreSettings
+from backwave_django.core.actions import ScheduleAnswer
+from backwave_django.core.contract import ClaimRequest, Store, StoreSettings
 from backwave_django.core.errors import UsageError
-from backwave_django.core.jobs import LeasedJob, NewJob
-from backwave_django.core.leases import Beat, Progress
-from backwave_django.core.outcomes import Outcome, Reported, Verdict
-from backwave_django.core.schedules import Decision
+from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
+from backwave_django.core.jobs.job import LeasedJob, NewJob
+from backwave_django.core.jobs.leases import Beat, Progress
+from backwave_django.core.jobs.outcomes import Outcome, Reported, Verdict
+from backwave_django.core.schedules.schedule import Decision
 from backwave_django.store.database.executor import Executor
 from backwave_django.store.store import DatabaseStore
 from tests.builders import T0, uid
@@ -103,7 +104,7 @@ class Rivals:
         written, row = self._committed(pair, make, writes)
         if row.verdict is Verdict.APPLIED:
             assert attempt(lambda store: store.enqueue(writes), self.ours) == written
-        ours = self.ours.report_inside(make(pair.ours), patience=None, now=self.now)
+        ours = self.ours.report_inside(make(pair.ours), max_wait=None, now=self.now)
         assert verdict(row) == verdict(ours)
         job_id, run = pair.ours.job_id, pair.ours.run
         self.both(lambda store: store.is_recorded(job_id=job_id, run=run))
@@ -116,7 +117,7 @@ class Rivals:
         observers = deepcopy(room.settings.observers)
         with suppress(RolledBack), self.theirs.executor.transaction():
             answers.append(attempt(lambda store: store.enqueue(writes), self.theirs))
-            row = self.theirs.report_inside(make(pair.theirs), patience=None, now=self.now)
+            row = self.theirs.report_inside(make(pair.theirs), max_wait=None, now=self.now)
             answers.append(row)
             if row.verdict is not Verdict.APPLIED:
                 raise RolledBack
@@ -128,7 +129,7 @@ class Rivals:
 
     def save(self, pair: Pair, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> None:
         """Save a value in both."""
-        how: dict[str, Any] = {"setbacks": setbacks, "patience": None, "now": self.now}
+        how: dict[str, Any] = {"setbacks": setbacks, "max_wait": None, "now": self.now}
         ours = self.ours.save_checkpoint(checkpoint, lease_id=pair.ours.lease_id, **how)
         with self.theirs.executor.transaction():
             theirs = self.theirs.save_checkpoint(checkpoint, lease_id=pair.theirs.lease_id, **how)
@@ -169,12 +170,12 @@ class Rivals:
         answer = self.theirs.recover(pump_id=pump_id, held=theirs, now=self.now)
         assert (answer.count, answer.full) == (expected.count, expected.full)
 
-    def mint(self, decisions: Sequence[Decision]) -> list[UUID]:
-        """Mint in both; return the jobs that came of it, which have the ids that theirs drew."""
-        theirs = self.theirs.mint(decisions, now=self.now)
+    def enqueue_runs(self, decisions: Sequence[Decision]) -> list[UUID]:
+        """Enqueue runs in both, and return their jobs, which have the ids that theirs drew."""
+        theirs = self.theirs.enqueue_runs(decisions, now=self.now)
         made = [row.job_id for row in theirs.rows if row.job_id is not None]
         with self._giving(made):
-            ours = self.ours.mint(decisions, now=self.now)
+            ours = self.ours.enqueue_runs(decisions, now=self.now)
         assert theirs.rows == ours.rows
         return made
 

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from backwave_django.core.checkpoints import POSITION, Checkpoint, Setbacks
 from backwave_django.core.contract import Store, StoreSettings
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.leases import LeaseHealth
-from backwave_django.core.retention import Retention
+from backwave_django.core.jobs.checkpoints import POSITION, Checkpoint, Setbacks
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.leases import LeaseHealth
+from backwave_django.core.jobs.retention import Retention
 from tests.builders import (
     ACTOR,
     HOUR,
@@ -48,7 +48,7 @@ def save(
 ) -> bool:
     """Save a value and commit, if the store lets us."""
     known = Checkpoint(name, value, 1, saves)
-    options = {"setbacks": None, "patience": SHORT, "now": NOW} | how
+    options = {"setbacks": None, "max_wait": SHORT, "now": NOW} | how
     answer = False
     with suppress(Undone), subject.transaction():
         answer = subject.store.save_checkpoint(known, lease_id=job.lease_id, **options)
@@ -121,7 +121,7 @@ def test_writes_and_position_roll_back_together(subject: Subject) -> None:
             Checkpoint(POSITION, "[1]"),
             lease_id=job.lease_id,
             setbacks=Setbacks(),
-            patience=SHORT,
+            max_wait=SHORT,
             now=NOW,
         )
         raise Undone
@@ -148,7 +148,7 @@ def test_commit_that_takes_long_keeps_no_heartbeat_from_the_lease(
             Checkpoint(POSITION, "[1]"),
             lease_id=job.lease_id,
             setbacks=Setbacks(),
-            patience=MINUTE,
+            max_wait=MINUTE,
             now=NOW,
         )
         (renewal,) = other.store.heartbeat(beat(job.lease_id), now=NOW).renewals

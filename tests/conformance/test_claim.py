@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.retries import Retry, RetryTable
-from backwave_django.core.states import JobState
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.retries import Retry, RetryTable
+from backwave_django.core.jobs.states import JobState
 from tests.builders import (
     ACTOR,
     HOUR,
@@ -133,7 +133,7 @@ def test_run_grows_with_every_claim_and_spent_does_not(store: Store, observe: Ob
     assert facts(observe(), 1) == Facts(JobState.SCHEDULED, 3, 0, T0)
 
 
-def test_leased_job_tells_the_attempts_that_were_spent(store: Store) -> None:
+def test_leased_job_carries_the_attempts_that_were_used(store: Store) -> None:
     store.enqueue([new_job(1)])
     (job,) = store.claim(claim_request(), now=T0).jobs
     store.report([failed(job, due_at=T0)], now=T0)

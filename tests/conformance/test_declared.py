@@ -6,9 +6,9 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs import NewJob
-from backwave_django.core.limits import Cap, Declared
-from backwave_django.core.rates import Rate
+from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.limits.keys import Cap, Declared
+from backwave_django.core.limits.rates import Rate
 from tests.builders import (
     ACTOR,
     MINUTE,

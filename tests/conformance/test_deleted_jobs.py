@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
-from backwave_django.core.jobs import EdgeMode
-from backwave_django.core.limits import Cap, Declared, Limits
-from backwave_django.core.outcomes import Verdict
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.job import EdgeMode
+from backwave_django.core.jobs.outcomes import Verdict
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.limits.keys import Cap, Declared, Limits
 from tests.builders import PUMP, SECOND, T0, after, claim_request, new_job, succeeded, uid
 from tests.conformance.facts import Facts, facts, states
 from tests.conformance.subjects import Subject
@@ -47,7 +47,7 @@ def test_leases_of_deleted_jobs_hold_back_no_recovery(subject: Subject) -> None:
     ]
 
 
-def test_whoever_waits_for_a_deleted_job_is_told_by_the_next_sweep(subject: Subject) -> None:
+def test_dependents_of_a_deleted_job_are_settled_by_the_next_sweep(subject: Subject) -> None:
     store = subject.store
     store.enqueue([new_job(1), new_job(2), new_job(4)])
     store.enqueue(

@@ -4,9 +4,9 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs import EdgeMode
-from backwave_django.core.outcomes import OutcomeKind
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.job import EdgeMode
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.jobs.states import Cause, JobState
 from tests.builders import (
     ACTOR,
     HOUR,
@@ -80,7 +80,9 @@ def test_job_whose_parents_all_succeeded_is_scheduled(store: Store, observe: Obs
     assert edges(observe(), 2) == {uid(1): True}
 
 
-def test_job_whose_parent_already_failed_is_born_cancelled(store: Store, observe: Observe) -> None:
+def test_job_whose_parent_already_failed_is_created_cancelled(
+    store: Store, observe: Observe
+) -> None:
     store.enqueue([new_job(1)])
     run(store, well=False)
     answer = store.enqueue([new_job(2, parents=after(1)), new_job(3, parents=after(2))])

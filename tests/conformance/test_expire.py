@@ -5,9 +5,9 @@ from functools import partial
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.outcomes import OutcomeKind, Verdict
-from backwave_django.core.retries import Retry, RetryTable
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.outcomes import OutcomeKind, Verdict
+from backwave_django.core.jobs.retries import Retry, RetryTable
+from backwave_django.core.jobs.states import Cause, JobState
 from tests.builders import (
     ACTOR,
     HOUR,
@@ -36,7 +36,7 @@ LAPSE = T0 + MINUTE
 TICK = timedelta(microseconds=1)
 
 
-def test_lapsed_lease_is_ended_from_its_very_instant_on(store: Store, observe: Observe) -> None:
+def test_expired_lease_is_ended_from_its_very_instant_on(store: Store, observe: Observe) -> None:
     store.enqueue([new_job(1)])
     store.claim(claim_request(), now=T0)
     assert store.expire_leases(limit=10, now=LAPSE - TICK).count == 0
@@ -48,7 +48,7 @@ def test_lapsed_lease_is_ended_from_its_very_instant_on(store: Store, observe: O
     assert (times, observe().leases) == ((T0, LAPSE, T0, PUMP), {})
 
 
-def test_lease_lapses_once_though_many_sweep(store: Store, observe: Observe) -> None:
+def test_lease_expires_once_though_many_sweep(store: Store, observe: Observe) -> None:
     store.enqueue([new_job(1)])
     store.claim(claim_request(), now=T0)
     counts = [store.expire_leases(limit=10, now=LAPSE).count for _ in range(3)]
@@ -114,7 +114,7 @@ def test_what_must_not_start_twice_ends_when_it_is_lost(subject: Subject) -> Non
     assert column(subject.observe(), 1, "state", "lost") == (JobState.SCHEDULED, 0)
 
 
-def test_lapse_of_a_job_whose_cancellation_was_requested_is_a_cancellation(
+def test_lease_expiry_of_a_job_whose_cancellation_was_requested_is_a_cancellation(
     store: Store, observe: Observe
 ) -> None:
     store.enqueue([new_job(1)])
@@ -127,7 +127,7 @@ def test_lapse_of_a_job_whose_cancellation_was_requested_is_a_cancellation(
     )
 
 
-def test_renewed_lease_does_not_lapse(store: Store, observe: Observe) -> None:
+def test_renewed_lease_does_not_expire(store: Store, observe: Observe) -> None:
     store.enqueue([new_job(1)])
     (job,) = store.claim(claim_request(), now=T0).jobs
     store.heartbeat(beat(job.lease_id), now=T0 + 20 * SECOND)
@@ -135,7 +135,7 @@ def test_renewed_lease_does_not_lapse(store: Store, observe: Observe) -> None:
     assert states(observe(), 1) == (JobState.LEASED,)
 
 
-def test_late_outcome_of_a_lapsed_lease_is_stale(store: Store, observe: Observe) -> None:
+def test_late_outcome_of_an_expired_lease_is_stale(store: Store, observe: Observe) -> None:
     store.enqueue([new_job(1)])
     (job,) = store.claim(claim_request(), now=T0).jobs
     store.expire_leases(limit=10, now=LAPSE)
@@ -144,7 +144,7 @@ def test_late_outcome_of_a_lapsed_lease_is_stale(store: Store, observe: Observe)
     assert observe() == before
 
 
-def test_sweep_handles_at_most_its_limit_the_longest_lapsed_first(
+def test_sweep_handles_at_most_its_limit_the_longest_expired_first(
     store: Store, observe: Observe
 ) -> None:
     store.enqueue([new_job(number) for number in range(1, 6)])
@@ -158,7 +158,7 @@ def test_sweep_handles_at_most_its_limit_the_longest_lapsed_first(
     ]
 
 
-def test_partial_sweep_takes_the_longest_lapsed(store: Store, observe: Observe) -> None:
+def test_partial_sweep_takes_the_longest_expired(store: Store, observe: Observe) -> None:
     store.enqueue([new_job(1, priority=-1), new_job(2)])
     for second in range(2):
         store.claim(claim_request(limit=1), now=T0 + second * SECOND)

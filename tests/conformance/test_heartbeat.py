@@ -3,13 +3,7 @@ from collections.abc import Callable
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.leases import (
-    LeaseHealth,
-    Progress,
-    PumpHealth,
-    PumpStatus,
-    Renewal,
-)
+from backwave_django.core.jobs.leases import LeaseHealth, Progress, PumpHealth, PumpStatus, Renewal
 from tests.builders import (
     ACTOR,
     HOUR,
@@ -45,7 +39,7 @@ def test_heartbeat_renews_every_listed_lease(store: Store, observe: Observe) -> 
     assert expiries(observe()) == {uid(1): ends_at, uid(2): ends_at}
 
 
-def test_lapsed_lease_that_nobody_took_is_renewed(store: Store, observe: Observe) -> None:
+def test_expired_lease_that_nobody_took_is_renewed(store: Store, observe: Observe) -> None:
     store.enqueue([new_job(1)])
     (job,) = store.claim(claim_request(), now=T0).jobs
     answer = store.heartbeat(beat(job.lease_id), now=T0 + HOUR)
@@ -89,7 +83,7 @@ def test_held_job_row_does_not_keep_its_lease_from_being_renewed(subject: Subjec
     assert answer.renewals == (Renewal(job.lease_id, RENEWED),)
 
 
-def test_requested_cancellation_is_told(store: Store) -> None:
+def test_requested_cancellation_is_reported(store: Store) -> None:
     store.enqueue([new_job(1), new_job(2)])
     first, second = store.claim(claim_request(), now=T0).jobs
     store.cancel([uid(1)], actor=ACTOR, now=T0)
@@ -162,7 +156,7 @@ def test_pump_without_a_row_is_told_to_register(store: Store, observe: Observe) 
     assert (answer.registered, answer.drain_requested, observe().pumps) == (False, False, {})
 
 
-def test_requested_drain_is_told_and_outlives_another_registration(store: Store) -> None:
+def test_requested_drain_is_reported_and_outlives_another_registration(store: Store) -> None:
     store.register(pump_info(), now=T0)
     assert store.request_drain(PUMP, actor=ACTOR, now=T0)
     assert store.heartbeat(beat(), now=T0).drain_requested
@@ -230,7 +224,7 @@ def test_progress_of_an_outcome_stays_with_the_job(store: Store, observe: Observ
     assert [observe().jobs[uid(number)]["progress"] for number in (1, 2)] == ['[7, 7, ""]', None]
 
 
-def test_retired_pump_says_why(store: Store, observe: Observe) -> None:
+def test_retired_pump_records_why(store: Store, observe: Observe) -> None:
     for pump in (PUMP, OTHER_PUMP):
         store.register(pump_info(pump), now=T0)
     store.retire(pump_id=PUMP, problem="", now=T0 + SECOND)

@@ -8,9 +8,9 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.outcomes import Outcome, Reported, Verdict
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.outcomes import Outcome, Reported, Verdict
+from backwave_django.core.jobs.states import Cause, JobState
 from tests.builders import (
     ACTOR,
     HOUR,
@@ -44,7 +44,7 @@ def leased(store: Store, **options: object) -> LeasedJob:
 def apply(subject: Subject, outcome: Outcome) -> Reported:
     """Apply an outcome and commit."""
     with subject.transaction():
-        return subject.store.report_inside(outcome, patience=SHORT, now=NOW)
+        return subject.store.report_inside(outcome, max_wait=SHORT, now=NOW)
 
 
 def test_success_is_applied_like_a_report_of_one(subject: Subject) -> None:
@@ -105,7 +105,7 @@ def test_writes_and_success_roll_back_together(subject: Subject) -> None:
     before = subject.observe()
     with suppress(Undone), subject.transaction():
         subject.store.enqueue([new_job(3)])
-        assert subject.store.report_inside(succeeded(job), patience=SHORT, now=NOW) == Reported(
+        assert subject.store.report_inside(succeeded(job), max_wait=SHORT, now=NOW) == Reported(
             job.lease_id, Verdict.APPLIED, JobState.SUCCEEDED
         )
         raise Undone
@@ -118,7 +118,7 @@ def test_writes_and_success_are_committed_together(subject: Subject) -> None:
     job = leased(subject.store)
     with subject.transaction():
         subject.store.enqueue([new_job(3)])
-        subject.store.report_inside(succeeded(job), patience=SHORT, now=NOW)
+        subject.store.report_inside(succeeded(job), max_wait=SHORT, now=NOW)
     assert states(subject.observe(), 1, 3) == (JobState.SUCCEEDED, JobState.SCHEDULED)
 
 

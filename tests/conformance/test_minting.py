@@ -6,10 +6,9 @@ from datetime import timedelta
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.schedule_answers import MintResult, MintRow
-from backwave_django.core.schedules import Decision, ScheduleRow, decide
-from backwave_django.core.states import JobState
-from backwave_django.core.timetables import Rule
+from backwave_django.core.jobs.states import JobState
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import Decision, RunResult, RunRow, ScheduleRow, decide
 from tests.builders import (
     ACTOR,
     DAY,
@@ -25,8 +24,8 @@ from tests.conformance.subjects import Subject
 from tests.memory import Snapshot
 
 Observe = Callable[[], Snapshot]
-MINTED, OVERLAPPED = MintResult.MINTED, MintResult.OVERLAPPED
-NOTED, STALE = MintResult.NOTED, MintResult.STALE
+MINTED, OVERLAPPED = RunResult.MINTED, RunResult.OVERLAPPED
+NOTED, STALE = RunResult.NOTED, RunResult.STALE
 
 
 def declare(store, *specs, now=T0):
@@ -42,7 +41,10 @@ def decisions(store, *, now, known=None):
 
 def turn(store, *, now):
     """Decide and mint, as a pump does; say what came of it."""
-    return [(row.name, row.result) for row in store.mint(decisions(store, now=now), now=now).rows]
+    return [
+        (row.name, row.result)
+        for row in store.enqueue_runs(decisions(store, now=now), now=now).rows
+    ]
 
 
 def row(snapshot: Snapshot, name: str = "nightly") -> ScheduleRow:
@@ -53,12 +55,12 @@ def ticks(snapshot: Snapshot) -> list[object]:
     return sorted(job["scheduled_for"] for job in snapshot.jobs.values())  # type: ignore[type-var]  # instants
 
 
-def test_a_due_tick_becomes_a_job(store: Store, observe: Observe) -> None:
+def test_a_due_run_becomes_a_job(store: Store, observe: Observe) -> None:
     declare(store, schedule_spec(priority=5, tags='{"team": "ops"}', limit_key="k", about="x"))
     now = T0 + HOUR + 3 * SECOND
-    answer = store.mint(decisions(store, now=now), now=now)
+    answer = store.enqueue_runs(decisions(store, now=now), now=now)
     (job_id,) = observe().jobs
-    assert answer.rows == (MintRow("nightly", MINTED, job_id),)
+    assert answer.rows == (RunRow("nightly", MINTED, job_id),)
     job = observe().jobs[job_id]
     expected = {
         "state": JobState.SCHEDULED, "schedule": "nightly", "scheduled_for": T0 + HOUR,
@@ -70,7 +72,7 @@ def test_a_due_tick_becomes_a_job(store: Store, observe: Observe) -> None:
     assert (row(observe()).cursor, row(observe()).next_at) == (T0 + HOUR, T0 + 2 * HOUR)
 
 
-def test_f083_a_claim_carries_the_nominal_time(store: Store) -> None:
+def test_f083_a_claim_carries_the_scheduled_time(store: Store) -> None:
     declare(store)
     for late in (T0 + HOUR + 100 * SECOND, T0 + 2 * HOUR + 100 * SECOND):
         turn(store, now=late)
@@ -84,9 +86,9 @@ def test_f083_a_claim_carries_the_nominal_time(store: Store) -> None:
 def test_a_decision_applies_once(store: Store, observe: Observe) -> None:
     declare(store)
     made = decisions(store, now=T0 + HOUR)
-    assert store.mint(made, now=T0 + HOUR).rows[0].result is MINTED
+    assert store.enqueue_runs(made, now=T0 + HOUR).rows[0].result is MINTED
     after = observe()
-    assert store.mint(made, now=T0 + HOUR).rows == (MintRow("nightly", STALE),)
+    assert store.enqueue_runs(made, now=T0 + HOUR).rows == (RunRow("nightly", STALE),)
     assert observe() == after
 
 
@@ -110,7 +112,7 @@ def test_a_schedule_that_changed_meanwhile_is_left_alone(
     made = decisions(store, now=T0 + HOUR)
     change(store)
     before = observe()
-    assert store.mint(made, now=T0 + HOUR).rows == (MintRow("nightly", STALE),)
+    assert store.enqueue_runs(made, now=T0 + HOUR).rows == (RunRow("nightly", STALE),)
     assert observe() == before
 
 
@@ -118,28 +120,28 @@ def test_a_schedule_that_is_gone_is_left_alone(store: Store, observe: Observe) -
     store.save_schedule(schedule_spec(), actor=ACTOR, now=T0)
     made = decisions(store, now=T0 + HOUR)
     store.delete_schedule("nightly", actor=ACTOR, now=T0)
-    assert store.mint(made, now=T0 + HOUR).rows == (MintRow("nightly", STALE),)
+    assert store.enqueue_runs(made, now=T0 + HOUR).rows == (RunRow("nightly", STALE),)
     assert observe().jobs == {}
 
 
-def test_a_job_that_was_edited_meanwhile_is_minted_as_it_is_now(
+def test_a_job_that_was_edited_meanwhile_is_enqueued_as_it_is_now(
     store: Store, observe: Observe
 ) -> None:
     declare(store)
     made = decisions(store, now=T0 + HOUR)
     declare(store, schedule_spec(queue="bulk"))
-    assert store.mint(made, now=T0 + HOUR).rows[0].result is MINTED
+    assert store.enqueue_runs(made, now=T0 + HOUR).rows[0].result is MINTED
     assert [job["queue"] for job in observe().jobs.values()] == ["bulk"]
 
 
-def test_many_schedules_are_minted_at_once(store: Store, observe: Observe) -> None:
+def test_runs_of_many_schedules_are_enqueued_together(store: Store, observe: Observe) -> None:
     names = [f"s{number:02}" for number in range(20)]
     declare(store, *(schedule_spec(name) for name in names))
     assert turn(store, now=T0 + HOUR) == [(name, MINTED) for name in names]
     assert sorted(str(job["schedule"]) for job in observe().jobs.values()) == names
 
 
-def test_f082_missed_ticks_are_counted(store: Store, observe: Observe) -> None:
+def test_f082_missed_runs_are_counted(store: Store, observe: Observe) -> None:
     declare(store, schedule_spec("a"), schedule_spec("b", catch_up="coalesce"))
     now = T0 + 3 * DAY + 30 * MINUTE
     assert turn(store, now=now) == [("a", NOTED), ("b", MINTED)]
@@ -151,7 +153,7 @@ def test_f082_missed_ticks_are_counted(store: Store, observe: Observe) -> None:
     assert turn(store, now=last + HOUR) == [("a", MINTED), ("b", MINTED)]
 
 
-def test_f134_no_overlap_skips_the_tick_and_says_so(store: Store, observe: Observe) -> None:
+def test_f134_no_overlap_skips_the_run_and_says_so(store: Store, observe: Observe) -> None:
     declare(store, schedule_spec(no_overlap=True))
     assert turn(store, now=T0 + HOUR) == [("nightly", MINTED)]
     (job,) = store.claim(claim_request(lease_duration=DAY), now=T0 + HOUR).jobs
@@ -181,7 +183,7 @@ def test_overlap_is_fine_unless_it_is_forbidden(store: Store, observe: Observe) 
     assert len(observe().jobs) == 3
 
 
-def test_f088_no_tick_gets_a_second_job_even_when_the_cursor_goes_back(
+def test_f088_no_run_gets_a_second_job_even_when_the_cursor_goes_back(
     store: Store, observe: Observe
 ) -> None:
     declare(store)
@@ -198,7 +200,7 @@ def test_f088_no_tick_gets_a_second_job_even_when_the_cursor_goes_back(
 def test_a_problem_is_kept_until_it_is_over(store: Store, observe: Observe) -> None:
     declare(store)
     late = T0 + HOUR + 2 * MINUTE
-    store.mint(decisions(store, now=late, known={}), now=late)
+    store.enqueue_runs(decisions(store, now=late, known={}), now=late)
     assert "no pump knows the job type 'shop.pack'" in row(observe()).problem
     assert row(observe()).cursor == T0
     assert turn(store, now=late) == [("nightly", MINTED)]
@@ -243,6 +245,6 @@ def test_an_unforeseen_decision_is_applied_as_it_is(store: Store, observe: Obser
     declare(store)
     (seen,) = store.load_schedules(after="", limit=1).schedules
     decision = Decision(seen=seen, cursor=T0 + DAY, next_at=None, problem="over")
-    assert store.mint([decision], now=T0).rows == (MintRow("nightly", NOTED),)
+    assert store.enqueue_runs([decision], now=T0).rows == (RunRow("nightly", NOTED),)
     found = row(observe())
     assert (found.cursor, found.next_at, found.problem) == (T0 + DAY, None, "over")

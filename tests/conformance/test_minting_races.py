@@ -10,8 +10,8 @@ import pytest
 from backwave_django import models
 from backwave_django.core.contract import Store, StoreSettings
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.schedules import decide
-from backwave_django.core.timetables import Rule
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import decide
 from backwave_django.store.opening import PumpStore, open_pump_store
 from tests.builders import ACTOR, MINUTE, SECOND, T0, schedule_spec
 
@@ -55,13 +55,13 @@ def turn(store: Store, *, second: int) -> None:
         try:
             read = store.load_schedules(after="", limit=100).schedules
             found = [decide(one, now=now) for one in read]
-            store.mint([one for one in found if one is not None], now=now)
+            store.enqueue_runs([one for one in found if one is not None], now=now)
         except StoreUnavailable:
             continue
         return
 
 
-def test_every_tick_is_decided_about_once(stores: list[PumpStore]) -> None:
+def test_every_run_is_decided_about_once(stores: list[PumpStore]) -> None:
     specs = [schedule_spec(f"s{number}", rule=Rule(every_seconds=1.0)) for number in range(10)]
     stores[0].declare_schedules(specs, owner="shop", only_missing=True, now=T0)
 

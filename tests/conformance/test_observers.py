@@ -4,12 +4,12 @@ from uuid import UUID
 import pytest
 
 from backwave_django.core.contract import Store, StoreSettings
-from backwave_django.core.jobs import IfDuplicate, NewJob
-from backwave_django.core.observing import Ended
-from backwave_django.core.outcomes import Outcome
-from backwave_django.core.retries import RetryTable
-from backwave_django.core.states import TERMINAL, Cause, JobState
-from backwave_django.core.workflows import NewWorkflow
+from backwave_django.core.jobs.job import IfDuplicate, NewJob
+from backwave_django.core.jobs.observers import Ended
+from backwave_django.core.jobs.outcomes import Outcome
+from backwave_django.core.jobs.retries import RetryTable
+from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
+from backwave_django.core.jobs.workflows import NewWorkflow
 from tests.builders import (
     ACTOR,
     FAILURE,
@@ -143,7 +143,7 @@ def test_job_of_an_observer_can_be_claimed_at_once(watched: Watched) -> None:
         (undecodable, JobState.QUARANTINED, Cause.UNDECODABLE, 1),
     ],
 )
-def test_every_end_of_an_attempt_is_told(
+def test_every_end_of_an_attempt_is_reported(
     watched: Watched, end: Callable[..., Outcome], state: JobState, cause: Cause, attempt: int
 ) -> None:
     subject, watch = watched(*TERMINAL)
@@ -154,9 +154,7 @@ def test_every_end_of_an_attempt_is_told(
 
 
 @pytest.mark.parametrize("end", [failed, snoozed, released, unroutable, timed_out])
-def test_what_is_tried_again_is_told_to_nobody(
-    watched: Watched, end: Callable[..., Outcome]
-) -> None:
+def test_retried_job_notifies_no_observer(watched: Watched, end: Callable[..., Outcome]) -> None:
     subject, watch = watched(*TERMINAL)
     subject.store.enqueue([new_job(1)])
     due = {} if end in {released, unroutable} else {"due_at": T0 + MINUTE}
@@ -174,7 +172,7 @@ def test_attempt_is_the_one_that_ended_the_job(watched: Watched) -> None:
     assert told(watch) == [(1, DEAD, Cause.FAILED, 2, 3)]
 
 
-def test_states_that_nobody_observes_are_told_to_nobody(watched: Watched) -> None:
+def test_states_that_nobody_observes_are_reported_to_nobody(watched: Watched) -> None:
     subject, watch = watched(JobState.QUARANTINED)
     subject.store.enqueue([new_job(1), new_job(2)])
     run(subject.store, failed)
@@ -182,14 +180,14 @@ def test_states_that_nobody_observes_are_told_to_nobody(watched: Watched) -> Non
     assert alerts(subject) == []
 
 
-def test_types_that_nobody_observes_are_told_to_nobody(watched: Watched) -> None:
+def test_types_that_nobody_observes_are_reported_to_nobody(watched: Watched) -> None:
     subject, watch = watched(*TERMINAL)
     subject.store.enqueue([new_job(1, wire_name="shop.other")])
     run(subject.store, succeeded)
     assert told(watch) == []
 
 
-def test_stale_outcome_is_told_to_nobody(watched: Watched) -> None:
+def test_stale_outcome_is_reported_to_nobody(watched: Watched) -> None:
     subject, watch = watched(*TERMINAL)
     subject.store.enqueue([new_job(1)])
     (job,) = subject.store.claim(claim_request(retry=ONCE), now=NOW).jobs
@@ -199,7 +197,7 @@ def test_stale_outcome_is_told_to_nobody(watched: Watched) -> None:
     assert alerts(subject) == [1]
 
 
-def test_cancellation_that_was_requested_is_told_as_one(watched: Watched) -> None:
+def test_cancellation_that_was_requested_is_reported_as_one(watched: Watched) -> None:
     subject, watch = watched(JobState.CANCELLED)
     subject.store.enqueue([new_job(1)])
     (job,) = subject.store.claim(claim_request(), now=NOW).jobs
@@ -208,7 +206,7 @@ def test_cancellation_that_was_requested_is_told_as_one(watched: Watched) -> Non
     assert told(watch) == [(1, JobState.CANCELLED, Cause.OPERATOR, 1, 1)]
 
 
-def test_hand_back_whose_grace_is_over_is_told(watched: Watched) -> None:
+def test_release_whose_grace_is_over_is_reported(watched: Watched) -> None:
     subject, watch = watched(JobState.QUARANTINED)
     subject.store.enqueue([new_job(1)])
     run(subject.store, unroutable, at=T0 - 20 * SECOND)
@@ -217,7 +215,7 @@ def test_hand_back_whose_grace_is_over_is_told(watched: Watched) -> None:
     assert told(watch) == [(1, JobState.QUARANTINED, Cause.UNROUTABLE, 1, 2)]
 
 
-def test_loss_that_ends_a_job_is_told(watched: Watched) -> None:
+def test_loss_that_ends_a_job_is_reported(watched: Watched) -> None:
     subject, watch = watched(DEAD)
     once = RetryTable(at_most_once=frozenset({"shop.pack"}))
     subject.store.enqueue([new_job(1), new_job(2)])
@@ -233,7 +231,7 @@ def test_loss_that_ends_a_job_is_told(watched: Watched) -> None:
     assert alerts(subject) == [1, 2]
 
 
-def test_recovered_lease_that_was_asked_to_stop_is_told(watched: Watched) -> None:
+def test_recovered_lease_that_was_asked_to_stop_is_reported(watched: Watched) -> None:
     subject, watch = watched(JobState.CANCELLED)
     subject.store.register(pump_info(), now=T0)
     subject.store.enqueue([new_job(1)])
@@ -243,7 +241,7 @@ def test_recovered_lease_that_was_asked_to_stop_is_told(watched: Watched) -> Non
     assert told(watch) == [(1, JobState.CANCELLED, Cause.OPERATOR, 1, 1)]
 
 
-def test_ends_without_a_lease_are_told(watched: Watched) -> None:
+def test_ends_without_a_lease_are_reported(watched: Watched) -> None:
     subject, watch = watched(*TERMINAL)
     subject.store.enqueue([new_job(1, deadline=T0 + SECOND), new_job(2), new_job(3)])
     subject.store.enqueue([new_job(4, parents=after(3)), new_job(5, parents=after(4))])
@@ -259,7 +257,7 @@ def test_ends_without_a_lease_are_told(watched: Watched) -> None:
     assert watch.told[0].finished_at == T0 + MINUTE
 
 
-def test_deadline_that_passes_between_attempts_is_told(watched: Watched) -> None:
+def test_deadline_that_passes_between_attempts_is_reported(watched: Watched) -> None:
     subject, watch = watched(DEAD)
     subject.store.enqueue([new_job(1, deadline=T0 + MINUTE)])
     run(subject.store, failed, RETRY, due_at=T0 + HOUR)
@@ -267,7 +265,7 @@ def test_deadline_that_passes_between_attempts_is_told(watched: Watched) -> None
     assert told(watch) == [(1, DEAD, Cause.EXPIRED, 2, None)]
 
 
-def test_job_that_is_born_cancelled_is_told(watched: Watched) -> None:
+def test_job_that_is_created_cancelled_is_reported(watched: Watched) -> None:
     subject, watch = watched(JobState.CANCELLED)
     subject.store.enqueue([new_job(1)])
     run(subject.store, failed)
@@ -275,14 +273,14 @@ def test_job_that_is_born_cancelled_is_told(watched: Watched) -> None:
     assert told(watch) == [(2, JobState.CANCELLED, Cause.PARENT, 1, None)]
 
 
-def test_job_that_was_replaced_is_told(watched: Watched) -> None:
+def test_job_that_was_replaced_is_reported(watched: Watched) -> None:
     subject, watch = watched(JobState.CANCELLED)
     subject.store.enqueue([new_job(1, unique_key="k")])
     subject.store.enqueue([new_job(2, unique_key="k", if_duplicate=IfDuplicate.REPLACE)])
     assert told(watch) == [(1, JobState.CANCELLED, Cause.SUPERSEDED, 1, None)]
 
 
-def test_cancelled_workflow_is_told_job_by_job(watched: Watched) -> None:
+def test_cancelled_workflow_is_reported_job_by_job(watched: Watched) -> None:
     subject, watch = watched(JobState.CANCELLED)
     jobs = [new_job(1, workflow=uid(500)), new_job(2, workflow=uid(500), parents=after(1))]
     subject.store.start_workflow(NewWorkflow(id=uid(500), name="w"), jobs)
@@ -293,7 +291,7 @@ def test_cancelled_workflow_is_told_job_by_job(watched: Watched) -> None:
     ]
 
 
-def test_requeued_job_that_ends_again_is_told_again(watched: Watched) -> None:
+def test_requeued_job_that_ends_again_is_reported_again(watched: Watched) -> None:
     subject, watch = watched(DEAD)
     subject.store.enqueue([new_job(1)])
     run(subject.store, failed)
@@ -303,7 +301,7 @@ def test_requeued_job_that_ends_again_is_told_again(watched: Watched) -> None:
     assert alerts(subject) == [1, 1]
 
 
-def test_a_turn_tells_of_what_it_reports(watched: Watched) -> None:
+def test_a_turn_notifies_observers_of_its_outcomes(watched: Watched) -> None:
     subject, _watch = watched(DEAD)
     subject.store.enqueue([new_job(1), new_job(2)])
     (job,) = subject.store.claim(claim_request(limit=1, retry=ONCE), now=NOW).jobs

@@ -2,12 +2,13 @@ from collections.abc import Callable
 
 import pytest
 
-from backwave_django.core.contract import ActionAnswer, ActionResult, Actor, Store
-from backwave_django.core.jobs import EdgeMode
-from backwave_django.core.limits import Cap
-from backwave_django.core.outcomes import OutcomeKind
-from backwave_django.core.states import Cause, JobState
-from backwave_django.core.workflows import TRIAL_TYPE
+from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
+from backwave_django.core.contract import Store
+from backwave_django.core.jobs.job import EdgeMode
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.jobs.workflows import TRIAL_TYPE
+from backwave_django.core.limits.keys import Cap
 from tests.builders import (
     ACTOR,
     HOUR,

@@ -5,9 +5,9 @@ from collections.abc import Callable
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs import NewJob
-from backwave_django.core.limits import Cap
-from backwave_django.core.rates import Rate
+from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.rates import Rate
 from tests.builders import ACTOR, MINUTE, T0, claim_request, declared, new_job
 from tests.conformance.facts import numbers
 from tests.conformance.subjects import claim_under_way

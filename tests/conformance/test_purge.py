@@ -4,9 +4,9 @@ from datetime import timedelta
 import pytest
 
 from backwave_django.core.contract import Store, StoreSettings
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.outcomes import Outcome
-from backwave_django.core.retention import JobRetention, Retention
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.outcomes import Outcome
+from backwave_django.core.jobs.retention import JobRetention, Retention
 from tests.builders import (
     ACTOR,
     DAY,

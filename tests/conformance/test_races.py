@@ -9,9 +9,9 @@ import pytest
 
 from backwave_django.core.contract import StoreSettings
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.outcomes import Verdict
-from backwave_django.core.states import JobState
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.outcomes import Verdict
+from backwave_django.core.jobs.states import JobState
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.opening import PumpStore, open_pump_store
 from tests.builders import ACTOR, MINUTE, T0, after, claim_request, new_job, succeeded, uid
@@ -91,7 +91,9 @@ def test_job_goes_to_one_claimer(stores: list[PumpStore]) -> None:
 
 @pytest.mark.parametrize("cap", [1, 3])
 @pytest.mark.parametrize("limited", ["queue", "key"])
-def test_limit_holds_whoever_claims(stores: list[PumpStore], limited: str, cap: int) -> None:
+def test_limit_applies_to_every_pump_that_claims(
+    stores: list[PumpStore], limited: str, cap: int
+) -> None:
     if limited == "queue":
         stores[0].set_limit("queue:default", number=cap, actor=ACTOR, now=T0)
     else:
@@ -100,12 +102,12 @@ def test_limit_holds_whoever_claims(stores: list[PumpStore], limited: str, cap: 
     stores[0].enqueue([new_job(number, limit_key=key) for number in range(1, 41)])
 
     def work(store: PumpStore) -> int:
-        most = 0
+        maximum = 0
         for _ in range(20):
             jobs = take(store, limit=4)
-            most = max(most, patiently(lambda: store.executor.fetch(LEASES, {})[0][0]))
+            maximum = max(maximum, patiently(lambda: store.executor.fetch(LEASES, {})[0][0]))
             assert set(end(store, jobs)) <= {Verdict.APPLIED}
-        return most
+        return maximum
 
     assert max(at_once(stores, work)) <= cap
     while jobs := take(stores[0]):
@@ -113,7 +115,7 @@ def test_limit_holds_whoever_claims(stores: list[PumpStore], limited: str, cap: 
     assert set(states(observe_database(), *range(1, 41))) == {JobState.SUCCEEDED}
 
 
-def test_lapsed_lease_is_ended_by_one_sweeper(stores: list[PumpStore]) -> None:
+def test_expired_lease_is_ended_by_one_sweeper(stores: list[PumpStore]) -> None:
     stores[0].enqueue([new_job(number) for number in range(1, 61)])
     assert len(take(stores[0], limit=30) + take(stores[0], limit=30)) == 60
 

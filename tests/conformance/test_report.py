@@ -3,9 +3,9 @@ from collections.abc import Callable
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.outcomes import Outcome, OutcomeKind, Reported, Verdict
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.outcomes import Outcome, OutcomeKind, Reported, Verdict
+from backwave_django.core.jobs.states import Cause, JobState
 from tests.builders import (
     ACTOR,
     FAILURE,
@@ -160,7 +160,7 @@ def test_empty_report_is_answered(store: Store) -> None:
     assert store.report([], now=T0).rows == ()
 
 
-def test_history_tells_the_whole_story_of_an_attempt(store: Store, observe: Observe) -> None:
+def test_history_records_every_detail_of_an_attempt(store: Store, observe: Observe) -> None:
     job = one_leased(store)
     outcome = failed(job, at=NOW, due_at=LATER, log="one line")
     store.report([outcome._replace(started_at=T0)], now=NOW + SECOND)
@@ -264,7 +264,7 @@ def test_history_keeps_every_attempt_with_its_failure_and_log(
     assert [(row["failure"], row["log"]) for row in rows] == [(FAILURE, "lines"), (None, "more")]
 
 
-def test_lapse_and_hand_back_before_it_do_not_confuse_the_counters(
+def test_earlier_expiry_and_release_do_not_confuse_the_counters(
     store: Store, observe: Observe
 ) -> None:
     job = one_leased(store)

@@ -6,11 +6,17 @@ from datetime import datetime
 
 import pytest
 
-from backwave_django.core.contract import ActionResult, ScheduleAnswer, Store
-from backwave_django.core.schedule_answers import DeclareResult, DeclareRow, MintResult
-from backwave_django.core.schedules import ScheduleRow, decide
-from backwave_django.core.states import JobState
-from backwave_django.core.timetables import Rule
+from backwave_django.core.actions import ActionResult, ScheduleAnswer
+from backwave_django.core.contract import Store
+from backwave_django.core.jobs.states import JobState
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import (
+    DeclareResult,
+    DeclareRow,
+    RunResult,
+    ScheduleRow,
+    decide,
+)
 from tests.builders import (
     ACTOR,
     HOUR,
@@ -103,7 +109,7 @@ def test_an_update_brings_a_schedule_in_line(store: Store, observe: Observe) -> 
     )
 
 
-def test_an_update_of_the_job_keeps_the_ticks(store: Store, observe: Observe) -> None:
+def test_an_update_of_the_job_keeps_the_runs(store: Store, observe: Observe) -> None:
     declare(store, schedule_spec())
     declare(store, schedule_spec(payload='{"args":[2]}'), sync=True, now=NOW)
     assert (only(observe()).cursor, only(observe()).next_at) == (T0, T0 + HOUR)
@@ -141,7 +147,7 @@ def test_a_sync_retires_what_its_owner_declares_no_more(store: Store, observe: O
     assert names == ["a", "c", "d"]
 
 
-def test_a_retired_schedule_that_is_declared_again_begins_anew(
+def test_a_retired_schedule_that_is_declared_again_begins_again(
     store: Store, observe: Observe
 ) -> None:
     declare(store, schedule_spec())
@@ -191,7 +197,9 @@ def test_a_person_makes_and_changes_a_schedule(store: Store, observe: Observe) -
     assert change.after["every_seconds"] == 60.0
 
 
-def test_a_change_of_the_job_alone_keeps_the_ticks(store: Store, observe: Observe) -> None:
+def test_a_change_of_the_job_alone_keeps_the_scheduled_times(
+    store: Store, observe: Observe
+) -> None:
     store.save_schedule(schedule_spec(), actor=ACTOR, now=T0)
     store.save_schedule(schedule_spec(queue="bulk"), actor=ACTOR, now=NOW)
     assert (only(observe()).cursor, only(observe()).spec.queue) == (T0, "bulk")
@@ -268,8 +276,8 @@ def test_a_schedule_whose_tags_cannot_be_read_is_refused_alone(store: Store, tag
     assert broken is not None
     assert ticked is not None
     assert "must be a JSON object" in broken.problem
-    rows = store.mint([broken, ticked], now=T0 + HOUR).rows
-    assert [row.result for row in rows] == [MintResult.NOTED, MintResult.MINTED]
+    rows = store.enqueue_runs([broken, ticked], now=T0 + HOUR).rows
+    assert [row.result for row in rows] == [RunResult.NOTED, RunResult.MINTED]
     answer = store.trigger_schedule("bad", actor=ACTOR, now=NOW)
     assert (answer.result, "must be a JSON object" in answer.detail) == (REFUSED, True)
 
@@ -366,7 +374,7 @@ def test_a_read_schedule_says_what_a_pump_has_to_know(store: Store, observe: Obs
 @pytest.mark.parametrize("now", [T0 + SECOND])
 def test_the_clock_comes_with_the_answer(store: Store, now: datetime) -> None:
     assert store.load_schedules(after="", limit=10).clock.tzinfo is not None
-    assert store.mint([], now=now).clock.tzinfo is not None
+    assert store.enqueue_runs([], now=now).clock.tzinfo is not None
 
 
 def test_rows_are_replaced_whole(store: Store, observe: Observe) -> None:

@@ -8,8 +8,8 @@ from django.db import transaction
 
 from backwave_django.core.contract import StoreSettings
 from backwave_django.core.errors import UnknownParent
-from backwave_django.core.jobs import IfDuplicate
-from backwave_django.core.states import JobState
+from backwave_django.core.jobs.job import IfDuplicate
+from backwave_django.core.jobs.states import JobState
 from tests.builders import ACTOR, T0, after, claim_request, new_job, succeeded, uid
 from tests.conformance.facts import made, met, numbers, states
 from tests.conformance.subjects import Subject, django_subject
@@ -84,7 +84,7 @@ def test_operator_action_and_its_audit_roll_back_together(subject: Subject) -> N
     assert (states(snapshot, 1), snapshot.actions) == ((JobState.SCHEDULED,), ())
 
 
-def test_outcome_can_commit_with_the_writes_of_its_body(subject: Subject) -> None:
+def test_outcome_can_commit_with_the_writes_of_its_job_function(subject: Subject) -> None:
     subject.store.enqueue([new_job(1), new_job(2, parents=after(1))])
     (job,) = subject.store.claim(claim_request(), now=T0).jobs
     with rolled_back():

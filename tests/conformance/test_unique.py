@@ -3,9 +3,9 @@ from collections.abc import Callable
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs import IfDuplicate, NewJob
-from backwave_django.core.outcomes import OutcomeKind
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.job import IfDuplicate, NewJob
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.jobs.states import Cause, JobState
 from tests.builders import (
     ACTOR,
     HOUR,
@@ -198,7 +198,7 @@ def test_holder_stands_in_for_a_parent_of_the_batch(store: Store, observe: Obser
     assert set(observe().edges) == {(uid(1), uid(3))}
 
 
-def test_f133_lost_job_comes_back_beside_whoever_asked_for_its_key(
+def test_f133_lost_job_comes_back_beside_an_enqueue_of_its_key(
     store: Store, observe: Observe
 ) -> None:
     store.enqueue([keyed(1), *(new_job(number) for number in range(2, 12))])

@@ -4,9 +4,9 @@ from datetime import datetime
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.leases import PumpInfo
-from backwave_django.core.outcomes import Outcome, OutcomeKind, Reported, Unroutable, Verdict
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.leases import PumpInfo
+from backwave_django.core.jobs.outcomes import Outcome, OutcomeKind, Reported, Unroutable, Verdict
+from backwave_django.core.jobs.states import Cause, JobState
 from tests.builders import (
     ACTOR,
     HOUR,
@@ -40,7 +40,7 @@ def hand_back(store: Store, *, at: datetime, why: Unroutable = Unroutable.UNKNOW
 
 
 @pytest.mark.parametrize("why", Unroutable)
-def test_first_hand_back_rests_and_starts_the_clock(
+def test_first_release_rests_and_starts_the_clock(
     store: Store, observe: Observe, why: Unroutable
 ) -> None:
     store.enqueue([new_job(1)])
@@ -50,14 +50,14 @@ def test_first_hand_back_rests_and_starts_the_clock(
     assert column(observe(), 1, "unroutable_since") == (T0,)
 
 
-def test_clock_goes_on_from_the_first_hand_back(store: Store, observe: Observe) -> None:
+def test_clock_goes_on_from_the_first_release(store: Store, observe: Observe) -> None:
     store.enqueue([new_job(1)])
     hand_back(store, at=T0)
     hand_back(store, at=T0 + MINUTE)
     assert column(observe(), 1, "unroutable_since") == (T0,)
 
 
-def test_leased_job_tells_since_when_it_is_handed_back(store: Store) -> None:
+def test_leased_job_carries_since_when_it_is_unroutable(store: Store) -> None:
     store.enqueue([new_job(1)])
     hand_back(store, at=T0)
     (job,) = store.claim(claim_request(), now=T0 + MINUTE).jobs
@@ -185,7 +185,7 @@ def test_pump_that_retired_is_no_hope(store: Store) -> None:
 
 
 @pytest.mark.parametrize("make", [failed, snoozed, released])
-def test_body_that_ran_stops_the_clock(
+def test_job_function_that_ran_stops_the_clock(
     store: Store, observe: Observe, make: Callable[..., Outcome]
 ) -> None:
     store.enqueue([new_job(1)])
@@ -196,7 +196,7 @@ def test_body_that_ran_stops_the_clock(
     assert hand_back(store, at=OVER).state == JobState.SCHEDULED
 
 
-def test_lapsed_attempt_stops_the_clock(store: Store, observe: Observe) -> None:
+def test_attempt_whose_lease_expired_stops_the_clock(store: Store, observe: Observe) -> None:
     store.enqueue([new_job(1)])
     hand_back(store, at=T0)
     store.claim(claim_request(), now=T0 + MINUTE)

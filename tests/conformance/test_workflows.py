@@ -4,12 +4,13 @@ from typing import Any
 
 import pytest
 
-from backwave_django.core.contract import ActionResult, Store, StoreSettings, WorkflowAnswer
+from backwave_django.core.actions import ActionResult, WorkflowAnswer
+from backwave_django.core.contract import Store, StoreSettings
 from backwave_django.core.errors import UnknownParent
-from backwave_django.core.jobs import EdgeMode, IfDuplicate, NewJob
-from backwave_django.core.retention import Retention
-from backwave_django.core.states import Cause, JobState
-from backwave_django.core.workflows import NewWorkflow, RetryScope
+from backwave_django.core.jobs.job import EdgeMode, IfDuplicate, NewJob
+from backwave_django.core.jobs.retention import Retention
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
 from tests.builders import (
     ACTOR,
     DAY,
@@ -260,7 +261,7 @@ def restart(store: Store) -> WorkflowAnswer:
     return store.restart_workflow(FLOW, new_id=lambda: uid(next(ids)), actor=ACTOR, now=NOW)
 
 
-def test_restart_makes_the_whole_graph_anew(store: Store, observe: Observe) -> None:
+def test_restart_makes_the_whole_graph_again(store: Store, observe: Observe) -> None:
     store.enqueue([new_job(7)])
     start(
         store,

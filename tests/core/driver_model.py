@@ -9,14 +9,14 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from backwave_django.core import commands as c
-from backwave_django.core import events as e
 from backwave_django.core.bounds import DRAIN_NOTICE, EXIT_GRACE
-from backwave_django.core.driver import Driver
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.driver import Driver
 from backwave_django.core.groups import DriverConfig
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.leases import LeaseHealth
-from backwave_django.core.outcomes import OutcomeKind, Verdict
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.leases import LeaseHealth
+from backwave_django.core.jobs.outcomes import OutcomeKind, Verdict
 from tests.core.drivers import SECOND, T0
 
 ZERO = timedelta(0)
@@ -281,7 +281,7 @@ class Watched:
             assert wait > ZERO, "a tick changed nothing and is wanted again at once"
         if isinstance(event, e.InboxEmpty) and not self.in_flight and not self.handed_back:
             assert not (set(self.owed) - self.busy) or self.penance, "an outcome stayed behind"
-        assert wait <= self._patience(), "woken too late"
+        assert wait <= self._max_wait(), "woken too late"
 
     def _fair_size(self) -> int:
         leaving = {
@@ -299,7 +299,7 @@ class Watched:
         wake_at = self.driver.wake_at
         return timedelta.max if wake_at is None else max(wake_at - self.now, ZERO)
 
-    def _patience(self) -> timedelta:
+    def _max_wait(self) -> timedelta:
         """The longest wait that misses no deadline, by the time that was shown."""
         ends = [timedelta.max, *self._of_bodies(), *self._of_drain()]
         if not self.in_flight and not self.handed_back:

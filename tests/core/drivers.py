@@ -5,17 +5,17 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from backwave_django.core import commands as c
-from backwave_django.core import events as e
 from backwave_django.core.bounds import SWEEP_BATCH
 from backwave_django.core.contract import ClaimAnswer, ClaimRequest, ReportAnswer, SweepAnswer
-from backwave_django.core.driver import Driver
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.driver import Driver
 from backwave_django.core.groups import DriverConfig
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.leases import BeatAnswer, LeaseHealth, Renewal
-from backwave_django.core.outcomes import Failure, Outcome, OutcomeKind, Reported, Verdict
-from backwave_django.core.retries import Retry
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.leases import BeatAnswer, LeaseHealth, Renewal
+from backwave_django.core.jobs.outcomes import Failure, Outcome, OutcomeKind, Reported, Verdict
+from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.jobs.states import Cause, JobState
 
 T0 = datetime(2030, 1, 1, 12, tzinfo=UTC)
 SECOND = timedelta(seconds=1)

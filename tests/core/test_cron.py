@@ -18,22 +18,22 @@ def at(text):
 
 
 def ticks(expression, zone="UTC", *, after, count):
-    return list(islice(Cron(expression, zone).ticks_after(after), count))
+    return list(islice(Cron(expression, zone).times_after(after), count))
 
 
 def between(expression, zone, *, after, until):
-    return list(takewhile(lambda tick: tick <= until, Cron(expression, zone).ticks_after(after)))
+    return list(takewhile(lambda tick: tick <= until, Cron(expression, zone).times_after(after)))
 
 
 # Where clocks are set back
 
 
-def test_f070_fixed_time_that_is_shown_twice_ticks_the_first_time():
+def test_f070_fixed_time_that_is_shown_twice_runs_the_first_time():
     span = {"after": at("10-30 22:00"), "until": at("10-31 23:00")}
     assert between("30 2 * * *", "Europe/Berlin", **span) == [at("10-31 00:30")]
 
 
-def test_f070_hourly_rule_ticks_once_each_real_hour():
+def test_f070_hourly_rule_runs_once_each_real_hour():
     # The local day begins at 22:00 UTC and has 25 hours.
     span = {"after": at("10-30 21:59"), "until": at("10-31 22:59")}
     found = between("0 * * * *", "Europe/Berlin", **span)
@@ -52,20 +52,20 @@ def test_f073_a_start_around_the_repeated_hour_goes_on_every_five_minutes(start)
     assert found == [at(start) + 5 * n * MINUTE for n in range(1, 31)]
 
 
-def test_a_start_between_the_two_showings_brings_no_tick_from_before_it():
+def test_a_start_between_the_two_showings_brings_no_run_from_before_it():
     # 02:10 local, shown for the second time: 02:30 was had an hour ago.
     assert ticks("30 2 * * *", "Europe/Berlin", after=at("10-31 01:10"), count=1) == [
         at("11-01 01:30")
     ]
 
 
-def test_a_start_in_the_first_showing_still_has_its_tick():
+def test_a_start_in_the_first_showing_still_has_its_run():
     assert ticks("30 2 * * *", "Europe/Berlin", after=at("10-31 00:10"), count=1) == [
         at("10-31 00:30")
     ]
 
 
-def test_starred_minute_within_a_repeated_hour_ticks_in_both_showings():
+def test_starred_minute_within_a_repeated_hour_runs_in_both_showings():
     span = {"after": at("10-30 23:00"), "until": at("10-31 03:00")}
     assert between("*/30 2 * * *", "Europe/Berlin", **span) == [
         at("10-31 00:00"),
@@ -75,7 +75,7 @@ def test_starred_minute_within_a_repeated_hour_ticks_in_both_showings():
     ]
 
 
-def test_half_an_hour_set_back_moves_no_tick():
+def test_half_an_hour_set_back_moves_no_run():
     # Lord Howe: 02:00 at +11:00 becomes 01:30 at +10:30, on 4 April.
     span = {"after": at("04-03 13:30"), "until": at("04-03 17:00")}
     found = between("*/15 * * * *", "Australia/Lord_Howe", **span)
@@ -93,7 +93,7 @@ def test_half_an_hour_set_back_moves_no_tick():
 # Where clocks are set forward
 
 
-def test_fixed_time_that_is_skipped_ticks_when_the_gap_is_over():
+def test_fixed_time_that_is_skipped_runs_when_the_gap_is_over():
     assert ticks("30 2 * * *", "Europe/Berlin", after=at("03-27 12:00"), count=3) == [
         at("03-28 01:00"),
         at("03-29 00:30"),
@@ -101,7 +101,7 @@ def test_fixed_time_that_is_skipped_ticks_when_the_gap_is_over():
     ]
 
 
-def test_several_skipped_times_make_one_tick():
+def test_several_skipped_times_make_one_run():
     assert ticks("0,30 2,3 * * *", "Europe/Berlin", after=at("03-27 12:00"), count=4) == [
         at("03-28 01:00"),
         at("03-28 01:30"),
@@ -110,7 +110,7 @@ def test_several_skipped_times_make_one_tick():
     ]
 
 
-def test_starred_minute_within_a_skipped_hour_does_not_tick_that_day():
+def test_starred_minute_within_a_skipped_hour_does_not_run_that_day():
     assert ticks("*/30 2 * * *", "Europe/Berlin", after=at("03-27 12:00"), count=2) == [
         at("03-29 00:00"),
         at("03-29 00:30"),
@@ -135,7 +135,7 @@ def test_f071_half_an_hour_is_skipped():
     ]
 
 
-def test_missing_midnight_does_not_make_a_starred_rule_tick_at_one():
+def test_missing_midnight_does_not_make_a_starred_rule_run_at_one():
     assert ticks("*/30 0 * * *", "America/Santiago", after=at("09-04 12:00"), count=2) == [
         at("09-06 03:00"),
         at("09-06 03:30"),
@@ -280,9 +280,9 @@ def test_utc_needs_no_zone_data():
 # Questions
 
 
-def test_ticks_end_with_the_calendar():
+def test_runs_end_with_the_calendar():
     assert Cron("* * * * *").next_after(datetime(9950, 1, 1, tzinfo=UTC)) is None
-    assert list(Cron("0 0 29 2 *").ticks_after(datetime(9999, 12, 31, tzinfo=UTC))) == []
+    assert list(Cron("0 0 29 2 *").times_after(datetime(9999, 12, 31, tzinfo=UTC))) == []
 
 
 def test_the_rarest_of_rules_come_round():
@@ -295,13 +295,13 @@ def test_the_rarest_of_rules_come_round():
 
 
 @pytest.mark.parametrize("rule", [Cron("* * * * *"), Cron("0 0 * * *")])
-def test_ticks_end_where_the_walker_gives_up(rule, monkeypatch):
+def test_runs_end_where_the_walker_gives_up(rule, monkeypatch):
     walls = [at(day).replace(tzinfo=None) for day in ("08-02 00:00", "08-03 00:00")]
     monkeypatch.setattr("backwave_django.core.cron.CronSim", lambda *_args: iter(walls))
-    assert list(rule.ticks_after(at("08-01 12:00"))) == [at("08-02 00:00"), at("08-03 00:00")]
+    assert list(rule.times_after(at("08-01 12:00"))) == [at("08-02 00:00"), at("08-03 00:00")]
 
 
-def test_last_tick_is_found_however_long_ago():
+def test_last_run_is_found_however_long_ago():
     rule = Cron("0 2 1 * *", "Europe/Berlin")
     assert rule.last_by(at("08-20 00:00"), since=at("01-01 00:00")) == at("08-01 00:00")
     assert rule.last_by(at("08-01 00:00"), since=at("01-01 00:00")) == at("08-01 00:00")
@@ -311,15 +311,15 @@ def test_last_tick_is_found_however_long_ago():
     assert minutely.last_by(at("08-20 00:00"), since=at("01-01 00:00")) == at("08-20 00:00")
 
 
-def test_ticks_are_counted_up_to_a_bound():
+def test_runs_are_counted_up_to_a_bound():
     rule = Cron("0 * * * *")
     span = {"since": at("08-01 00:00"), "before": at("08-02 00:00")}
-    assert rule.count(**span, most=100) == 23
-    assert rule.count(**span, most=10) == 10
-    assert rule.count(since=at("08-01 00:00"), before=at("08-01 00:30"), most=10) == 0
+    assert rule.count(**span, maximum=100) == 23
+    assert rule.count(**span, maximum=10) == 10
+    assert rule.count(since=at("08-01 00:00"), before=at("08-01 00:30"), maximum=10) == 0
 
 
-def test_parts_of_a_second_are_no_ticks():
+def test_parts_of_a_second_are_no_runs():
     start = at("08-01 00:00") + timedelta(microseconds=1)
     assert Cron("* * * * *").next_after(start) == at("08-01 00:01")
     assert Cron("* * * * *").next_after(start - timedelta(microseconds=2)) == at("08-01 00:00")

@@ -120,7 +120,7 @@ def test_a_year_of_every_expression_of_the_docs_in(zone):
     instants = [START + n * QUARTER for n in range(366 * 96)]
     shown = [(instant, instant.astimezone(info).replace(tzinfo=None)) for instant in instants]
     for expression in expressions():
-        ticks = Cron(expression, zone).ticks_after(START)
+        ticks = Cron(expression, zone).times_after(START)
         found = list(takewhile(lambda tick: tick <= instants[-1], ticks))
         assert found == expected(expression, shown), expression
         assert found, expression

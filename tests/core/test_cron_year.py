@@ -69,7 +69,7 @@ def test_a_year_of_rules_in(zone):
     for expression, (reading, matches) in YEAR.items():
         found = list(
             takewhile(
-                lambda tick: tick <= shown[-1][0], Cron(expression, zone).ticks_after(shown[0][0])
+                lambda tick: tick <= shown[-1][0], Cron(expression, zone).times_after(shown[0][0])
             )
         )
         expected = [tick for tick in reading(shown, matches) if tick > shown[0][0]]
@@ -83,9 +83,9 @@ def test_a_year_of_rules_in(zone):
     hour=st.sampled_from(("*", "0", "1,2,3", "23", "*/6")),
     start=st.integers(1_230_000_000, 2_140_000_000),
 )
-def test_ticks_increase_and_do_not_depend_on_where_one_began(zone, minute, hour, start):
+def test_runs_increase_and_do_not_depend_on_where_one_began(zone, minute, hour, start):
     rule = Cron(f"{minute} {hour} * * *", zone)
-    found = list(islice(rule.ticks_after(datetime.fromtimestamp(start, tz=UTC)), 40))
+    found = list(islice(rule.times_after(datetime.fromtimestamp(start, tz=UTC)), 40))
     assert all(earlier < later for earlier, later in pairwise(found))
     for earlier, later in pairwise(found):
         assert rule.next_after(earlier) == later

@@ -56,7 +56,7 @@ def test_other_values_and_extremes_are_refused(value):
 
 
 @pytest.mark.parametrize(
-    ("value", "least", "words"),
+    ("value", "minimum", "words"),
     [
         (0, ABOVE_ZERO, "above 0 s, at most 1 min"),
         (1e-9, ABOVE_ZERO, "above 0 s, at most 1 min"),
@@ -64,9 +64,9 @@ def test_other_values_and_extremes_are_refused(value):
         (61, SECOND, "from 1 s to 1 min"),
     ],
 )
-def test_bounds_are_named(value, least, words):
+def test_bounds_are_named(value, minimum, words):
     with pytest.raises(InvalidOption, match=words):
-        as_duration(value, option="timeout", least=least, most=60 * SECOND)
+        as_duration(value, option="timeout", minimum=minimum, maximum=60 * SECOND)
 
 
 @pytest.mark.parametrize(

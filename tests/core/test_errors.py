@@ -3,7 +3,7 @@
 import pytest
 
 from backwave_django.core import errors
-from backwave_django.core.contract import ReportAnswer
+from backwave_django.core.contract import ReportAnswer, TurnFailed
 from tests.builders import T0, uid
 
 ONE, TWO = uid(1), uid(2)
@@ -91,10 +91,10 @@ def test_an_error_is_also_of_the_kind_that_python_would_raise(kind, standard):
 
 def test_a_turn_whose_claim_failed_keeps_what_was_reported():
     answer, fault = ReportAnswer(rows=(), clock=T0), errors.StoreUnavailable("connection lost")
-    error = errors.TurnFailed(answer, fault)
+    error = TurnFailed(answer, fault)
     assert (str(error), error.answer, error.fault) == ("connection lost", answer, fault)
 
 
-def test_a_time_out_that_is_raised_passes_by_who_catches_exceptions():
+def test_a_timeout_that_is_raised_passes_by_who_catches_exceptions():
     assert not issubclass(errors.JobTimedOut, Exception)
     assert str(errors.JobTimedOut()) == "the attempt exceeded its timeout"

@@ -1,6 +1,6 @@
 import pytest
 
-from backwave_django.core.shapes import names_in, object_in
+from backwave_django.core.texts import names_in, object_in
 
 
 @pytest.mark.parametrize("value", [None, 3, "text", ["a"], True])

@@ -1,11 +1,11 @@
 import pytest
 
-from backwave_django.core.texts import cleaned, flaw, is_storable
+from backwave_django.core.texts import flaw, is_storable, make_storable
 
 
 @pytest.mark.parametrize("text", ["", "plain", "\x01\x7f", "häß 🜂", "\ue000"])
 def test_text_is_kept_as_it_is(text):
-    assert (flaw(text), is_storable(text), cleaned(text)) == (None, True, text)
+    assert (flaw(text), is_storable(text), make_storable(text)) == (None, True, text)
 
 
 @pytest.mark.parametrize(
@@ -17,5 +17,5 @@ def test_text_is_kept_as_it_is(text):
     ],
 )
 def test_what_databases_refuse_is_found_and_spelled_out(text, problem, spelled):
-    assert (flaw(text), cleaned(text)) == (problem, spelled)
-    assert is_storable(cleaned(text))
+    assert (flaw(text), make_storable(text)) == (problem, spelled)
+    assert is_storable(make_storable(text))

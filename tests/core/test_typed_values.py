@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from backwave_django.core.cron import WEEKDAYS, Cron, read_cron, read_zone
 from backwave_django.core.durations import MAX_DURATION, as_duration, in_words
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.kinds import whole
-from backwave_django.core.rates import Rate
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.windows import Window
+from backwave_django.core.settings.validators import whole
 from backwave_django.core.texts import printable, same_word, shell_word
-from backwave_django.core.windows import Window
 
 BLANKS = st.sampled_from(["", " ", "\t", "\n", "\r\n", "\xa0", "\ufeff"])
 CASES = st.sampled_from([str, str.lower, str.upper, str.title])
@@ -69,7 +69,7 @@ def test_an_ambiguous_duration_is_refused(text, cause):
 def test_a_whole_number_is_read_as_it_is_printed(data):
     number = data.draw(st.integers(-(10**9), 10**9))
     for text in (str(number), f"{number:,}"):
-        assert whole(least=-(10**9))(typed(data, text), "x") == number
+        assert whole(minimum=-(10**9))(typed(data, text), "x") == number
 
 
 @seeded
@@ -99,13 +99,13 @@ def test_a_window_is_read_as_it_is_printed_and_with_whole_names(data):
 
 
 def ticks(expression):
-    return list(islice(Cron(expression).ticks_after(datetime(2027, 1, 1, tzinfo=UTC)), 30))
+    return list(islice(Cron(expression).times_after(datetime(2027, 1, 1, tzinfo=UTC)), 30))
 
 
 @seeded
 def test_a_cron_range_goes_around_the_end_of_its_field(data):
     hour, day = data.draw(st.integers(0, 23)), data.draw(st.integers(0, 6))
-    hours, days, step = (data.draw(st.integers(1, most)) for most in (24, 7, 3))
+    hours, days, step = (data.draw(st.integers(1, maximum)) for maximum in (24, 7, 3))
     text = f"0 {hour}-{(hour + hours - 1) % 24}/{step} ? * "
     text += f"{WEEKDAYS[day]}-{WEEKDAYS[(day + days - 1) % 7]}"
     listed_hours = ",".join(str((hour + n) % 24) for n in range(0, hours, step))

@@ -10,8 +10,8 @@ import sentry_sdk
 from sentry_sdk.transport import Transport
 
 import backwave_django as backwave
-from backwave_django.jobs.observers import Observers, observers
-from backwave_django.jobs.registry import registry
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.observers import ObserverRegistry, observers
 from backwave_django.testing import Harness
 
 GUIDE = Path(__file__).parents[2] / "docs" / "how-to" / "monitor.md"
@@ -21,7 +21,7 @@ GUIDE = Path(__file__).parents[2] / "docs" / "how-to" / "monitor.md"
 def nightly(monkeypatch, db):
     """The scheduled job, which fails on request. What it and the guide declare is forgotten."""
     monkeypatch.setattr(registry, "_by_name", dict(registry._by_name))
-    for name, value in vars(Observers()).items():
+    for name, value in vars(ObserverRegistry()).items():
         monkeypatch.setattr(observers, name, value)
 
     def run(fails: bool) -> None:  # noqa: FBT001 - a job takes its arguments by position

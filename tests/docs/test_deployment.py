@@ -10,7 +10,7 @@ import yaml
 
 from backwave_django.core.groups import GroupSettings
 from backwave_django.management.commands.runpumps import Command
-from backwave_django.pumps.probes import Probes
+from backwave_django.pumps.supervisor.probes import Probes
 
 FILES = Path(__file__).parents[2] / "docs" / "deployment"
 DEFAULTS = GroupSettings()

@@ -13,8 +13,8 @@ from urllib.request import urlopen
 import pytest
 
 import backwave_django as backwave
-from backwave_django.monitor.counts import job_counts
-from backwave_django.pumps.probes import Probes, serving
+from backwave_django.monitor.stats.counts import job_counts
+from backwave_django.pumps.supervisor.probes import Probes, serving
 from tests.e2e.test_web import free_port
 from tests.pumps.running import RunningNode
 from tests.pumps.waiting import until

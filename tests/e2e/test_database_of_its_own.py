@@ -23,7 +23,7 @@ for using, how in (("default", "enqueue"), ("default", "on_commit"), ("jobs", "e
 VISIT = """
 from django.contrib.auth.models import Permission, User
 from django.test import Client
-from backwave_django.admin.acting import SEEN
+from backwave_django.admin.base.actions import SEEN
 user, client = User.objects.create_user("maria", is_staff=True), Client()
 user.user_permissions.set(Permission.objects.all())
 client.force_login(user)

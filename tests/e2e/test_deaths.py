@@ -3,7 +3,7 @@
 from collections import Counter
 
 from backwave_django.models import Job
-from backwave_django.pumps.own_process import MOST_ASYNC_SUSPECTS
+from backwave_django.pumps.own_process.client import MAX_ASYNC_SUSPECTS
 from tests.e2e.processes import children_of
 from tests.fieldapp import jobs
 from tests.pumps.waiting import until
@@ -42,7 +42,7 @@ def test_three_killers_beside_twelve_neighbours(field, ledger):
 
 
 def test_async_killer_is_found_with_few_processes_and_costs_its_neighbours_nothing(field, ledger):
-    count = MOST_ASYNC_SUSPECTS + 3
+    count = MAX_ASYNC_SUSPECTS + 3
     jobs.await_file.enqueue_many([(str(field.gate),)] * count)
     jobs.adie.enqueue()
     for _ in range(2):
@@ -54,9 +54,9 @@ def test_async_killer_is_found_with_few_processes_and_costs_its_neighbours_nothi
         neighbours = Job.objects.filter(wire_name="field.await_file").in_bulk()
         return sum(entry.job_id in neighbours for entry in ledger.of("start")[before:])
 
-    until(lambda: waiting() >= MOST_ASYNC_SUSPECTS)
+    until(lambda: waiting() >= MAX_ASYNC_SUSPECTS)
     jobs.until.enqueue(__file__).wait(60)  # other jobs run meanwhile
-    assert waiting() == MOST_ASYNC_SUSPECTS
+    assert waiting() == MAX_ASYNC_SUSPECTS
     field.open_gate()
     until(lambda: not Job.objects.filter(terminal_at=None).exists())
     assert ends() == {

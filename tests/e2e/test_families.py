@@ -4,12 +4,12 @@ import os
 import signal
 import socket
 
-from backwave_django.jobs.handle import JobHandle
+from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job, Pump
 from tests.e2e.processes import await_death, children_of, enqueue_unknown
 from tests.fieldapp import jobs
-from tests.pumps.test_probes import answer
+from tests.pumps.supervisor.test_probes import answer
 from tests.pumps.waiting import until
 
 

@@ -7,10 +7,10 @@ import sys
 
 import pytest
 
-from backwave_django.core.jobs import NewJob
-from backwave_django.jobs.handle import JobHandle
+from backwave_django.core.jobs.job import NewJob
+from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.payload import encode_call
+from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.models import Job, Lease, Outcome, Pump
 from backwave_django.store import default_store
 from tests.e2e.processes import await_death

@@ -5,7 +5,7 @@ import signal
 import pytest
 from django.utils import timezone
 
-from backwave_django.core.contract import Actor
+from backwave_django.core.actions import Actor
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import default_store

@@ -7,10 +7,10 @@ from uuid import UUID
 from django.db import connection
 from django.db.models import Count, F, Q
 
-from backwave_django.core.states import TERMINAL
+from backwave_django.core.jobs.states import TERMINAL
 from backwave_django.models import Job, Lease, Outcome
-from backwave_django.monitor.clock import database_clock
-from backwave_django.monitor.doctor import examine
+from backwave_django.monitor.database import database_clock
+from backwave_django.monitor.health.doctor import examine
 from tests.field.ground import QUICK, Ground
 from tests.fieldapp.jobs import noop
 from tests.fieldapp.ledger import Ledger

@@ -10,7 +10,7 @@ import sys
 import threading
 from pathlib import Path
 
-from backwave_django.pumps.children import CHILD_OPTION
+from backwave_django.pumps.supervisor.children import CHILD_OPTION
 from tests.field.settings import *  # noqa: F403 - the settings of these cases
 
 _PAUSE = threading.Event()

@@ -12,8 +12,8 @@ import pytest
 from django.db import transaction
 
 import backwave_django as backwave
-from backwave_django.admin.sensitive import values_of
-from backwave_django.jobs.payload import decode, encode_output
+from backwave_django.admin.display.redaction import values_of
+from backwave_django.jobs.payload.codec import decode, encode_output
 from tests.jobs.flowing import work
 
 

@@ -4,11 +4,11 @@ from datetime import timedelta
 from uuid import UUID
 
 from backwave_django import operations
-from backwave_django.core.contract import Actor
-from backwave_django.core.retries import Retry, RetryTable
-from backwave_django.core.schedules import ScheduleSpec
-from backwave_django.core.terms import ClaimRequest
-from backwave_django.core.timetables import Rule
+from backwave_django.core.actions import Actor
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.jobs.retries import Retry, RetryTable
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.monitor import database_clock

@@ -6,9 +6,9 @@ import pytest
 from django.contrib.auth.models import Group
 
 import backwave_django as backwave
-from backwave_django.core.jobs import NewJob
+from backwave_django.core.jobs.job import NewJob
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.payload import encode_call
+from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.store import default_store
 from tests.e2e.processes import Process

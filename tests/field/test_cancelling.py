@@ -3,7 +3,7 @@
 from datetime import timedelta
 
 from backwave_django import operations
-from backwave_django.core.contract import ActionResult
+from backwave_django.core.actions import ActionResult
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job, OperatorAction, Outcome
 from backwave_django.monitor import database_clock

@@ -81,8 +81,8 @@ def test_f136_a_killed_jobs_limit_is_free_after_its_lease_and_anothers_is_never_
     waiting = jobs.alone.enqueue(str(field.gate))
     until(lambda: Outcome.objects.filter(job_id=lost.id))
     lapsed = Outcome.objects.get(job_id=lost.id)
-    most = timedelta(seconds=QUICK["MAINTENANCE_INTERVAL"] + 2 + SLACK_SECONDS)
-    assert expires_at <= lapsed.finished_at <= expires_at + most
+    maximum = timedelta(seconds=QUICK["MAINTENANCE_INTERVAL"] + 2 + SLACK_SECONDS)
+    assert expires_at <= lapsed.finished_at <= expires_at + maximum
     until(lambda: Lease.objects.filter(limit_key="ground.alone"))
     assert Lease.objects.filter(limit_key="ground.alone").count() == 1
     field.open_gate()

@@ -15,8 +15,8 @@ pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.slow]
 #: How soon either side gives a silent connection up.
 NOTICED_SECONDS = 60
 LISTEN = """
-from backwave_django.pumps.listeners import PostgresListener
-from backwave_django.pumps.timeouts import limit_waits
+from backwave_django.pumps.node.listeners import PostgresListener
+from backwave_django.pumps.sessions.keepalives import limit_waits
 limit_waits()
 PostgresListener(using="default").run(lambda hint: print("heard", hint.queue, flush=True))
 """

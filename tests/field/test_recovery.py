@@ -46,8 +46,8 @@ def test_f001_a_job_of_another_hosts_dead_process_waits_for_its_lease_and_no_lon
     until(lambda: len(ledger.of("start")) == 2)
     lapsed = Outcome.objects.get(job_id=handle.id)
     assert expires_at <= lapsed.finished_at
-    most = timedelta(seconds=QUICK["MAINTENANCE_INTERVAL"] + 2 + SLACK_SECONDS)
-    assert lapsed.finished_at <= expires_at + most
+    maximum = timedelta(seconds=QUICK["MAINTENANCE_INTERVAL"] + 2 + SLACK_SECONDS)
+    assert lapsed.finished_at <= expires_at + maximum
     field.open_gate()
     until(lambda: handle.refresh().state == "succeeded")
     closed()

@@ -41,7 +41,7 @@ WAYS = {
 
 @pytest.mark.parametrize("way", list(WAYS))
 def test_f031_sessions_stay_within_the_documented_number(field, closed, way):
-    database, dials, most, idle = WAYS[way]
+    database, dials, maximum, idle = WAYS[way]
     process = field.ready(database=database, environ=NAMED, POOL_SIZE=POOL_SIZE, **dials)
     highest: Counter[str] = Counter()
 
@@ -53,7 +53,7 @@ def test_f031_sessions_stay_within_the_documented_number(field, closed, way):
         until(lambda: Job.objects.filter(state="succeeded").count() == 250)
     assert highest["backwave:field"] <= 1
     assert highest["backwave:hints"] <= 1
-    assert highest[BODIES] <= most
+    assert highest[BODIES] <= maximum
     until(lambda: kinds_of_sessions()[BODIES] <= idle, seconds=10 + 10, what="sessions are closed")
     closed()
     until(lambda: kinds_of_sessions()[BODIES] <= idle, what="sessions are closed")

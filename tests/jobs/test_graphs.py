@@ -33,7 +33,7 @@ def test_a_chain_ends_where_a_call_fails(harness):
     assert handle.status == "failed"
 
 
-def test_a_group_is_followed_by_what_waits_for_all_of_it(harness):
+def test_step_after_a_group_waits_for_all_of_it(harness):
     group = backwave.parallel(double.s(number) for number in (1, 2, 3))
     handle = group.then(total.s(), work.s("told")).enqueue(name="sum")
     harness.run_until_idle()
@@ -73,7 +73,7 @@ def told(payload):
     return payload.partition('"name":"')[2].partition('"')[0]
 
 
-def test_an_empty_group_passes_on_what_came_before_it(harness):
+def test_empty_group_passes_on_its_parents(harness):
     backwave.chain(work.s("first"), backwave.parallel(), work.s("last")).enqueue()
     assert edges().count() == 1
 
@@ -112,7 +112,7 @@ def test_a_workflow_is_named_after_its_first_call_unless_it_is_given_a_name(harn
 
 
 @pytest.mark.parametrize("part", [work, "flowing.work", 7, None])
-def test_what_is_no_call_is_refused(part):
+def test_part_that_is_not_a_call_is_refused(part):
     with pytest.raises(backwave.InvalidOption, match="pass calls, chains and groups"):
         backwave.chain(work.s("a"), part)
 
@@ -121,6 +121,6 @@ def test_graphs_do_not_show_arguments():
     assert "secret" not in repr(backwave.chain(work.s("secret")))
 
 
-def test_async_code_has_a_door_of_its_own(harness):
+def test_async_code_has_its_own_entry_point(harness):
     handle = async_to_sync(backwave.chain(work.s("a"), work.s("b")).aenqueue)(name="async")
     assert (handle.name, handle.status) == ("async", "running")

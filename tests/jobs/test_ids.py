@@ -32,7 +32,7 @@ def test_an_id_is_a_uuid_of_version_7():
     assert (made.version, made.variant) == (7, "specified in RFC 4122")
 
 
-def test_an_id_tells_when_it_was_made():
+def test_id_contains_its_creation_time():
     at = datetime(2040, 1, 2, 3, 4, 5, 678_000, tzinfo=UTC)
     made = source([int(at.timestamp() * 1000) * MS]).new()
     assert instant_of(made) == at

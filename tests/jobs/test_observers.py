@@ -8,11 +8,11 @@ import pytest
 from django.db import transaction
 
 import backwave_django as backwave
-from backwave_django.core.observing import Ended
-from backwave_django.core.states import Cause, JobState
-from backwave_django.jobs.observers import MARK, Observers, observers
-from backwave_django.jobs.payload import decode, encode
-from backwave_django.jobs.registry import registry
+from backwave_django.core.jobs.observers import Ended
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.observers import MARK, ObserverRegistry, observers
+from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from backwave_django.trials import REQUEUE_REST
@@ -85,7 +85,7 @@ def test_states_and_job_types_are_chosen(harness):
     assert jobs_of("observed.also").count() == 1, "of the success"
 
 
-def test_ends_of_observers_are_told_to_nobody(harness):
+def test_ends_of_observers_are_not_observed(harness):
     charge.enqueue(7)
     harness.run_until_idle()
     assert jobs_of("observed.also").get().state == "dead_lettered"
@@ -159,12 +159,12 @@ def test_an_unknown_observer_of_another_process_is_known_by_its_mark():
     assert observers.jobs(marked) == ()
 
 
-def test_an_observers_job_is_about_what_the_job_was_about():
+def test_observers_job_has_the_subject_of_the_observed_job():
     (job,) = observers.jobs(ended(wire_name="observed.elsewhere", about="shop.order:42"))
     assert job.about == "shop.order:42"
 
 
-def test_what_no_payload_may_hold_is_cleaned_and_cut():
+def test_unstorable_text_is_cleaned_and_cut():
     (job,) = observers.jobs(
         ended(wire_name="observed.refund", message="a\0b\ud800" + "x" * 5_000, error_class="E")
     )
@@ -173,8 +173,8 @@ def test_what_no_payload_may_hold_is_cleaned_and_cut():
     assert len(event.message) == 1_000
 
 
-def test_nobody_observes_in_an_empty_table():
-    table = Observers()
+def test_empty_registry_has_no_observers():
+    table = ObserverRegistry()
     assert table.states == frozenset()
     assert table.jobs(ended()) == ()
 
@@ -196,7 +196,7 @@ def test_events_come_back_as_they_went():
     assert decode(encode(event, where="event")) == event
 
 
-def test_events_of_a_newer_release_lose_what_is_unknown():
+def test_events_of_a_newer_release_lose_unknown_fields():
     text = encode(
         backwave.OutcomeEvent(
             job_id=UUID(int=7),
@@ -250,12 +250,12 @@ def test_the_limit_of_an_observer_has_a_plain_key():
 def apart(monkeypatch):
     """Forget what the test declares."""
     monkeypatch.setattr(registry, "_by_name", dict(registry._by_name))
-    for name, value in vars(Observers()).items():
+    for name, value in vars(ObserverRegistry()).items():
         monkeypatch.setattr(observers, name, value)
 
 
 @pytest.mark.django_db
-def test_observer_of_everything_does_not_hear_of_trials(apart):
+def test_observer_of_everything_does_not_observe_trials(apart):
     backwave.on_outcome("cancelled")(backwave.job("all.hear")(lambda event: event.attempt))
     with Harness() as harness:
         REQUEUE_REST.enqueue([], as_of="", actor={}, options={}).cancel(actor="ann")

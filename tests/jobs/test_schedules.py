@@ -15,9 +15,9 @@ from backwave_django.core.errors import (
     UnserializableValue,
     WrongArguments,
 )
-from backwave_django.core.schedules import CatchUp, ScheduleSpec
-from backwave_django.core.timetables import Rule
-from backwave_django.jobs.schedules import schedules, spec_for_person
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
+from backwave_django.jobs.schedules import schedules, spec_for_user
 from backwave_django.models import Job
 
 QUARTER = timedelta(minutes=15)
@@ -114,7 +114,7 @@ def test_schedules_come_by_name():
     assert [spec.name for spec in schedules.specs()] == ["a", "b", "c"]
 
 
-def test_a_module_that_is_loaded_anew_replaces_its_schedules():
+def test_a_module_that_is_loaded_again_replaces_its_schedules():
     backwave.schedule("0 2 * * *")(nightly)
     code: Any = nightly.__wrapped__  # type: ignore[attr-defined]  # what the decorator got
     again: Any = backwave.job("tests.schedules.nightly")(code)
@@ -143,7 +143,7 @@ def test_a_module_that_is_loaded_anew_replaces_its_schedules():
         ({"every": QUARTER, "catch_up": "all"}, "catch_up", "must be 'skip' or 'coalesce'"),
     ],
 )
-def test_what_cannot_be_is_refused_where_it_is_written(declaration, option, hint):
+def test_invalid_schedule_is_refused_at_declaration(declaration, option, hint):
     cron = declaration.pop("cron", None)
     with pytest.raises(InvalidOption) as refusal:
         backwave.schedule(cron, **declaration)
@@ -181,14 +181,14 @@ def test_a_name_is_declared_once():
     assert "two schedules are named" in error.msg
 
 
-def test_arguments_that_do_not_fit_are_told_by_a_check():
+def test_arguments_that_do_not_fit_are_reported_by_a_check():
     backwave.add_schedule("cleanup", every=QUARTER, job=cleanup.s("x", "y", "z"))  # type: ignore[call-arg, arg-type]  # the mistake
     with pytest.raises(WrongArguments, match="too many positional"):
         schedules.specs()
     assert [error.id for error in check_schedules()] == ["backwave.E033"]
 
 
-def test_arguments_that_are_no_json_are_told_by_a_check():
+def test_unserializable_arguments_are_reported_by_a_check():
     backwave.add_schedule("cleanup", every=QUARTER, job=cleanup.s(object()))  # type: ignore[arg-type]  # the mistake
     with pytest.raises(UnserializableValue):
         schedules.specs()
@@ -220,7 +220,7 @@ def person(**values):
         "arguments": {"days": 7},
         "cron": "0 2 * * *",
     }
-    return spec_for_person(**{**given, **values})
+    return spec_for_user(**{**given, **values})
 
 
 def test_people_schedule_job_types_that_are_open_to_them():

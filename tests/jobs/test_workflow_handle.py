@@ -29,7 +29,7 @@ def test_a_handle_is_made_of_any_id(harness):
     assert handle.counts == {"scheduled": 1, "awaiting": 2}
 
 
-def test_a_handle_of_nothing_says_so(harness):
+def test_handle_of_a_missing_workflow_raises(harness):
     with pytest.raises(backwave.WorkflowGone, match="404"):
         _ = backwave.WorkflowHandle(UUID(int=0x404)).status
 
@@ -56,7 +56,7 @@ def test_cancelling_takes_as_many_statements_whatever_the_size(harness):
     assert taken[0] == taken[1]
 
 
-def test_retrying_goes_on_where_it_failed(harness):
+def test_retrying_continues_where_it_failed(harness):
     plan(b=["fail"])
     handle = three()
     harness.run_until_idle()

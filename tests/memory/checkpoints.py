@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.checkpoints import Checkpoint, Setbacks
+    from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
     from tests.memory.tables import Tables
 
 
@@ -27,7 +27,7 @@ def save_checkpoint(
     *,
     lease_id: UUID,
     setbacks: Setbacks | None,
-    patience: timedelta | None,
+    max_wait: timedelta | None,
     now: datetime,
 ) -> bool:
     """Save a value if the lease is there and nobody has written the value since."""
@@ -35,7 +35,7 @@ def save_checkpoint(
     if lease is None:
         return False
     if tables.is_held(lease_id):
-        raise StoreUnavailable(f"lease {lease_id} is held, for longer than {patience}")
+        raise StoreUnavailable(f"lease {lease_id} is held, for longer than {max_wait}")
     saved = tables.checkpoints.setdefault(lease.job_id, {})
     known = saved.get(checkpoint.name)
     if known is not None and known.checkpoint.saves != checkpoint.saves:

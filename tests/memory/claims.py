@@ -8,11 +8,11 @@ from itertools import groupby, islice
 from typing import TYPE_CHECKING
 
 from backwave_django.core.contract import ClaimAnswer
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.limits import keys_of, own_key
-from backwave_django.core.rates import Rate
-from backwave_django.core.states import JobState
-from backwave_django.core.windows import stored_window
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.states import JobState
+from backwave_django.core.limits.keys import keys_of, own_key
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.windows import stored_window
 from tests.memory.rows import LeaseRow
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.limits import Cap, Declared
+    from backwave_django.core.limits.keys import Cap, Declared
     from tests.memory.rows import JobRow
     from tests.memory.tables import Tables
 

@@ -6,10 +6,10 @@ from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
-from backwave_django.core.dependencies import is_dead, released_due
-from backwave_django.core.outcomes import BODILESS, LOST, SPENDING, SURVIVED, OutcomeKind
-from backwave_django.core.states import TERMINAL, Cause, JobState
-from backwave_django.core.suspicion import Loss, after_loss
+from backwave_django.core.jobs.crashes import Loss, after_loss
+from backwave_django.core.jobs.dependencies import due_after_release, is_dead
+from backwave_django.core.jobs.outcomes import LOST, NOT_STARTED, SPENDING, SURVIVED, OutcomeKind
+from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
 from tests.memory.rows import OutcomeRow
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.outcomes import Failure
+    from backwave_django.core.jobs.outcomes import Failure
     from tests.memory.rows import EdgeRow, JobRow, LeaseRow
     from tests.memory.tables import Tables
 
@@ -77,7 +77,7 @@ def end_lease(
 
 def note_body(job: JobRow, kind: OutcomeKind) -> None:
     """Stop the clock of hand-backs when a body ran after all."""
-    if kind not in BODILESS:
+    if kind not in NOT_STARTED:
         job.unroutable_since = None
 
 
@@ -130,5 +130,5 @@ def _settle_edge(tables: Tables, edge: EdgeRow, *, now: datetime) -> bool:
         return True
     if child.pending_parents == 0:
         tables.move(child, JobState.SCHEDULED, at=now)
-        child.due_at = released_due(child.due_at, now=now)
+        child.due_at = due_after_release(child.due_at, now=now)
     return False

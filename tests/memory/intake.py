@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from backwave_django.core.dependencies import birth, is_over, parents_first
 from backwave_django.core.errors import UnknownParent
-from backwave_django.core.jobs import Enqueued, IfDuplicate
-from backwave_django.core.states import TERMINAL, Cause, JobState
-from backwave_django.core.workflows import FAILURES
+from backwave_django.core.jobs.dependencies import initial_state_of, is_over, parents_first
+from backwave_django.core.jobs.job import Enqueued, IfDuplicate
+from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
+from backwave_django.core.jobs.workflows import FAILURES
 from tests.memory.rows import EdgeRow, JobRow
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs import EdgeMode, NewJob
+    from backwave_django.core.jobs.job import EdgeMode, NewJob
     from tests.memory.tables import Tables
 
 
@@ -123,7 +123,7 @@ def _insert(
     tables: Tables, job: NewJob, edges: dict[UUID, EdgeMode], keys: _Keys, *, at: datetime
 ) -> None:
     states = {parent: tables.state_of(parent) for parent in edges}
-    born = birth((mode, states[parent]) for parent, mode in edges.items())
+    born = initial_state_of((mode, states[parent]) for parent, mode in edges.items())
     row = JobRow(
         new=job,
         created_at=at,

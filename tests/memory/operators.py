@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from backwave_django.core.contract import ActionAnswer, ActionResult
-from backwave_django.core.dependencies import birth, is_dead, is_over, parents_first
-from backwave_django.core.jobs import EdgeMode
-from backwave_django.core.limits import UNLIMITED, cap_view, checked_number, queue_of
-from backwave_django.core.states import CANCELLABLE, REQUEUEABLE, TERMINAL, Cause, JobState
-from backwave_django.core.windows import Window
-from backwave_django.core.workflows import TRIAL_TYPE, Edge, requeued_parent
+from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.jobs.dependencies import initial_state_of, is_dead, is_over, parents_first
+from backwave_django.core.jobs.job import EdgeMode
+from backwave_django.core.jobs.states import CANCELLABLE, REQUEUEABLE, TERMINAL, Cause, JobState
+from backwave_django.core.jobs.workflows import TRIAL_TYPE, Edge, requeued_parent
+from backwave_django.core.limits.keys import UNLIMITED, cap_view, queue_of, validate_number
+from backwave_django.core.limits.windows import Window
 from tests.memory.endings import settle
 from tests.memory.rows import ActionRow
 from tests.memory.sweeps import forget, has_live_child
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.contract import Actor
-    from backwave_django.core.limits import CapChange
+    from backwave_django.core.actions import Actor
+    from backwave_django.core.limits.keys import CapChange
     from tests.memory.rows import JobRow, QueueRow
     from tests.memory.tables import Tables
 
@@ -139,7 +139,7 @@ class Desk:
 
     def set_limit(self, key: str, change: CapChange) -> None:
         """Limit a queue, a limit key or a pattern; what has no limit left is forgotten."""
-        checked_number(change.get("number"))
+        validate_number(change.get("number"))
         before = self._tables.limits.pop(key, UNLIMITED)
         after = before._replace(**change)
         if after != UNLIMITED:
@@ -209,7 +209,7 @@ class Desk:
             return ActionResult.CONFLICT, f"job {holder} holds its unique key"
         for edge in edges:
             edge.settled = is_over(states[edge.parent])
-        born = birth((edge.mode, states[edge.parent]) for edge in edges)
+        born = initial_state_of((edge.mode, states[edge.parent]) for edge in edges)
         self._tables.move(job, born.state, at=self._now)
         job.pending_parents = born.pending
         job.lost = job.crashed = 0

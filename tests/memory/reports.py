@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from backwave_django.core.bounds import MAX_HAND_BACK
+from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
 from backwave_django.core.contract import ReportAnswer
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.outcomes import OutcomeKind, Reported, Unroutable, Verdict
-from backwave_django.core.states import TERMINAL, Cause, JobState
+from backwave_django.core.jobs.outcomes import OutcomeKind, Reported, Unroutable, Verdict
+from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
 from tests.memory.endings import Ending, Record, end_lease, note_body, settle
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.outcomes import Outcome
+    from backwave_django.core.jobs.outcomes import Outcome
     from tests.memory.rows import JobRow
     from tests.memory.tables import Tables
 
@@ -31,12 +31,12 @@ def report(tables: Tables, outcomes: Sequence[Outcome], *, now: datetime) -> Rep
 
 
 def report_inside(
-    tables: Tables, outcome: Outcome, *, patience: timedelta | None, now: datetime
+    tables: Tables, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
 ) -> Reported:
     """Apply the success of an atomic body; a row that is held is as good as waited for."""
     (row,) = report(tables, [outcome], now=now).rows
     if row.verdict is Verdict.BUSY:
-        raise StoreUnavailable(f"job {outcome.job_id} is held, for longer than {patience}")
+        raise StoreUnavailable(f"job {outcome.job_id} is held, for longer than {max_wait}")
     return row
 
 
@@ -84,7 +84,7 @@ def _hand_back(
         return Ending(JobState.QUARANTINED, cause=Cause.UNROUTABLE)
     if able and not misfit and pump_id not in able:
         job_type = (pump_id, job.new.wire_name, job.new.payload_version)
-        tables.left[job_type] = now + MAX_HAND_BACK
+        tables.left[job_type] = now + MAX_UNROUTABLE_DELAY
         return Ending(outcome.state, job.due_at, outcome.cause)
     return Ending(outcome.state, outcome.due_at, outcome.cause)
 

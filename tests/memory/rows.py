@@ -10,13 +10,13 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.checkpoints import Checkpoint
-    from backwave_django.core.jobs import EdgeMode, NewJob
-    from backwave_django.core.leases import PumpHealth, PumpInfo, PumpStatus
-    from backwave_django.core.limits import Cap
-    from backwave_django.core.outcomes import Failure, OutcomeKind
-    from backwave_django.core.schedules import ScheduleRow
-    from backwave_django.core.states import Cause, JobState
+    from backwave_django.core.jobs.checkpoints import Checkpoint
+    from backwave_django.core.jobs.job import EdgeMode, NewJob
+    from backwave_django.core.jobs.leases import PumpHealth, PumpInfo, PumpStatus
+    from backwave_django.core.jobs.outcomes import Failure, OutcomeKind
+    from backwave_django.core.jobs.states import Cause, JobState
+    from backwave_django.core.limits.keys import Cap
+    from backwave_django.core.schedules.schedule import ScheduleRow
 
 
 @dataclass(slots=True, kw_only=True)

@@ -4,14 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from backwave_django.core import schedule_changes as rows
-from backwave_django.core.contract import ActionResult, ScheduleAnswer
-from backwave_django.core.schedule_answers import (
-    MintAnswer,
-    MintResult,
-    MintRow,
-    SchedulesAnswer,
-)
+from backwave_django.core.actions import ActionResult, ScheduleAnswer
+from backwave_django.core.schedules import transitions as rows
+from backwave_django.core.schedules.schedule import RunResult, RunRow, RunsAnswer, SchedulesAnswer
 from tests.memory.intake import enqueue
 from tests.memory.rows import ActionRow
 from tests.memory.tables import LIVE
@@ -21,9 +16,13 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.contract import Actor
-    from backwave_django.core.schedule_answers import DeclareRow
-    from backwave_django.core.schedules import Decision, ScheduleRow, ScheduleSpec
+    from backwave_django.core.actions import Actor
+    from backwave_django.core.schedules.schedule import (
+        Decision,
+        DeclareRow,
+        ScheduleRow,
+        ScheduleSpec,
+    )
     from tests.memory.tables import Tables
 
 _GONE = (ActionResult.GONE, "")
@@ -31,7 +30,7 @@ _GONE = (ActionResult.GONE, "")
 
 def load_schedules(tables: Tables, *, after: str, limit: int) -> SchedulesAnswer:
     """Return the next schedules that may mint; see the contract."""
-    names = sorted(name for name, row in tables.schedules.items() if row.mints and name > after)
+    names = sorted(name for name, row in tables.schedules.items() if row.is_active and name > after)
     return SchedulesAnswer(
         schedules=tuple(tables.schedules[name] for name in names[:limit]),
         full=len(names[:limit]) == limit,
@@ -39,10 +38,10 @@ def load_schedules(tables: Tables, *, after: str, limit: int) -> SchedulesAnswer
     )
 
 
-def mint(tables: Tables, decisions: Sequence[Decision], *, now: datetime) -> MintAnswer:
+def enqueue_runs(tables: Tables, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
     """Apply decisions; see the contract."""
     answers = tuple(_mint(tables, decision, now=now) for decision in decisions)
-    return MintAnswer(rows=answers, clock=tables.clock())
+    return RunsAnswer(rows=answers, clock=tables.clock())
 
 
 def declare_schedules(
@@ -72,7 +71,7 @@ class ScheduleDesk:
     def save(self, spec: ScheduleSpec) -> ScheduleAnswer:
         """Make or change a schedule that belongs to the database."""
         row = self._tables.schedules.get(spec.name)
-        moved, result, detail = rows.saved(row, spec, now=self._now)
+        moved, result, detail = rows.apply_edit(row, spec, now=self._now)
         if moved is not None:
             self._tables.schedules[spec.name] = moved
         action = "create" if row is None else "change"
@@ -114,7 +113,7 @@ class ScheduleDesk:
         row = self._tables.schedules.get(name)
         if row is None:
             return self._told(action, name, {}, {}, _GONE)
-        change = rows.paused(row) if action == "pause" else rows.resumed(row, now=self._now)
+        change = rows.pause(row) if action == "pause" else rows.resume(row, now=self._now)
         moved, result, detail = change
         if moved is not None:
             self._tables.schedules[name] = moved
@@ -148,21 +147,21 @@ class ScheduleDesk:
         return ScheduleAnswer(name=name, result=result, detail=detail)
 
 
-def _mint(tables: Tables, decision: Decision, *, now: datetime) -> MintRow:
+def _mint(tables: Tables, decision: Decision, *, now: datetime) -> RunRow:
     name = decision.name
     row = None if name in tables.held_schedules else tables.schedules.get(name)
-    moved, result = rows.minted(
+    moved, result = rows.apply_decision(
         row,
         decision,
         overlaps=_overlaps(tables, name),
         taken=_has_tick(tables, name, decision.tick),
     )
     if moved is None:
-        return MintRow(name, result)
+        return RunRow(name, result)
     tables.schedules[name] = moved
-    if result is not MintResult.MINTED:
-        return MintRow(name, result)
-    return MintRow(name, result, _add_job(tables, moved, tick=decision.tick, now=now))
+    if result is not RunResult.MINTED:
+        return RunRow(name, result)
+    return RunRow(name, result, _add_job(tables, moved, tick=decision.tick, now=now))
 
 
 def _add_job(tables: Tables, row: ScheduleRow, *, tick: datetime | None, now: datetime) -> UUID:

@@ -27,28 +27,21 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.checkpoints import Checkpoint, Setbacks
-    from backwave_django.core.contract import (
-        ActionAnswer,
-        Actor,
-        ClaimAnswer,
-        ClaimRequest,
-        ReportAnswer,
-        ScheduleAnswer,
-        SweepAnswer,
-        WorkflowAnswer,
-    )
-    from backwave_django.core.jobs import Enqueued, NewJob
-    from backwave_django.core.leases import Beat, BeatAnswer, PumpInfo
-    from backwave_django.core.limits import CapChange
-    from backwave_django.core.outcomes import Outcome, Reported
-    from backwave_django.core.schedule_answers import (
+    from backwave_django.core.actions import ActionAnswer, Actor, ScheduleAnswer, WorkflowAnswer
+    from backwave_django.core.contract import ClaimAnswer, ClaimRequest, ReportAnswer, SweepAnswer
+    from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
+    from backwave_django.core.jobs.job import Enqueued, NewJob
+    from backwave_django.core.jobs.leases import Beat, BeatAnswer, PumpInfo
+    from backwave_django.core.jobs.outcomes import Outcome, Reported
+    from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
+    from backwave_django.core.limits.keys import CapChange
+    from backwave_django.core.schedules.schedule import (
+        Decision,
         DeclareRow,
-        MintAnswer,
+        RunsAnswer,
         SchedulesAnswer,
+        ScheduleSpec,
     )
-    from backwave_django.core.schedules import Decision, ScheduleSpec
-    from backwave_django.core.workflows import NewWorkflow, RetryScope
     from tests.memory.rows import Snapshot
 
 
@@ -119,10 +112,10 @@ class MemoryStore:
 
     @reacting
     def report_inside(
-        self, outcome: Outcome, *, patience: timedelta | None, now: datetime
+        self, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
     ) -> Reported:
         """See ``Store.report_inside``. There is nobody who would let go of a row meanwhile."""
-        return reports.report_inside(self.tables, outcome, patience=patience, now=now)
+        return reports.report_inside(self.tables, outcome, max_wait=max_wait, now=now)
 
     def is_recorded(self, *, job_id: UUID, run: int) -> bool:
         """See ``Store.is_recorded``."""
@@ -138,7 +131,7 @@ class MemoryStore:
         *,
         lease_id: UUID,
         setbacks: Setbacks | None,
-        patience: timedelta | None,
+        max_wait: timedelta | None,
         now: datetime,
     ) -> bool:
         """See ``Store.save_checkpoint``. There is nobody who would let go of a row meanwhile."""
@@ -147,7 +140,7 @@ class MemoryStore:
             checkpoint,
             lease_id=lease_id,
             setbacks=setbacks,
-            patience=patience,
+            max_wait=max_wait,
             now=now,
         )
 
@@ -279,9 +272,9 @@ class MemoryStore:
         """See ``Store.load_schedules``."""
         return schedules.load_schedules(self.tables, after=after, limit=limit)
 
-    def mint(self, decisions: Sequence[Decision], *, now: datetime) -> MintAnswer:
-        """See ``Store.mint``."""
-        return schedules.mint(self.tables, decisions, now=now)
+    def enqueue_runs(self, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
+        """See ``Store.enqueue_runs``."""
+        return schedules.enqueue_runs(self.tables, decisions, now=now)
 
     def declare_schedules(
         self,

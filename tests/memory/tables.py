@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from backwave_django.core.limits import Declared, Limits, holding
-from backwave_django.core.outcomes import OutcomeKind
-from backwave_django.core.states import TERMINAL, JobState, is_legal
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.jobs.states import TERMINAL, JobState, is_legal
+from backwave_django.core.limits.keys import Declared, Limits, resolve_limit
 from tests.memory.rows import OutcomeRow, QueueRow
 
 if TYPE_CHECKING:
@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.contract import StoreSettings
-    from backwave_django.core.limits import Cap
-    from backwave_django.core.schedules import ScheduleRow
-    from backwave_django.core.states import Cause
+    from backwave_django.core.jobs.states import Cause
+    from backwave_django.core.limits.keys import Cap
+    from backwave_django.core.schedules.schedule import ScheduleRow
     from tests.memory.rows import (
         ActionRow,
         CheckpointRow,
@@ -180,7 +180,7 @@ class Tables:
 
     def cap_of(self, key: str, declared: Declared = NOTHING) -> Cap:
         """Return what limits a key: operators' choices, then what a pump declares."""
-        return holding(key, chosen=Limits(self.limits), declared=declared.limits).cap
+        return resolve_limit(key, chosen=Limits(self.limits), declared=declared.limits).cap
 
     def forget(self, job: JobRow) -> None:
         """Delete a job with its history and its edges."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from backwave_django.core.contract import ActionResult, WorkflowAnswer
-from backwave_django.core.dependencies import birth, is_over
-from backwave_django.core.jobs import IfDuplicate
-from backwave_django.core.states import CANCELLABLE, TERMINAL, Cause, JobState
-from backwave_django.core.workflows import (
+from backwave_django.core.actions import ActionResult, WorkflowAnswer
+from backwave_django.core.jobs.dependencies import initial_state_of, is_over
+from backwave_django.core.jobs.job import IfDuplicate
+from backwave_django.core.jobs.states import CANCELLABLE, TERMINAL, Cause, JobState
+from backwave_django.core.jobs.workflows import (
     NOTHING_TO_CANCEL,
     NOTHING_TO_RETRY,
     STILL_ALIVE,
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.contract import Actor
-    from backwave_django.core.jobs import Enqueued, NewJob
-    from backwave_django.core.workflows import NewWorkflow, RetryScope
+    from backwave_django.core.actions import Actor
+    from backwave_django.core.jobs.job import Enqueued, NewJob
+    from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
     from tests.memory.rows import JobRow
     from tests.memory.tables import Tables
 
@@ -114,7 +114,7 @@ class WorkflowDesk:
         if in_the_way is not None:
             return self._answer(ActionResult.CONFLICT, key_is_held(*in_the_way))
         for job in back:
-            self._bring_back(job)
+            self._reschedule(job)
         return self._answer(ActionResult.DONE, jobs=sorted(chosen))
 
     def _holder_in_the_way(self, jobs: Sequence[JobRow]) -> tuple[UUID, UUID] | None:
@@ -125,12 +125,12 @@ class WorkflowDesk:
         held = ((job.id, self._tables.live_keys.get(job.new.unique_key or "")) for job in jobs)
         return next(((job_id, holder) for job_id, holder in held if holder is not None), None)
 
-    def _bring_back(self, job: JobRow) -> None:
+    def _reschedule(self, job: JobRow) -> None:
         edges = list(self._tables.parents.get(job.id, {}).values())
         states = {edge.parent: self._tables.state_of(edge.parent) for edge in edges}
         for edge in edges:
             edge.settled = is_over(states[edge.parent])
-        born = birth((edge.mode, states[edge.parent]) for edge in edges)
+        born = initial_state_of((edge.mode, states[edge.parent]) for edge in edges)
         due_at = max(job.due_at, self._now) if job.cause is Cause.PARENT else self._now
         self._tables.move(job, born.state, at=self._now)
         job.pending_parents = born.pending

@@ -15,13 +15,13 @@ from hypothesis import strategies as st
 
 import backwave_django as backwave
 from backwave_django import operations
-from backwave_django.core.limits import checked_number, queue_key
-from backwave_django.core.rates import Rate
-from backwave_django.core.schedules import ScheduleSpec
-from backwave_django.core.timetables import Rule
-from backwave_django.jobs.decorators import checked_declaration
-from backwave_django.jobs.options import OptionValues
-from backwave_django.jobs.registry import registry
+from backwave_django.core.limits.keys import queue_key, validate_number
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import ScheduleSpec
+from backwave_django.jobs.declare.decorators import build_declaration
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.options import OptionValues
 from backwave_django.models import Job, Schedule
 from tests import factories as f
 
@@ -77,7 +77,7 @@ ANYTHING: tuple[Any, ...] = (
     *(UUID(int=0), object(), ValueError, backwave.Retry(max_attempts=2), *TEXTS[-10:]),
 )
 
-DECLARED = tuple(inspect.signature(checked_declaration).parameters)[1:]
+DECLARED = tuple(inspect.signature(build_declaration).parameters)[1:]
 RETRIED = tuple(inspect.signature(backwave.Retry).parameters)
 SCHEDULED = tuple({**Rule.__annotations__, **ScheduleSpec.__annotations__}.keys() - {"rule"})
 
@@ -172,7 +172,7 @@ def schedules(option: str, value: Any) -> None:
 
 
 def limits(kind: str, value: Any) -> None:
-    read = {"number": checked_number, "rate": Rate.parse}[kind]
+    read = {"number": validate_number, "rate": Rate.parse}[kind]
     change: dict[str, Any] = {kind: read(value)}
     operations.set_limit(queue_key("default"), actor=ME, now=f.T0, **change)
 

@@ -11,18 +11,19 @@ from uuid import UUID
 import svcs
 
 import backwave_django as backwave
-from backwave_django.core.events import AttemptEnded
-from backwave_django.core.jobs import LeasedJob
+from backwave_django.core.driver.events import AttemptEnded
+from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.payload import encode_call
-from backwave_django.pumps.activity import AttemptObserver
-from backwave_django.pumps.atomic import Transactions
-from backwave_django.pumps.attempts import Assignment, Attempts
+from backwave_django.jobs.payload.codec import encode_call
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.atomic import AtomicRunner
+from backwave_django.pumps.attempts.runner import AttemptRunner
+from backwave_django.pumps.attempts.scope import Scopes
 from backwave_django.pumps.clock import SystemClock
-from backwave_django.pumps.progress import ProgressBoard
-from backwave_django.pumps.scope import Scopes
+from backwave_django.pumps.reporting.attempt_log import AttemptObserver
+from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.sessions.connections import AttemptConnections
-from backwave_django.pumps.sessions.stacks import Sessions
+from backwave_django.pumps.sessions.pool import Sessions
 from backwave_django.store import default_store
 
 T0 = datetime(2040, 1, 1, tzinfo=UTC)
@@ -72,15 +73,15 @@ class Bench:
     ) -> None:
         self.progress = ProgressBoard()
         self.clock = clock = SystemClock()
-        self.attempts = Attempts(
+        self.attempts = AttemptRunner(
             clock=clock,
             scopes=Scopes(
                 new_container=partial(svcs.Container, registry or svcs.Registry()),
                 connections=AttemptConnections(sessions),
             ),
             progress=self.progress,
-            transactions=Transactions(
-                open_store=default_store, clock=clock, patience=timedelta(seconds=10)
+            transactions=AtomicRunner(
+                open_store=default_store, clock=clock, max_wait=timedelta(seconds=10)
             ),
             middleware=middleware,
             observers=observers,

@@ -9,7 +9,7 @@ from django.db import connections
 
 from backwave_django import conf
 from backwave_django.core.groups import StopRule
-from backwave_django.pumps.nodes import Node
+from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.plans import plan_node
 from tests.pumps.waiting import PATIENCE_SECONDS
 

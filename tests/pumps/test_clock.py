@@ -39,7 +39,7 @@ def test_an_answer_that_agrees_within_its_own_delay_leaves_the_clock_alone():
     assert clock.now() - before < SECOND
 
 
-def test_small_differences_are_followed_at_once():
+def test_small_differences_are_followed_immediately():
     clock = measured()
     mark = clock.mark()
     assert clock.observe(clock.now() + 0.5 * SECOND, sent_at=mark, received_at=mark)

@@ -41,7 +41,7 @@ def test_queues_narrow_the_groups_and_drop_those_without_any(config):
         (["web"], [], "--queues names no queue."),
     ],
 )
-def test_what_is_not_there_is_named_with_what_is(config, groups, queues, said):
+def test_unknown_name_is_refused_with_the_valid_ones(config, groups, queues, said):
     with pytest.raises(ConfigurationError) as caught:
         plan_node(config, groups=groups, queues=queues)
     assert said in str(caught.value)

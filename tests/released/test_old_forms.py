@@ -14,12 +14,13 @@ from django.urls import reverse
 from django.utils import timezone
 
 import backwave_django as backwave
-from backwave_django import apps, conf, operations
-from backwave_django.jobs.registry import registry
+from backwave_django import conf, operations
+from backwave_django.jobs.declare import discovery
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Lease, Limit, Outcome, Schedule
-from backwave_django.pumps.hints import _listener
-from backwave_django.pumps.nodes import Node
+from backwave_django.pumps.node.node import Node
+from backwave_django.pumps.node.notifications import _listener
 from backwave_django.pumps.plans import plan_node
 from backwave_django.store.claim.limited import FIRST_TYPE
 from backwave_django.testing import Harness
@@ -70,7 +71,7 @@ def test_wrong_value_of_an_old_setting_is_refused(given):
 @pytest.mark.vendor("postgresql")
 def test_pumps_listen_on_the_direct_url(configure, database_url):
     config = configure(POOLER="transaction", DIRECT_URL=f"{database_url}?options=-c%20my.way%3D1")
-    with _listener(config)._connected() as listening:
+    with _listener(config)._connect() as listening:
         assert listening.execute("SHOW my.way").fetchone() == ("1",)
     assert database_url not in repr(config)
 
@@ -191,9 +192,9 @@ def test_tasks_module_for_another_queue_is_passed_over(tmp_path, monkeypatch, ca
     monkeypatch.syspath_prepend(tmp_path)
     app = SimpleNamespace(name="with_huey", module=__import__("with_huey"))
     with pytest.raises(ModuleNotFoundError):
-        apps._import_jobs(app)
+        discovery._import_jobs(app)
     monkeypatch.setattr(registry, "resolver", None)
-    apps._import_jobs(app)
+    discovery._import_jobs(app)
     assert "passed over with_huey.tasks" in caplog.text
 
 

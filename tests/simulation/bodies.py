@@ -4,10 +4,10 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
-from backwave_django.core import events as e
-from backwave_django.core.commands import CancelReason
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.outcomes import Failure, Unroutable
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.outcomes import Failure, Unroutable
 from tests.simulation.plans import Behaviour, JobPlan
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ OOPS = Failure("ValueError", "oops")
 REPORTED = "reported by"
 RETURN: Behaviour = ("return", 0.05, True)
 #: Ends that come before any body could begin.
-BODILESS = {"arguments", "undecodable", "unknown"}
+NOT_STARTED = {"arguments", "undecodable", "unknown"}
 
 
 def behaviour(job: JobPlan, run: int, *, knows: list[str], extra: float) -> Behaviour:
@@ -26,7 +26,7 @@ def behaviour(job: JobPlan, run: int, *, knows: list[str], extra: float) -> Beha
     kind, span, heeds = job.bodies[run - 1] if run <= len(job.bodies) else RETURN
     if job.wire_name not in knows:
         return ("unknown", 0.001, True)
-    if kind in BODILESS:
+    if kind in NOT_STARTED:
         return (kind, 0.001, True)
     return (kind, span + extra, heeds)
 
@@ -59,7 +59,7 @@ class Body:
 
     @property
     def began(self) -> bool:
-        return self.kind not in BODILESS
+        return self.kind not in NOT_STARTED
 
     @property
     def gives_in(self) -> bool:

@@ -5,9 +5,9 @@ from tests.simulation.mutations import Mutation
 CHECKPOINTS = (
     Mutation(
         "rows are committed although their position was not saved",
-        "jobs.checkpoints:Checkpoints._save",
-        "if not self._shelf.save(written, setbacks=count.correction(self._count)):",
-        "if self._shelf.save(written, setbacks=count.correction(self._count)) is None:",
+        "jobs.runtime.checkpoints:Checkpoints._save",
+        "if not self._store.save(written, setbacks=count.correction(self._count)):",
+        "if self._store.save(written, setbacks=count.correction(self._count)) is None:",
     ),
     Mutation(
         "a position that was written since is written again",
@@ -17,14 +17,14 @@ CHECKPOINTS = (
     ),
     Mutation(
         "a stored answer is not looked for",
-        "jobs.checkpoints:Checkpoints.known_answer",
-        "saved = self._shelf.load(name)",
+        "jobs.runtime.checkpoints:Checkpoints.known_answer",
+        "saved = self._store.load(name)",
         "saved = None",
     ),
     Mutation(
         "the position of an earlier attempt is not looked for",
-        "jobs.checkpoints:Checkpoints._position",
-        "saved = self._shelf.load(name)",
+        "jobs.runtime.checkpoints:Checkpoints._position",
+        "saved = self._store.load(name)",
         "saved = None",
     ),
 )

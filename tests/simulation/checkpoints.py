@@ -11,15 +11,15 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, cast
 from uuid import UUID
 
-from backwave_django.core import events as e
-from backwave_django.core.checkpoints import Checkpoint, Setbacks
-from backwave_django.core.commands import CancelReason
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
 from backwave_django.core.signals import Cancelled, Released
-from backwave_django.jobs.checkpoints import Checkpoints
-from backwave_django.jobs.payload import decode
+from backwave_django.jobs.payload.codec import decode
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 
 if TYPE_CHECKING:
-    from backwave_django.jobs.signals import Signals
+    from backwave_django.jobs.runtime.cancellation import Signals
     from tests.simulation.bodies import Body
     from tests.simulation.nodes import Node
     from tests.simulation.watch import Watch
@@ -134,7 +134,7 @@ class Saver:
                 checkpoint,
                 lease_id=job.lease_id,
                 setbacks=setbacks,
-                patience=timedelta(seconds=world.patience),
+                max_wait=timedelta(seconds=world.max_wait),
                 now=now,
             ),
             now=now,

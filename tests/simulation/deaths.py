@@ -6,9 +6,9 @@ from random import Random  # noqa: TID251 - seeded by whoever draws a plan
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from backwave_django.core import events as e
-from backwave_django.core.outcomes import OutcomeKind
-from backwave_django.core.suspicion import MOST_LOSSES, PROMPT_LOSSES
+from backwave_django.core.driver import events as e
+from backwave_django.core.jobs.crashes import MAX_LOSSES, PROMPT_LOSSES
+from backwave_django.core.jobs.outcomes import OutcomeKind
 from tests.simulation.oracles import invariant
 from tests.simulation.plans import JobPlan, Plan
 
@@ -85,7 +85,7 @@ def losses_cost_nothing(step: "Step") -> Iterator[str]:
             if row.next_due_at is None:
                 continue
             kept = row.next_due_at == before.due_at
-            if kept is not (before.lost < PROMPT_LOSSES) or after.lost >= MOST_LOSSES:
+            if kept is not (before.lost < PROMPT_LOSSES) or after.lost >= MAX_LOSSES:
                 yield f"job {job_id.int}, lost {after.lost} times, is due at {row.next_due_at}"
 
 

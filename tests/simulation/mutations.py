@@ -14,8 +14,8 @@ from types import FunctionType
 from typing import NamedTuple
 
 CORE = "backwave_django.core."
-REFERENCE = "tests."
-JOBS = "backwave_django."
+#: The packages of the modules that are not the core's, by the start of their names.
+HOMES = {"memory.": "tests.", "jobs.runtime.": "backwave_django."}
 
 
 class Mutation(NamedTuple):
@@ -33,7 +33,7 @@ class Mutation(NamedTuple):
 
 def function_at(where: str) -> FunctionType:
     module, _, path = where.partition(":")
-    home = {"memory": REFERENCE, "jobs": JOBS}.get(module.partition(".")[0], CORE)
+    home = next((home for start, home in HOMES.items() if module.startswith(start)), CORE)
     found: object = import_module(home + module)
     for part in path.split("."):
         found = inspect.getattr_static(found, part)
@@ -65,159 +65,159 @@ def mutated(mutation: Mutation) -> Iterator[None]:
 DRIVER = (
     Mutation(
         "an outcome is forgotten",
-        "bodies:Bodies.ended",
+        "driver.slots:Slots.record_outcome",
         "self._held.buffered[event.lease_id] = outcome",
         "_ = outcome",
     ),
     Mutation(
         "an outcome is kept after it was answered",
-        "driver:Driver._reported",
+        "driver.driver:Driver._on_report_returned",
         "buffered.pop(row.lease_id, None) or",
         "buffered.get(row.lease_id, None) or",
     ),
     Mutation(
         "a busy outcome is dropped",
-        "driver:Driver._reported",
+        "driver.driver:Driver._on_report_returned",
         "busy[row.lease_id] = outcome",
         "outcome = None",
         first=66,
     ),
     Mutation(
         "running bodies hold no slots",
-        "held_leases:HeldLeases.free",
+        "driver.slots:HeldLeases.free",
         "- len(self.running)",
         "- 0",
     ),
     Mutation(
         "running leases are not renewed",
-        "held_leases:HeldLeases.leases",
+        "driver.slots:HeldLeases.leases",
         "if not attempt.void]",
         "if attempt.void]",
         first=2,
     ),
     Mutation(
         "a lost lease is not abandoned",
-        "driver:Driver._beaten",
+        "driver.driver:Driver._on_heartbeat_returned",
         "renewal.health is LeaseHealth.LOST",
         "renewal.health is None",
     ),
     Mutation(
         "an empty poll is not followed by another",
-        "pacing:Pacing.claimed",
+        "driver.pacing:Pacing.note_claim",
         "now + (self._interval if busy else self._waited)",
         "now + 100_000 * self._interval",
         first=9,
     ),
     Mutation(
         "polls do not wait",
-        "pacing:Pacing.claimed",
+        "driver.pacing:Pacing.note_claim",
         "now + (self._interval if busy else self._waited)",
         "now",
     ),
     Mutation(
         "a drain spends an attempt",
-        "verdicts:released",
+        "driver.verdicts:judge_release",
         "kind=OutcomeKind.RELEASED",
         "kind=OutcomeKind.FAILED",
     ),
     Mutation(
         "a drain releases nothing",
-        "driver:Driver._overdue_drain",
-        "self._bodies.release(now=self._now)",
-        "self._handed_back = True",
+        "driver.driver:Driver._overdue_drain",
+        "self._slots.release(now=self._now)",
+        "self._has_released = True",
         first=31,
     ),
     Mutation(
         "a drain does not wait for outcomes",
-        "held_leases:HeldLeases.empty",
+        "driver.slots:HeldLeases.empty",
         "self.buffered or self.busy or",
         "",
         first=3,
     ),
     Mutation(
         "a drain never runs out of patience",
-        "driver:Driver._overdue_drain",
+        "driver.driver:Driver._overdue_drain",
         "landed or self._now >= ends_at + EXIT_GRACE",
         "landed",
         first=3,
     ),
     Mutation(
         "orphans are not recovered",
-        "driver:Driver._next",
+        "driver.driver:Driver._next",
         "if self._contact.recover:",
         "if False:",
     ),
     Mutation(
         "leases are swept without contact",
-        "upkeep:StoreContact.may_expire",
+        "driver.upkeep:StoreContact.may_expire",
         "now - self._unbroken_since >= self._interval",
         "True",
         first=115,
     ),
     Mutation(
         "lapsed leases are not swept",
-        "upkeep:Upkeep.take",
+        "driver.upkeep:Upkeep.take",
         "if may_expire or not isinstance(command, ExpireLeases):",
         "if not isinstance(command, ExpireLeases):",
     ),
     Mutation(
         "after a fault nothing is tried again",
-        "upkeep:StoreContact.faulted",
+        "driver.upkeep:StoreContact.note_fault",
         "self.retry_at = now + self._backoff",
         "self.retry_at = now + 100_000 * self._backoff",
     ),
     Mutation(
         "a pump that comes back late loses its leases",
-        "upkeep:StoreContact.__init__",
+        "driver.upkeep:StoreContact.__init__",
         "min(MAX_BACKOFF, config.heartbeat_interval / 2)",
         "max(config.poll_interval, MAX_BACKOFF)",
     ),
     Mutation(
         "time-outs are not looked at",
-        "bodies:Bodies._start_timeout",
+        "driver.slots:Slots._start_timeout",
         "attempt.timeout_at = now + timeout",
         "attempt.timeout_at = None",
         first=12,
     ),
     Mutation(
         "slots are not replaced",
-        "bodies:Bodies.overdue",
+        "driver.slots:Slots.overdue",
         "attempt.replace_at <= now",
         "attempt.replace_at is None",
     ),
     Mutation(
         "a requested cancellation is not signalled",
-        "driver:Driver._beaten",
+        "driver.driver:Driver._on_heartbeat_returned",
         "elif renewal.cancel_requested:",
         "elif False:",
     ),
     Mutation(
         "an empty inbox flushes nothing",
-        "driver:Driver._flush_due",
+        "driver.driver:Driver._flush_due",
         "isinstance(event, e.InboxEmpty)",
         "False",
     ),
     Mutation(
         "claims do not fall through",
-        "dispatch:Dispatcher.shares",
-        "Share((name, *(other for other in self._queues if other != name)), count)",
-        "Share((name,), count)",
+        "driver.claims:Dispatcher.shares",
+        "QueueQuota((name, *(other for other in self._queues if other != name)), count)",
+        "QueueQuota((name,), count)",
     ),
     Mutation(
         "credit is not paid",
-        "dispatch:Dispatcher._richest",
+        "driver.claims:Dispatcher._richest",
         "self._credit[name] -= sum(weights.values())",
         "self._credit[name] -= 0",
     ),
     Mutation(
         "one attempt too many",
-        "retries:due_after",
+        "jobs.retries:due_after",
         "attempt >= policy.max_attempts",
         "attempt > policy.max_attempts",
     ),
     Mutation(
         "a hand-back spends an attempt",
-        "verdicts:hand_back",
+        "driver.verdicts:judge_unroutable",
         "kind=OutcomeKind.UNROUTABLE",
         "kind=OutcomeKind.FAILED",
     ),

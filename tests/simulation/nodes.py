@@ -6,14 +6,14 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from backwave_django.core import commands as c
-from backwave_django.core import events as e
-from backwave_django.core.driver import Driver
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.driver import Driver
 from backwave_django.core.groups import DriverConfig
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.leases import PumpInfo
-from backwave_django.core.limits import Cap, Declared, Limits
-from backwave_django.core.retries import Retry, RetryTable
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.leases import PumpInfo
+from backwave_django.core.jobs.retries import Retry, RetryTable
+from backwave_django.core.limits.keys import Cap, Declared, Limits
 from tests.simulation import checkpoints
 from tests.simulation.bodies import Body, behaviour
 from tests.simulation.deaths import kills
@@ -179,10 +179,10 @@ class Node:
     @property
     def declared(self) -> Declared:
         """What this node's code says of limits."""
-        return Declared(Limits({key: Cap(most) for key, most in self.plan.declares.items()}))
+        return Declared(Limits({key: Cap(maximum) for key, maximum in self.plan.declares.items()}))
 
     def _config(self) -> DriverConfig:
-        group, most = self.group, self.group.most_poll
+        group, maximum = self.group, self.group.most_poll
         return DriverConfig(
             pump_id=self.pump_id,
             queues=group.weights or tuple(group.queues),
@@ -190,7 +190,7 @@ class Node:
             max_claim_batch=group.batch,
             max_outcome_batch=group.outcome_batch,
             poll_interval=timedelta(seconds=group.poll),
-            max_poll_interval=None if most is None else timedelta(seconds=most),
+            max_poll_interval=None if maximum is None else timedelta(seconds=maximum),
             maintenance_interval=timedelta(seconds=group.maintenance),
             lease_duration=self.lease,
             heartbeat_interval=timedelta(seconds=self.world.plan.heartbeat),
@@ -199,7 +199,7 @@ class Node:
             declared=self.declared,
             timeouts=self.timeouts,
             on_loop=frozenset(self.world.plan.on_loop),
-            mints=dict.fromkeys(group.knows, 1),
+            job_versions=dict.fromkeys(group.knows, 1),
             news_interval=timedelta(seconds=self.world.plan.heartbeat / 2),
         )
 
@@ -213,9 +213,9 @@ class Node:
         if clock is None:
             return
         stamp = self.world.seconds(clock)
-        least, most = stamp - self.world.time, stamp - sent
-        if least - TOLERANCE <= self.offset <= most + TOLERANCE:
-            self.offset = min(max(self.offset, least), most)
+        minimum, maximum = stamp - self.world.time, stamp - sent
+        if minimum - TOLERANCE <= self.offset <= maximum + TOLERANCE:
+            self.offset = min(max(self.offset, minimum), maximum)
         else:
             self.world.reached("clock measured again")
             self.offset = self.world.database_offset
@@ -258,7 +258,7 @@ class Node:
             elif self._batch:
                 self._step(self._batch.popleft())
             elif self._inbox:
-                self._batch, self._inbox = deque(e.together(self._inbox)), deque()
+                self._batch, self._inbox = deque(e.merge_events(self._inbox)), deque()
             else:
                 self._step(e.InboxEmpty())
                 if not self._pending and self.alive:

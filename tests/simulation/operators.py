@@ -6,11 +6,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from backwave_django.core import events as e
-from backwave_django.core.contract import Actor
-from backwave_django.core.limits import queue_key
-from backwave_django.core.rates import Rate
-from backwave_django.core.workflows import RetryScope
+from backwave_django.core.actions import Actor
+from backwave_django.core.driver import events as e
+from backwave_django.core.jobs.workflows import RetryScope
+from backwave_django.core.limits.keys import queue_key
+from backwave_django.core.limits.rates import Rate
 from tests.simulation.plans import Action
 from tests.simulation.work import workflow_id
 

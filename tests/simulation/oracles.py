@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from backwave_django.core.dependencies import is_dead
-from backwave_django.core.jobs import EdgeMode
-from backwave_django.core.limits import queue_key
-from backwave_django.core.outcomes import SPENDING, OutcomeKind
-from backwave_django.core.states import TERMINAL, Cause, JobState
+from backwave_django.core.jobs.dependencies import is_dead
+from backwave_django.core.jobs.job import EdgeMode
+from backwave_django.core.jobs.outcomes import SPENDING, OutcomeKind
+from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
+from backwave_django.core.limits.keys import queue_key
 from tests.simulation.bodies import REPORTED
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ MOVES: dict[str, set[tuple[JobState | None, JobState]]] = {
         for state in TERMINAL - {JobState.SUCCEEDED}
         for after in (JobState.SCHEDULED, JobState.AWAITING)
     },
-    "Mint": {(None, JobState.SCHEDULED)},
+    "EnqueueRuns": {(None, JobState.SCHEDULED)},
     "trigger": {(None, JobState.SCHEDULED)},
     "cancel": {(JobState.SCHEDULED, JobState.CANCELLED)},
     "Settle": {

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from backwave_django.core.limits import queue_key
-from backwave_django.core.rates import Rate
+from backwave_django.core.limits.keys import queue_key
+from backwave_django.core.limits.rates import Rate
 from tests.simulation.oracles import invariant
 
 if TYPE_CHECKING:

@@ -30,13 +30,13 @@ REACTIONS = (
     ),
     Mutation(
         "a retried workflow keeps what was spent",
-        "memory.workflows:WorkflowDesk._bring_back",
+        "memory.workflows:WorkflowDesk._reschedule",
         "job.spent, job.due_at, job.deadline, job.unroutable_since = 0,",
         "job.spent, job.due_at, job.deadline, job.unroutable_since = job.spent,",
     ),
     Mutation(
         "a retried workflow does not wait for its parents",
-        "memory.workflows:WorkflowDesk._bring_back",
+        "memory.workflows:WorkflowDesk._reschedule",
         "self._tables.move(job, born.state, at=self._now)",
         "self._tables.move(job, JobState.SCHEDULED, at=self._now)",
         first=84,
@@ -49,19 +49,19 @@ REACTIONS = (
     ),
     Mutation(
         "a suspect shares a process",
-        "suspicion:Suspicion.holds_for",
+        "jobs.crashes:SuspectTracker.is_suspect",
         "if job.lost or job.crashed:",
         "if False:",
     ),
     Mutation(
         "what must not start twice is started again after a loss",
-        "suspicion:after_loss",
+        "jobs.crashes:after_loss",
         "if loss.at_most_once:",
         "if False:",
     ),
     Mutation(
         "what must not start twice is started again after a shutdown",
-        "verdicts:released",
+        "driver.verdicts:judge_release",
         "over = ran and job.at_most_once",
         "over = False",
     ),

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from backwave_django.core.contract import ActionResult
-from backwave_django.core.jobs import NewJob
-from backwave_django.core.observing import Ended
-from backwave_django.core.states import CANCELLABLE, TERMINAL, JobState
+from backwave_django.core.actions import ActionResult
+from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.jobs.observers import Ended
+from backwave_django.core.jobs.states import CANCELLABLE, TERMINAL, JobState
 from tests.simulation.oracles import MARK, invariant
 
 if TYPE_CHECKING:

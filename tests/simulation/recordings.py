@@ -17,11 +17,12 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from backwave_django.core import contract, schedule_answers  # noqa: F401 - their classes are needed
-from backwave_django.core import events as e
-from backwave_django.core.commands import Command
-from backwave_django.core.driver import Driver
-from backwave_django.core.recorder import described
+from backwave_django.core import contract  # noqa: F401 - their classes are needed
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.commands import Command
+from backwave_django.core.driver.driver import Driver
+from backwave_django.core.driver.recorder import describe
+from backwave_django.core.schedules import schedule  # noqa: F401 - their classes are needed
 
 PLAIN: dict[str, Callable[[Any], object]] = {
     "datetime.datetime": datetime.fromisoformat,
@@ -52,7 +53,7 @@ def read(path: Path) -> Any:
 
 def replay(recording: Any) -> Iterator[Step]:
     driver: Driver = restored(recording["driver"])
-    driver._bodies._held = driver._held  # one object, which the recording has twice
+    driver._slots._held = driver._held  # one object, which the recording has twice
     for step in recording["steps"]:
         now, event = restored(step["now"]), _about_own_commands(restored(step["event"]), driver)
         try:
@@ -60,15 +61,15 @@ def replay(recording: Any) -> Iterator[Step]:
         except Exception as error:
             yield Step(now, event, error, type(error).__name__ == step["decision"])
             return
-        yield Step(now, event, commands, described(commands) == step["decision"])
+        yield Step(now, event, commands, describe(commands) == step["decision"])
 
 
 def _about_own_commands(event: e.Event, driver: Driver) -> e.Event:
     """Let a fault name the driver's commands: recorded ones lack their private texts."""
     if not isinstance(event, e.StoreFaulted):
         return event
-    own = {str(described(each)): each for each in driver._in_flight._commands}
-    return replace(event, commands=tuple(own.get(str(described(c)), c) for c in event.commands))
+    own = {str(describe(each)): each for each in driver._in_flight._commands}
+    return replace(event, commands=tuple(own.get(str(describe(c)), c) for c in event.commands))
 
 
 def restored(value: Any) -> Any:

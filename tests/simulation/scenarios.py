@@ -3,8 +3,8 @@
 from dataclasses import replace
 from random import Random  # noqa: TID251 - seeded here, and nowhere else in a run
 
-from backwave_django.core.limits import queue_key
-from backwave_django.core.states import TERMINAL
+from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.limits.keys import queue_key
 from tests.simulation.deaths import with_deaths
 from tests.simulation.plans import (
     Action,
@@ -37,7 +37,7 @@ COMMANDS = (
     "Settle",
     "Dispose",
     "LoadSchedules",
-    "Mint",
+    "EnqueueRuns",
 )
 #: What may become of the statements of an atomic body's worker.
 ATOMIC_FAULTS = (
@@ -359,8 +359,8 @@ def _faults(rng: Random, plan: Plan) -> list[Fault]:
     kinds = [kind for kind in FAULT_KINDS if rng.random() < 0.45]
     faults: list[Fault] = []
     for kind in kinds:
-        most = (3, 6, 12) if kind == "round trip" else (1, 1, 2, 4)
-        faults += [_fault(rng, kind, plan) for _ in range(rng.choice(most))]
+        maximum = (3, 6, 12) if kind == "round trip" else (1, 1, 2, 4)
+        faults += [_fault(rng, kind, plan) for _ in range(rng.choice(maximum))]
     return sorted(faults, key=lambda fault: fault.at)
 
 

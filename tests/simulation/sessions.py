@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from backwave_django.core.contract import ReportAnswer
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.outcomes import Outcome, Reported, Verdict
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.outcomes import Outcome, Reported, Verdict
 
 if TYPE_CHECKING:
     from tests.simulation.nodes import Node
@@ -58,19 +58,19 @@ class Session:
         self.over = False
 
     def fence(
-        self, outcome: Outcome, *, patience: float, reply: Callable[[Reported | None], object]
+        self, outcome: Outcome, *, max_wait: float, reply: Callable[[Reported | None], object]
     ) -> None:
         """Apply an outcome; reply with what came of it, or ``None`` if it was waited too long."""
         world = self._world
         lease = world.store.tables.leases.get(outcome.lease_id)
-        if self.over or patience < 0:
+        if self.over or max_wait < 0:
             reply(None)
         elif lease is None:
             reply(Reported(outcome.lease_id, Verdict.STALE))
         elif world.store.tables.is_held(lease.id, lease.job_id):
-            left = patience - LOCK_TRIED_EVERY
+            left = max_wait - LOCK_TRIED_EVERY
             world.reached("atomic: waited for a lock")
-            world.after(LOCK_TRIED_EVERY, lambda: self.fence(outcome, patience=left, reply=reply))
+            world.after(LOCK_TRIED_EVERY, lambda: self.fence(outcome, max_wait=left, reply=reply))
         else:
             self.outcomes = (outcome,)
             self._lock(lease.id, lease.job_id)
@@ -92,7 +92,7 @@ class Session:
     def _committed(self, now: datetime) -> ReportAnswer:
         store = self._world.store
         self._world.watch.ledger[self.job_id][self._run] += 1
-        rows = [store.report_inside(one, patience=None, now=now) for one in self.outcomes]
+        rows = [store.report_inside(one, max_wait=None, now=now) for one in self.outcomes]
         return ReportAnswer(rows=tuple(rows), clock=self._world.database_clock())
 
     def roll_back(self) -> None:
@@ -117,7 +117,7 @@ class Session:
     def _unlock(self) -> None:
         world = self._world
         # A lock excuses others for what they did not get done, but not one that is over at once.
-        long = world.time - self._locked_at > world.patience
+        long = world.time - self._locked_at > world.max_wait
         for row, before in zip(self._rows, self._held_before, strict=True):
             world.store.release(row)
             world.watch.held_until[row] = world.time if long else before

@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from backwave_django.core import commands as c
-from backwave_django.core import events as e
-from backwave_django.core.leases import LeaseHealth
-from backwave_django.core.limits import queue_key
-from backwave_django.core.outcomes import OutcomeKind, Verdict
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from backwave_django.core.jobs.leases import LeaseHealth
+from backwave_django.core.jobs.outcomes import OutcomeKind, Verdict
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.limits.keys import queue_key
 from tests.simulation import deaths, reactions
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ NAMED = (
     "schedule: minted",
     "schedule: overlapped",
     "schedule: stale",
-    "answer lost: Mint",
+    "answer lost: EnqueueRuns",
     "answer lost: LoadSchedules",
     "operator: cancel",
     "operator: requeue",
@@ -182,7 +182,7 @@ def _of_end(step: "Step", before: JobState | None, cause: Cause | None) -> Itera
 
 
 def _of_kind(step: "Step") -> Iterator[str]:
-    if step.kind == "Mint":
+    if step.kind == "EnqueueRuns":
         yield from (f"schedule: {row.result}" for row in step.answer.rows)
     yield from _of_cascade(step)
     match step.kind:

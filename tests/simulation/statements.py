@@ -61,13 +61,13 @@ class Statement:
         self.has_left, self._sent = True, world.time
         if lost or self._is_cut_off():
             quick = lost or world.plan.share("refused", *self._address) < 0.5
-            self._fail_in(REFUSAL if quick else world.patience)
+            self._fail_in(REFUSAL if quick else world.max_wait)
         elif self._fate == "before":
             self._fail_in(REFUSAL)
         elif self._fate == "late":
-            self._fail_in(world.patience)
-            delay = world.plan.share("late", *self._address) * 2 * world.patience
-            world.after(world.patience + delay, self._arrive_late)
+            self._fail_in(world.max_wait)
+            delay = world.plan.share("late", *self._address) * 2 * world.max_wait
+            world.after(world.max_wait + delay, self._arrive_late)
         else:
             world.after(self._latency("there"), self._arrive)
             if self._fate == "crash":
@@ -94,11 +94,11 @@ class Statement:
 
     def _latency(self, way: str) -> float:
         span = 0.001 + 0.02 * self._world.plan.share(way, *self._address)
-        return span + 0.4 * self._world.patience if self._fate == "slow" else span
+        return span + 0.4 * self._world.max_wait if self._fate == "slow" else span
 
     def _arrive(self) -> None:
         if self._is_cut_off():
-            self._fail_in(self._sent + self._world.patience - self._world.time)
+            self._fail_in(self._sent + self._world.max_wait - self._world.time)
         else:
             self._act(reply=self._answer)
 
@@ -114,7 +114,7 @@ class Statement:
     def _arrived(self, answer: Any) -> None:
         if self._fate == "after" or self._is_cut_off():
             self._world.reached(f"answer lost: {self._address[1]}")
-            self._fail_in(self._sent + self._world.patience - self._world.time)
+            self._fail_in(self._sent + self._world.max_wait - self._world.time)
         else:
             self._hear(answer)
 

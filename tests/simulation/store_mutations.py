@@ -24,8 +24,8 @@ STORE = (
     ),
     Mutation(
         "a key's limit is not looked at",
-        "memory.claims:_Room.take",
-        "any(self._is_full(key) for key in keys)",
+        "memory.claims:_Room.admits",
+        "any(map(self._is_full, keys))",
         "self._is_full(keys[0])",
         first=81,
     ),
@@ -37,9 +37,9 @@ STORE = (
     ),
     Mutation(
         "rates are not looked at",
-        "memory.claims:_Room.take",
-        "if self.next_token(*keys) > self.now:",
-        "if False:",
+        "memory.claims:_Room.admits",
+        "self.next_token(*keys) <= self.now",
+        "True",
         first=42,
     ),
     Mutation(

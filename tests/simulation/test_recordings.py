@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from backwave_django.core.driver import Driver
-from backwave_django.core.recorder import Recorder
+from backwave_django.core.driver.driver import Driver
+from backwave_django.core.driver.recorder import Recorder
 from tests.simulation.recordings import replay
 from tests.simulation.scenarios import draw
 from tests.simulation.world import run

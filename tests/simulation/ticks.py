@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from backwave_django.core.schedule_answers import MintResult
-from backwave_django.core.states import TERMINAL
+from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.schedules.schedule import RunResult
 from tests.simulation.oracles import invariant
 
 if TYPE_CHECKING:
@@ -13,10 +13,10 @@ if TYPE_CHECKING:
 
 @invariant("tick-minted-once")
 def each_tick_makes_one_job(step: "Step") -> Iterator[str]:
-    if step.kind != "Mint":
+    if step.kind != "EnqueueRuns":
         return
     for decision, row in zip(step.request.decisions, step.answer.rows, strict=True):
-        if row.result is MintResult.MINTED:
+        if row.result is RunResult.MINTED:
             tick = (row.name, decision.tick)
             if tick in step.watch.minted:
                 yield f"{row.name} was minted twice for {decision.tick}"

@@ -1,17 +1,17 @@
 """Atomic bodies, as their workers see them: statements that leave, and answers that may not come.
 
-A worker does what ``core.commits`` makes of an answer, as that of a pump does. It may lose its
-session without hearing of it, and its session may lose it.
+A worker does what ``core.driver.atomic`` makes of an answer, as that of a pump does. It may lose
+its session without hearing of it, and its session may lose it.
 """
 
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from backwave_django.core import commits
-from backwave_django.core import events as e
-from backwave_django.core.commands import CancelReason
-from backwave_django.core.outcomes import Outcome, Reported
+from backwave_django.core.driver import atomic
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.jobs.outcomes import Outcome, Reported
 from tests.simulation.statements import REFUSAL, Act, Statement
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class Transaction:
         self.ending = True
         ended = body.ends(now=now)
         timed_out = body.asked is CancelReason.TIMEOUT
-        outcome = commits.after_body(
+        outcome = atomic.after_function(
             ended, job=body.job, counts=not (body.void or timed_out), now=now
         )
         if not isinstance(outcome, Outcome):
@@ -73,15 +73,15 @@ class Transaction:
             self._undone(outcome)
             return
         world.watch.body_ended(body, ended)
-        fence = partial(self._session.fence, outcome, patience=world.patience)
+        fence = partial(self._session.fence, outcome, max_wait=world.max_wait)
         self._statement("Fence", fence, partial(self._fenced, outcome)).leave()
 
     def _fenced(self, outcome: Outcome, row: Reported | None) -> None:
         if row is None:
             self._world.reached("atomic: given back unapplied")
-            self._undone(commits.after_fault(outcome))
+            self._undone(atomic.after_fault(outcome))
             return
-        undone = commits.after_fence(outcome, row)
+        undone = atomic.after_fence(outcome, row)
         if undone is not None:
             self._world.reached("atomic: stale, rolled back")
             self._undone(undone)
@@ -115,7 +115,9 @@ class Transaction:
         seen = {None: "not seen", True: "committed", False: "not committed"}[recorded]
         self._world.reached(f"atomic: answer lost, {seen}")
         known, lease_id = bool(recorded), self._body.job.lease_id
-        ended = commits.after_silence(lease_id, started_at=self._body.started_at, recorded=known)
+        ended = atomic.after_unanswered_commit(
+            lease_id, started_at=self._body.started_at, recorded=known
+        )
         self._tell(ended, known=known)
 
     def _undone(self, ended: e.AttemptReported) -> None:
@@ -181,6 +183,6 @@ class Transaction:
         """The database sees that nobody is there any more: at once, or when it has waited."""
         world = self._world
         if world.weather.is_cut_off(self._node.number, world.time):
-            world.after(world.patience, self._session.roll_back)
+            world.after(world.max_wait, self._session.roll_back)
         else:
             self._session.roll_back()

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from backwave_django.core import commands as c
-from backwave_django.core import events as e
-from backwave_django.core.leases import Beat
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from backwave_django.core.jobs.leases import Beat
 
 if TYPE_CHECKING:
     from tests.simulation.nodes import Node
@@ -33,21 +33,21 @@ class Errand:
 class Trip:
     """One errand under way."""
 
-    def __init__(self, world: "World", node: "Node", errand: Errand) -> None:
+    def __init__(self, world: "World", node: "Node", step: Errand) -> None:
         self._world = world
         self._node = node
-        self._errand = errand
+        self._errand = step
         self._life = node.life
         assert node.info is not None
         self._info = node.info
         self._sent = world.time
         self._now = node.now()
-        nth = node.trips[errand.name]
-        node.trips[errand.name] += 1
-        self._fate = world.weather.trip(node.number, errand.name, nth)
+        nth = node.trips[step.name]
+        node.trips[step.name] += 1
+        self._fate = world.weather.trip(node.number, step.name, nth)
         if self._fate == "slow":
             node.slow_at = world.time
-        self._address = (node.number, errand.name, nth)
+        self._address = (node.number, step.name, nth)
         self._answers: tuple[e.Event, ...] = ()
         self._clock: datetime | None = None
 
@@ -56,25 +56,25 @@ class Trip:
         if world.weather.is_cut_off(self._node.number, world.time):
             # Refused at once, or nobody answers.
             quick = world.plan.share("refused", *self._address) < 0.5
-            self._fail_in(0.01 if quick else world.patience)
+            self._fail_in(0.01 if quick else world.max_wait)
         elif self._fate in {"before", "fatal"}:
             self._fail_in(0.02)
         elif self._fate == "late":
-            self._fail_in(world.patience)
+            self._fail_in(world.max_wait)
             # The network keeps what was sent no longer than the connection's own time-outs.
-            delay = world.plan.share("late", *self._address) * 2 * world.patience
-            world.after(world.patience + delay, self._apply_late)
+            delay = world.plan.share("late", *self._address) * 2 * world.max_wait
+            world.after(world.max_wait + delay, self._apply_late)
         else:
             world.after(self._latency("there"), self._apply)
 
     def _latency(self, way: str) -> float:
         span = 0.001 + 0.02 * self._world.plan.share(way, *self._address)
-        return span + 0.4 * self._world.patience if self._fate == "slow" else span
+        return span + 0.4 * self._world.max_wait if self._fate == "slow" else span
 
     def _apply(self) -> None:
         world = self._world
         if world.weather.is_cut_off(self._node.number, world.time):
-            self._fail_at(self._sent + world.patience)
+            self._fail_at(self._sent + world.max_wait)
             return
         self._answers = self._carried()
         world.after(self._latency("back"), self._arrive)
@@ -89,7 +89,7 @@ class Trip:
         lost = self._fate == "after" or world.weather.is_cut_off(self._node.number, world.time)
         if lost:
             world.reached(f"answer lost: {self._errand.name}")
-            self._fail_at(self._sent + world.patience)
+            self._fail_at(self._sent + world.max_wait)
         elif self._life == self._node.life:
             self._node.observe(self._clock, sent=self._sent)
             self._node.hear(*self._answers)
@@ -143,7 +143,7 @@ class Trip:
             c.Settle: e.Settled,
             c.Purge: e.Purged,
             c.LoadSchedules: e.SchedulesLoaded,
-            c.Mint: e.Minted,
+            c.EnqueueRuns: e.RunsEnqueued,
         }
         return made[type(command)](answer=answer)
 
@@ -174,8 +174,8 @@ class Trip:
                 return lambda: store.purge(limit=limit, now=now)
             case c.LoadSchedules(after=after, limit=limit):
                 return lambda: store.load_schedules(after=after, limit=limit)
-            case c.Mint(decisions=decisions):
-                return lambda: store.mint(decisions, now=now)
+            case c.EnqueueRuns(decisions=decisions):
+                return lambda: store.enqueue_runs(decisions, now=now)
             case _:
                 raise AssertionError(f"the simulator knows no {command}")
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 from random import Random  # noqa: TID251 - the type of what is passed in
 from typing import TYPE_CHECKING
 
-from backwave_django.core.limits import own_key
-from backwave_django.core.states import JobState
+from backwave_django.core.jobs.states import JobState
+from backwave_django.core.limits.keys import own_key
 from tests.simulation.oracles import invariant
 
 if TYPE_CHECKING:

@@ -6,13 +6,13 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from backwave_django.core import commands as c
-from backwave_django.core import events as e
 from backwave_django.core.bounds import EXIT_GRACE, SLOT_GRACE
-from backwave_django.core.leases import LeaseHealth
-from backwave_django.core.limits import UNLIMITED, keys_of
-from backwave_django.core.outcomes import Verdict
-from backwave_django.core.states import JobState
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from backwave_django.core.jobs.leases import LeaseHealth
+from backwave_django.core.jobs.outcomes import Verdict
+from backwave_django.core.jobs.states import JobState
+from backwave_django.core.limits.keys import UNLIMITED, keys_of
 
 if TYPE_CHECKING:
     from tests.simulation.bodies import Body
@@ -108,7 +108,7 @@ class Vigil:
         driver, world = node.driver, self._world
         assert driver is not None
         kept = driver._held.buffered
-        excused = driver._contact.retry_at is not None or driver._handed_back
+        excused = driver._contact.retry_at is not None or driver._has_released
         self._require("flushed-when-idle", not kept or excused, f"{node} sits on {len(kept)}")
         self._news_heeded(node)
         since = world.time - 2 * world.plan.lease - 2 * self._long(node)
@@ -132,7 +132,7 @@ class Vigil:
         """The longest that a node may take to notice something."""
         group, plan = node.group, self._world.plan
         poll = max(group.most_poll or 0.0, group.poll)
-        return poll + plan.heartbeat + group.maintenance + 2 * self._world.patience + 1
+        return poll + plan.heartbeat + group.maintenance + 2 * self._world.max_wait + 1
 
     def _bodies_in_time(self, node: "Node") -> None:
         driver = node.driver
@@ -151,7 +151,7 @@ class Vigil:
         limit = node.timeouts.get(body.job.wire_name)
         if limit is None or body.void:
             return
-        late = node.now() - body.started_at - limit - timedelta(seconds=2 * self._world.patience)
+        late = node.now() - body.started_at - limit - timedelta(seconds=2 * self._world.max_wait)
         asked = body.asked is not None or late < timedelta(seconds=1)
         self._require("time-out-signalled", asked, f"{node}: job {body.job.job_id.int}")
         replaced = body.replaced or late < SLOT_GRACE + timedelta(seconds=1)
@@ -238,8 +238,8 @@ class Vigil:
         if node.drained_at is None:
             return
         took = world.time - node.drained_at
-        longest = node.group.shutdown + EXIT_GRACE.total_seconds() + 2 * world.patience + 0.1
-        since = node.drained_at - 2 * world.patience
+        longest = node.group.shutdown + EXIT_GRACE.total_seconds() + 2 * world.max_wait + 0.1
+        since = node.drained_at - 2 * world.max_wait
         odd = max(node.odd_at, node.slow_at, self._watch.clock_stepped_at) >= since
         self._require("drain-in-time", took <= longest or odd, f"{node} took {took:.1f} s")
         if self._calm_since(node.drained_at, node):

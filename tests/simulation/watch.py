@@ -7,11 +7,11 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from backwave_django.core import events as e
-from backwave_django.core.checkpoints import POSITION
 from backwave_django.core.contract import SweepAnswer
-from backwave_django.core.outcomes import OutcomeKind
-from backwave_django.core.states import TERMINAL
+from backwave_django.core.driver import events as e
+from backwave_django.core.jobs.checkpoints import POSITION
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.jobs.states import TERMINAL
 from tests.memory.rows import LeaseRow
 from tests.simulation import (
     atomicity,
@@ -179,7 +179,7 @@ class Watch:
     def span(self) -> float:
         """How long a trouble of a node's own explains what becomes of its leases."""
         plan = self._world.plan
-        return plan.lease + 2 * plan.heartbeat + 2 * self._world.patience
+        return plan.lease + 2 * plan.heartbeat + 2 * self._world.max_wait
 
     def troubled(self, node: "Node") -> bool:
         """Whether something went wrong with a node itself while its leases ran out."""

@@ -7,11 +7,11 @@ from functools import partial
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from backwave_django.core import events as e
-from backwave_django.core.jobs import EdgeMode, IfDuplicate, LeasedJob, NewJob
-from backwave_django.core.schedules import ScheduleSpec
-from backwave_django.core.timetables import Rule
-from backwave_django.core.workflows import NewWorkflow
+from backwave_django.core.driver import events as e
+from backwave_django.core.jobs.job import EdgeMode, IfDuplicate, LeasedJob, NewJob
+from backwave_django.core.jobs.workflows import NewWorkflow
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import ScheduleSpec
 from tests.simulation.plans import JobPlan, SchedulePlan
 from tests.simulation.turns import share_of
 

@@ -8,9 +8,9 @@ from datetime import datetime, timedelta
 from functools import partial
 from uuid import UUID
 
-from backwave_django.core import events as e
 from backwave_django.core.contract import StoreSettings
-from backwave_django.core.states import TERMINAL
+from backwave_django.core.driver import events as e
+from backwave_django.core.jobs.states import TERMINAL
 from tests.memory import MemoryStore
 from tests.simulation.nodes import Node
 from tests.simulation.operators import Operators
@@ -51,7 +51,7 @@ class World:
         self.time = 0.0
         self.database_offset = 0.0
         self.closing = False
-        self.patience = plan.lease / 6
+        self.max_wait = plan.lease / 6
         self.seen: Counter[str] = Counter()
         self._heap: list[tuple[float, int, Callable[[], object]]] = []
         self._count = 0

@@ -10,7 +10,7 @@ from django.db.backends.signals import connection_created
 import backwave_django as backwave
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.groups import StopRule
-from backwave_django.pumps.listeners import PostgresListener
+from backwave_django.pumps.node.listeners import PostgresListener
 from backwave_django.store.database.statements import Statement
 from tests.builders import T0, claim_request
 from tests.pumps.running import RunningNode
@@ -72,7 +72,7 @@ def test_jobs_run_in_the_schema_that_a_receiver_chooses(on_connect):
 
 
 @pytest.mark.vendor("sqlite")
-def test_pragmas_of_a_receiver_hold_but_not_its_patience(on_connect, open_store):
+def test_pragmas_of_a_receiver_hold_but_not_its_timeout(on_connect, open_store):
     on_connect("PRAGMA synchronous = FULL")
     on_connect("PRAGMA busy_timeout = 99000")
     asked = Statement("SELECT * FROM pragma_synchronous, pragma_busy_timeout")

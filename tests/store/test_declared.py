@@ -1,8 +1,8 @@
 """Declared limits among many pumps: they hold for all, and nobody has written them down."""
 
-from backwave_django.core.jobs import LeasedJob
-from backwave_django.core.limits import Cap
-from backwave_django.core.rates import Rate
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.limits.keys import Cap
+from backwave_django.core.limits.rates import Rate
 from backwave_django.models import Lease, Limit, Queue
 from backwave_django.store import PumpStore, default_store
 from tests.builders import ACTOR, T0, claim_request, declared, new_job, uid

@@ -17,7 +17,7 @@ from backwave_django.store.database.faults import (
     is_refused_data,
     is_transient,
     sqlstate,
-    translated,
+    translate_error,
 )
 from backwave_django.store.database.statements import Statement
 from tests.builders import ACTOR, MINUTE, T0, claim_request, new_job, uid
@@ -56,7 +56,7 @@ def wrapped(error: Exception) -> Exception:
 
 
 @pytest.mark.parametrize("state", TRANSIENT)
-def test_time_heals_these_states(state: str) -> None:
+def test_these_states_are_transient(state: str) -> None:
     error = postgres_error(state)
     assert (sqlstate(error), is_transient(error), is_transient(wrapped(error))) == (
         state,
@@ -66,7 +66,7 @@ def test_time_heals_these_states(state: str) -> None:
 
 
 @pytest.mark.parametrize("state", BROKEN)
-def test_time_does_not_heal_these_states(state: str) -> None:
+def test_these_states_are_not_transient(state: str) -> None:
     error = postgres_error(state)
     assert (is_transient(error), is_transient(wrapped(error))) == (False, False)
 
@@ -87,7 +87,7 @@ def test_these_states_refuse_a_value(state: str) -> None:
 )
 def test_fault_that_the_driver_noticed_is_transient(error: Exception) -> None:
     assert is_transient(error)
-    assert isinstance(translated(error), StoreUnavailable)
+    assert isinstance(translate_error(error), StoreUnavailable)
 
 
 def test_value_that_the_driver_cannot_send_is_refused_data() -> None:
@@ -98,7 +98,10 @@ def test_value_that_the_driver_cannot_send_is_refused_data() -> None:
 
 def test_message_names_the_state_on_one_line() -> None:
     error = psycopg.errors.lookup("42P01")('relation "x"\ndoes not exist')
-    assert str(translated(error)) == 'relation "x" does not exist [42P01]; run `manage.py migrate`'
+    assert (
+        str(translate_error(error))
+        == 'relation "x" does not exist [42P01]; run `manage.py migrate`'
+    )
 
 
 def sqlite_fault(*statements: str) -> sqlite3.Error:

@@ -55,7 +55,7 @@ def test_atomic_job_is_recovered_from_a_process_that_is_frozen_before_the_commit
 
     @transaction.atomic
     def freeze() -> None:
-        default_store().report_inside(succeeded(job), patience=timedelta(seconds=0.5), now=T0)
+        default_store().report_inside(succeeded(job), max_wait=timedelta(seconds=0.5), now=T0)
         until(lambda: other.expire_leases(limit=1, now=T0 + HOUR).count, seconds=20)
 
     with pytest.raises((Error, StoreUnavailable)):

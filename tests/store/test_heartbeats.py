@@ -3,7 +3,7 @@
 import pytest
 from django.db import transaction
 
-from backwave_django.core.leases import LeaseHealth, Progress, PumpStatus
+from backwave_django.core.jobs.leases import LeaseHealth, Progress, PumpStatus
 from backwave_django.models import Job, Lease, Pump
 from backwave_django.store import PumpStore
 from tests.builders import ACTOR, MINUTE, PUMP, T0, beat, claim_request, new_job, pump_info
@@ -39,7 +39,7 @@ def test_words_that_no_database_keeps_are_cleaned(store: PumpStore) -> None:
     assert Pump.objects.get().problem == "e\\x00f"
 
 
-def test_drain_is_heard_with_the_next_beat(store: PumpStore) -> None:
+def test_drain_is_received_with_the_next_beat(store: PumpStore) -> None:
     store.register(pump_info(), now=T0)
     assert not store.heartbeat(beat(), now=T0).drain_requested
     assert store.request_drain(PUMP, actor=ACTOR, now=T0)

@@ -28,7 +28,7 @@ def heard() -> Iterator[list[Hint]]:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_commit_tells_each_lane_once(heard: list[Hint]) -> None:
+def test_commit_sends_one_hint_for_each_lane(heard: list[Hint]) -> None:
     with transaction.atomic():
         default_store().enqueue([new_job(1, priority=5, **NOW), new_job(2, priority=5, **NOW)])
         default_store().enqueue([new_job(3, queue="mail", **NOW)])
@@ -57,7 +57,7 @@ def test_many_enqueues_of_one_transaction_are_one_hint(heard: list[Hint]) -> Non
 
 
 @pytest.mark.django_db(transaction=True)
-def test_rollback_tells_nothing(heard: list[Hint]) -> None:
+def test_rollback_sends_no_hint(heard: list[Hint]) -> None:
     with transaction.atomic():
         default_store().enqueue([new_job(1, **NOW)])
         transaction.set_rollback(True)
@@ -65,26 +65,26 @@ def test_rollback_tells_nothing(heard: list[Hint]) -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_job_that_is_due_later_tells_nothing(heard: list[Hint]) -> None:
+def test_job_that_is_due_later_sends_no_hint(heard: list[Hint]) -> None:
     default_store().enqueue([new_job(1, due_at=T0)])
     assert heard == []
 
 
 @pytest.mark.django_db(transaction=True)
-def test_key_that_is_held_tells_nothing(heard: list[Hint]) -> None:
+def test_key_that_is_held_sends_no_hint(heard: list[Hint]) -> None:
     default_store().enqueue([new_job(1, unique_key="k", **NOW)])
     default_store().enqueue([new_job(2, unique_key="k", **NOW)])
     assert heard == [Hint("default", 0)]
 
 
-def test_asking_a_running_job_to_stop_is_told(open_store: OpenStore, heard: list[Hint]) -> None:
+def test_asking_a_running_job_to_stop_is_reported(open_store: OpenStore, heard: list[Hint]) -> None:
     default_store().enqueue([new_job(1)])
     open_store().claim(claim_request(), now=T0)
     default_store().cancel([uid(1)], actor=ACTOR, now=T0)
     assert heard == [Hint(None, cancel=True)]
 
 
-def test_dependent_that_became_due_is_told(open_store: OpenStore, heard: list[Hint]) -> None:
+def test_dependent_that_became_due_is_announced(open_store: OpenStore, heard: list[Hint]) -> None:
     waiting = new_job(2, queue="mail", priority=3, parents=after(1))
     default_store().enqueue([new_job(1), waiting])
     store = open_store()
@@ -93,21 +93,23 @@ def test_dependent_that_became_due_is_told(open_store: OpenStore, heard: list[Hi
     assert heard == [Hint("mail", 3)]
 
 
-def test_listener_hears_nothing_once_it_has_unsubscribed() -> None:
+def test_listener_receives_nothing_once_it_has_unsubscribed() -> None:
     told: list[Hint] = []
     own = Hub()
     own.subscribe(told.append)()
-    own.tell(Hint("a"))
+    own.publish(Hint("a"))
     assert told == []
 
 
-def test_failing_listener_is_logged_and_the_next_one_told(caplog: pytest.LogCaptureFixture) -> None:
+def test_failing_listener_is_logged_and_the_next_one_called(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     told: list[Hint] = []
     own = Hub()
     own.subscribe(lambda _hint: 1 / 0)
     own.subscribe(told.append)
     with caplog.at_level(logging.ERROR, "backwave.store"):
-        own.tell(Hint("a"))
+        own.publish(Hint("a"))
     assert told == [Hint("a")]
     assert "failed on Hint" in caplog.text
 
@@ -146,7 +148,7 @@ def test_overlong_queue_is_not_named() -> None:
 
 @pytest.mark.vendor("postgresql")
 @pytest.mark.django_db(transaction=True)
-def test_other_processes_hear_the_first_of_a_burst(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_processes_receive_the_first_of_a_burst(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hub, "_sent", {})
     monkeypatch.setattr(hub, "_clock", lambda: 0.0)
     listener = connection.copy("default")
@@ -193,7 +195,7 @@ def test_executor_of_django_calls_back_after_the_commit(
     assert (called, len(callbacks)) == ([], 1)
 
 
-def test_pumps_hear_of_jobs_that_the_dead_leave_behind(
+def test_pumps_are_notified_of_jobs_that_the_dead_leave_behind(
     open_store: OpenStore, heard: list[Hint]
 ) -> None:
     store = open_store()
@@ -205,7 +207,7 @@ def test_pumps_hear_of_jobs_that_the_dead_leave_behind(
     assert heard == [Hint(None)]
 
 
-def test_pumps_hear_of_jobs_whose_leases_lapse_if_they_are_due(
+def test_pumps_are_notified_of_jobs_whose_leases_expire_if_they_are_due(
     open_store: OpenStore, heard: list[Hint]
 ) -> None:
     store = open_store()
@@ -217,7 +219,7 @@ def test_pumps_hear_of_jobs_whose_leases_lapse_if_they_are_due(
         assert heard == [Hint(None)] * min(number + 1, 3)
 
 
-def test_pumps_hear_of_jobs_that_had_lost_their_leases(
+def test_pumps_are_notified_of_jobs_that_had_lost_their_leases(
     open_store: OpenStore, heard: list[Hint]
 ) -> None:
     store = open_store()

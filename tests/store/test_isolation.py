@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from django.db import connection, transaction
 
-from backwave_django.core.jobs import Enqueued
+from backwave_django.core.jobs.job import Enqueued
 from backwave_django.models import Job
 from backwave_django.store import default_store
 from backwave_django.store.database.statements import Statement

@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from datetime import timedelta
 
-from backwave_django.store.claim.lanes import Lane, LaneMemory, Survey
+from backwave_django.store.claim.lanes import LaneMemory, Survey
+from backwave_django.store.database.rows import Lane
 from tests.builders import SECOND, T0, uid
 
 MS = timedelta(milliseconds=1)

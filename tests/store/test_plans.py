@@ -10,15 +10,15 @@ from django.db import connection
 from backwave_django.jobs.ids import new_id
 from backwave_django.monitor.failures import PARTS, SAMPLES
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.claim.lanes import Lane, LaneMemory
+from backwave_django.store.claim.lanes import LaneMemory
 from backwave_django.store.claim.lease import CANDIDATES, KEYED_CANDIDATES
 from backwave_django.store.claim.postgresql import claim_query
 from backwave_django.store.claim.survey import KEYS_AFTER, PLAIN, SHARES_AFTER
+from backwave_django.store.database.rows import ANY_LEASE, Lane
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.enqueue.unique_keys import LAST
-from backwave_django.store.report.applied import ANY_LEASE
-from backwave_django.store.report.hand_backs import RETRY_UNROUTABLE
 from backwave_django.store.report.postgresql import report_query
+from backwave_django.store.report.unroutable import RETRY_UNROUTABLE
 from backwave_django.store.upkeep.deadlines import LATE
 from backwave_django.store.upkeep.expired import LAPSED, ORPHANS
 from backwave_django.store.upkeep.heartbeat import NEWS, OWNED, RENEW, SEEN

@@ -8,9 +8,9 @@ import pytest
 from django.db import connection, transaction
 
 from backwave_django.core.contract import ReportAnswer
-from backwave_django.core.jobs import Enqueued, IfDuplicate, LeasedJob
-from backwave_django.core.leases import LeaseHealth
-from backwave_django.core.outcomes import Outcome, Verdict
+from backwave_django.core.jobs.job import Enqueued, IfDuplicate, LeasedJob
+from backwave_django.core.jobs.leases import LeaseHealth
+from backwave_django.core.jobs.outcomes import Outcome, Verdict
 from backwave_django.models import Job, Lease
 from backwave_django.store import PumpStore, default_store
 from backwave_django.store.database.statements import Statement
@@ -84,16 +84,16 @@ def test_limit_is_never_exceeded(open_store: OpenStore, by_key: bool) -> None:  
         store.set_limit("queue:default", number=limit, actor=ACTOR, now=T0)
     stores = [open_store() for _ in range(CLAIMERS)]
     lock = threading.Lock()
-    held = most = done = 0
+    held = maximum = done = 0
 
     def work(number: int) -> None:
-        nonlocal held, most, done
+        nonlocal held, maximum, done
         request = claim_request(pump_id=uid(number + 1), limit=5)
         while done < total:
             jobs = stores[number].claim(request, now=T0).jobs
             with lock:
                 held += len(jobs)
-                most = max(most, held)
+                maximum = max(maximum, held)
             if jobs:
                 with lock:
                     # Before the report: its slots may be taken before it returns.
@@ -104,7 +104,7 @@ def test_limit_is_never_exceeded(open_store: OpenStore, by_key: bool) -> None:  
                     outcomes = still_busy(outcomes, stores[number].report(outcomes, now=T0))
 
     in_threads(CLAIMERS, work)
-    assert most <= limit
+    assert maximum <= limit
     assert Job.objects.filter(state="succeeded").count() == total
 
 
@@ -195,7 +195,7 @@ def test_rows_of_an_open_transaction_stop_no_pump(store: PumpStore) -> None:
     assert [row.verdict for row in rows] == [Verdict.APPLIED, Verdict.APPLIED]
 
 
-def test_lapsed_leases_are_ended_once_by_many_sweepers(open_store: OpenStore) -> None:
+def test_expired_leases_are_ended_once_by_many_sweepers(open_store: OpenStore) -> None:
     default_store().enqueue([new_job(number) for number in range(1, 101)])
     stores = [open_store() for _ in range(4)]
     for _ in range(5):

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from backwave_django.core.rates import Rate
+from backwave_django.core.limits.rates import Rate
 from backwave_django.models import Limit
 from backwave_django.store import PumpStore, default_store
 from tests.builders import ACTOR, MINUTE, SECOND, T0, claim_request, new_job, succeeded, uid
@@ -118,7 +118,7 @@ def test_cap_of_a_pattern_is_never_exceeded_for_keys_that_appear_while_eight_cla
             for number in range(1, tenants * each + 1)
         ]
     )
-    lock, held, most, done = threading.Lock(), dict[str, int](), dict[str, int](), [0]
+    lock, held, maximum, done = threading.Lock(), dict[str, int](), dict[str, int](), [0]
 
     def work(number: int) -> None:
         request = claim_request(pump_id=uid(number + 1), limit=4)
@@ -128,7 +128,7 @@ def test_cap_of_a_pattern_is_never_exceeded_for_keys_that_appear_while_eight_cla
             with lock:
                 for key in keys:
                     held[key] = held.get(key, 0) + 1
-                    most[key] = max(most.get(key, 0), held[key])
+                    maximum[key] = max(maximum.get(key, 0), held[key])
             with lock:
                 # Before the report: its slots may be taken before it returns.
                 for key in keys:
@@ -137,6 +137,6 @@ def test_cap_of_a_pattern_is_never_exceeded_for_keys_that_appear_while_eight_cla
             finish(stores[number], jobs, T0)
 
     in_threads(8, work)
-    assert set(most) == {f"tenant:{number}" for number in range(tenants)}
-    assert max(most.values()) <= 2
+    assert set(maximum) == {f"tenant:{number}" for number in range(tenants)}
+    assert max(maximum.values()) <= 2
     assert Limit.objects.count() == 1

@@ -7,7 +7,7 @@ import pytest
 
 from backwave_django.core.bounds import MAX_KEYS_PER_CLAIM
 from backwave_django.core.contract import ClaimAnswer
-from backwave_django.core.rates import Rate
+from backwave_django.core.limits.rates import Rate
 from backwave_django.store import PumpStore, default_store
 from tests.builders import ACTOR, DAY, HOUR, MINUTE, T0, claim_request, new_job
 

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from backwave_django.core.contract import ClaimAnswer
-from backwave_django.core.errors import StoreUnavailable, TurnFailed
-from backwave_django.core.outcomes import Verdict
-from backwave_django.core.states import JobState
+from backwave_django.core.contract import ClaimAnswer, TurnFailed
+from backwave_django.core.errors import StoreUnavailable
+from backwave_django.core.jobs.outcomes import Verdict
+from backwave_django.core.jobs.states import JobState
 from backwave_django.models import Job, Lease, Outcome, SettleQueue
 from backwave_django.store import PumpStore, default_store
 from backwave_django.store.claim import claim as claims_module

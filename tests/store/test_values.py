@@ -5,7 +5,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from backwave_django.core.states import JobState
+from backwave_django.core.jobs.states import JobState
 from backwave_django.models import Job
 from backwave_django.store import PumpStore
 from backwave_django.store.database.sqlite import SqliteValues

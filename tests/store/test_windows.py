@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from backwave_django.core.rates import Rate
+from backwave_django.core.limits.rates import Rate
 from backwave_django.models import Queue
 from backwave_django.store import PumpStore, default_store
 from tests.builders import ACTOR, HOUR, MINUTE, T0, claim_request, new_job, succeeded

@@ -3,7 +3,7 @@
 from datetime import date, timedelta
 
 import backwave_django as backwave
-from backwave_django.core.commands import CancelReason
+from backwave_django.core.driver.commands import CancelReason
 from backwave_django.jobs.framework import TaskContext
 from tests.tasks.framework import task
 

@@ -9,13 +9,13 @@ from django.test import override_settings
 
 import backwave_django as backwave
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, UnknownJobType
-from backwave_django.jobs import manifest
-from backwave_django.jobs.decorators import checked_declaration
-from backwave_django.jobs.job_type import Declaration
+from backwave_django.jobs.declare import manifest
+from backwave_django.jobs.declare.decorators import build_declaration
+from backwave_django.jobs.declare.job_type import Declaration
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import observers
-from backwave_django.jobs.registry import registry
-from backwave_django.jobs.schedules import schedules, spec_for_person
-from backwave_django.jobs.tasks import TaskOptions, task_at
+from backwave_django.jobs.schedules import schedules, spec_for_user
+from backwave_django.jobs.tasks.adapter import TaskOptions, task_at
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.tasks import declared
@@ -48,7 +48,7 @@ def test_job_options_declare_what_the_decorator_of_tasks_cannot():
 
 
 def test_job_options_take_all_options_of_jobs_that_tasks_do_not_have():
-    of_jobs = set(inspect.signature(checked_declaration).parameters) - {"wire_name"}
+    of_jobs = set(inspect.signature(build_declaration).parameters) - {"wire_name"}
     assert set(TaskOptions.__annotations__) == of_jobs - {"queue", "priority"}
 
 
@@ -113,7 +113,7 @@ def test_schedules_take_tasks():
         "adding": "tests.tasks.declared.add",
         "nothing": "tests.tasks.declared.anything_async",
     }
-    spec = spec_for_person(name="mine", wire_name="tasks.charge", arguments=[42], every=HOUR)
+    spec = spec_for_user(name="mine", wire_name="tasks.charge", arguments=[42], every=HOUR)
     assert spec.wire_name == "tasks.charge"
 
 

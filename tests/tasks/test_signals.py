@@ -5,10 +5,10 @@ import sys
 import pytest
 
 import backwave_django as backwave
-from backwave_django.core.events import AttemptFailed, AttemptSucceeded
+from backwave_django.core.driver.events import AttemptFailed, AttemptSucceeded
 from backwave_django.jobs.framework import task_finished, task_started
 from backwave_django.jobs.ids import new_id
-from backwave_django.pumps.attempts import Assignment
+from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.tasks import BackwaveBackend
 from tests.pumps.attempting import Bench, leased
 from tests.tasks import declared

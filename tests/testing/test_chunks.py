@@ -11,7 +11,7 @@ from django.db.models.functions import RowNumber
 
 import backwave_django as backwave
 from backwave_django.models import Checkpoint, Outcome
-from backwave_django.monitor.checkpoints import saved_values
+from backwave_django.monitor.jobs.checkpoints import saved_values
 from backwave_django.testing import Harness
 from testproject.bench.models import Row
 from tests.pumps.attempting import body_of

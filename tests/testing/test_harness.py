@@ -6,7 +6,7 @@ from django.db import IntegrityError, connection, transaction
 from django.test import TestCase
 
 import backwave_django as backwave
-from backwave_django.core.contract import Actor
+from backwave_django.core.actions import Actor
 from backwave_django.models import Outcome
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
@@ -113,7 +113,7 @@ def test_a_crashed_pump_loses_its_leases_and_the_jobs_run_again(harness):
     assert list(kinds) == ["lapsed", "succeeded"]
 
 
-def test_what_must_not_start_twice_starts_again_only_at_its_own_request(harness):
+def test_at_most_once_job_starts_again_only_at_its_own_request(harness):
     later, cut, broken = (charge.enqueue(how) for how in ("later", "cut", "broken"))
     assert harness.run_until_idle() == 3
     assert harness.crash_pump() == 0
@@ -127,7 +127,7 @@ def test_what_must_not_start_twice_starts_again_only_at_its_own_request(harness)
     assert (lost.refresh().state, lost.cause) == ("dead_lettered", "interrupted")
 
 
-def test_what_waits_is_listed_by_type(harness):
+def test_waiting_jobs_are_listed_by_type(harness):
     note.options(delay=timedelta(hours=1), queue="elsewhere").enqueue("ann")
     assert [record.queue for record in harness.enqueued(note)] == ["elsewhere"]
     assert harness.enqueued("testing.again") == []
@@ -135,7 +135,7 @@ def test_what_waits_is_listed_by_type(harness):
     assert harness.advance(hours=1) == 1
 
 
-def test_an_expired_deadline_ends_the_job_without_a_body(harness):
+def test_an_expired_deadline_ends_the_job_without_a_job_function(harness):
     handle = note.options(deadline=T0 + timedelta(hours=1)).enqueue("ann")
     harness.fail_next(note, RuntimeError("first"))
     harness.run_until_idle()
@@ -150,27 +150,27 @@ def pause(queue):
     default_store().pause(queue, until=None, actor=Actor(name="test"), now=T0)
 
 
-def test_a_broken_savepoint_of_a_body_does_not_break_the_test(harness):
+def test_a_broken_savepoint_of_a_job_function_does_not_break_the_test(harness):
     handle = breaks_transaction.enqueue()
     harness.run_until_idle()
     assert handle.refresh().output == "caught"
 
 
-def test_a_broken_transaction_of_a_body_does_not_break_the_test(harness):
+def test_a_broken_transaction_of_a_job_function_does_not_break_the_test(harness):
     handle = leaves_broken.enqueue()
     harness.run_until_idle()
     assert handle.refresh().state in {"succeeded", "scheduled", "dead_lettered"}
     assert not connection.needs_rollback
 
 
-def test_jobs_that_enqueue_themselves_without_end_are_told_so(harness, monkeypatch):
+def test_jobs_that_enqueue_themselves_without_end_raise_an_error(harness, monkeypatch):
     monkeypatch.setattr("backwave_django.testing.turns.MAX_ATTEMPTS_AT_ONCE", 50)
     again.enqueue()
     with pytest.raises(RuntimeError, match="a job enqueues itself"):
         harness.run_until_idle()
 
 
-def test_a_harness_that_is_not_open_says_how_to_open_it(db):
+def test_closed_harness_explains_how_to_open_it(db):
     with pytest.raises(RuntimeError, match="with Harness"):
         Harness().run_until_idle()
 
@@ -196,7 +196,7 @@ class InTestCase(TestCase):
         assert get_user_model().objects.filter(username="ann").exists()
 
 
-def test_what_an_atomic_body_writes_comes_with_its_success(harness):
+def test_writes_of_an_atomic_job_commit_with_its_success(harness):
     handle = pay.enqueue("ann")
     harness.run_until_idle()
     assert not get_user_model().objects.exists()

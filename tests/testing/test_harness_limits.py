@@ -6,8 +6,8 @@ import pytest
 from django.test import override_settings
 
 import backwave_django as backwave
-from backwave_django.core.contract import Actor
-from backwave_django.core.rates import Rate
+from backwave_django.core.actions import Actor
+from backwave_django.core.limits.rates import Rate
 from backwave_django.models import Outcome
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
@@ -63,7 +63,7 @@ def test_declared_rate_of_ten_per_second_holds(harness):
     assert len(starts()) == 150
 
 
-def test_operators_rate_goes_before_that_of_the_code(harness):
+def test_operators_rate_overrides_that_of_the_code(harness):
     default_store().set_limit("testing-gateway", rate=Rate.parse("1/hour"), actor=OPERATOR, now=T0)
     call.enqueue_many([()] * 5)
     harness.advance(hours=3)

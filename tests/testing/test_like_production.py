@@ -66,7 +66,7 @@ def test_callback_runs_once_although_the_test_captures_it(django_capture_on_comm
         assert harness.run_until_idle() == 1
 
 
-def test_harness_says_why_it_finds_no_job_of_an_older_callback(caplog):
+def test_harness_explains_why_it_finds_no_job_of_an_older_callback(caplog):
     add.on_commit("too early")
     with Harness() as harness:
         assert harness.run_until_idle() == 0

@@ -6,7 +6,7 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django import operations
-from backwave_django.core.contract import Actor
+from backwave_django.core.actions import Actor
 from backwave_django.testing import Harness
 
 pytestmark = pytest.mark.django_db

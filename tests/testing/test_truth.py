@@ -94,7 +94,7 @@ def test_waits_move_the_virtual_time_and_lose_no_lease(harness, job):
     assert set(Outcome.objects.values_list("kind", flat=True)) == {"succeeded"}
 
 
-def test_job_that_polls_for_ever_is_told_so(harness, monkeypatch):
+def test_job_that_polls_forever_raises_an_error(harness, monkeypatch):
     monkeypatch.setattr("backwave_django.testing.inline.MAX_WAITS", 50)
     polls.enqueue()
     with pytest.raises(RuntimeError, match="has waited 50 times"):
@@ -120,7 +120,7 @@ async def side_by_side(ctx: backwave.JobContext = backwave.context()) -> None:
     await asyncio.gather(ctx.asleep(20), ctx.asleep(30), ctx.asleep(10))
 
 
-def test_job_that_waits_for_another_is_told_what_to_use(harness):
+def test_job_that_waits_for_another_is_refused_with_a_hint(harness):
     impatient.enqueue()
     with pytest.raises(RuntimeError, match="one job at a time"):
         harness.run_until_idle()

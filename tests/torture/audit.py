@@ -34,12 +34,12 @@ def audit(evidence: Evidence) -> list[Violation]:
     return [Violation(*found) for check in CHECKS for found in check(evidence)]
 
 
-def summary(violations: Iterable[Violation], *, most: int = 5) -> list[str]:
+def summary(violations: Iterable[Violation], *, maximum: int = 5) -> list[str]:
     """Say how often each invariant was broken, and show some cases."""
     counts = Counter(violation.id for violation in violations)
     lines = []
     for broken, count in sorted(counts.items()):
         lines.append(f"{broken}: {count}")
-        shown = [v.detail for v in violations if v.id == broken][:most]
+        shown = [v.detail for v in violations if v.id == broken][:maximum]
         lines += [f"    {detail}" for detail in shown]
     return lines

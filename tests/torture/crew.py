@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from backwave_django.pumps.clock import SystemClock
-from backwave_django.pumps.shutdown import DYING
+from backwave_django.pumps.node.shutdown import DYING
 from tests.torture.children import SHOW_STACKS, Child, runpumps
 from tests.torture.enqueuers import Enqueuer
 from tests.torture.journal import Journal

@@ -98,9 +98,9 @@ class PostgresServer:
 
     def hold_locks(self, rng: Random) -> None:
         """Hold the rows of some jobs and leases, as an open transaction of somebody else's does."""
-        table, most = rng.choice(("backwave_job", "backwave_lease")), rng.randrange(1, 60)
+        table, maximum = rng.choice(("backwave_job", "backwave_lease")), rng.randrange(1, 60)
         self._run(
-            f"SELECT 1 FROM {table} ORDER BY random() LIMIT {most} FOR UPDATE SKIP LOCKED",  # noqa: S608
+            f"SELECT 1 FROM {table} ORDER BY random() LIMIT {maximum} FOR UPDATE SKIP LOCKED",  # noqa: S608
             hold_seconds=rng.uniform(0.2, 1.5),
         )
 

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from backwave_django.core.outcomes import SPENDING
-from backwave_django.core.states import TERMINAL, JobState, is_legal
+from backwave_django.core.jobs.outcomes import SPENDING
+from backwave_django.core.jobs.states import TERMINAL, JobState, is_legal
 from tests.torture.evidence import Evidence, Row, is_over
 
 Found = Iterator[tuple[str, str]]
@@ -89,9 +89,9 @@ def spending(evidence: Evidence) -> Found:
             over = is_over(row)
         if over == is_over(job) and job["spent"] != spent:
             yield "unspent-release", f"{job_id}: spent {job['spent']}, its history says {spent}"
-        most = job["max_attempts"]
-        if most is not None and job["spent"] > most:
-            yield "spent-ceiling", f"{job_id}: {job['spent']} of {most} attempts"
+        maximum = job["max_attempts"]
+        if maximum is not None and job["spent"] > maximum:
+            yield "spent-ceiling", f"{job_id}: {job['spent']} of {maximum} attempts"
 
 
 def stamps(evidence: Evidence) -> Found:

@@ -13,9 +13,9 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-from backwave_django.core.jobs import NewJob
-from backwave_django.core.observing import Ended
-from backwave_django.jobs.observers import Observers
+from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.jobs.observers import Ended
+from backwave_django.jobs.observers import ObserverRegistry
 from backwave_django.store.claim import lanes, limited
 from backwave_django.store.database import statements
 from backwave_django.store.database.statements import Reading, Statement
@@ -112,12 +112,12 @@ def floors_trusted_for_ever() -> Iterator[None]:
 @contextmanager
 def observers_told_twice() -> Iterator[None]:
     """Make two jobs of an observer for one end."""
-    healthy = Observers.jobs
+    healthy = ObserverRegistry.jobs
 
-    def twice(self: Observers, ended: Ended) -> tuple[NewJob, ...]:
+    def twice(self: ObserverRegistry, ended: Ended) -> tuple[NewJob, ...]:
         return (*healthy(self, ended), *healthy(self, ended))
 
-    with patch.object(Observers, "jobs", twice):
+    with patch.object(ObserverRegistry, "jobs", twice):
         yield
 
 

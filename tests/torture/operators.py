@@ -8,8 +8,8 @@ from django.db import connection
 from django.db.models import QuerySet
 
 from backwave_django import operations
-from backwave_django.core.contract import ActionAnswer, Actor
-from backwave_django.core.states import REQUEUEABLE, TERMINAL
+from backwave_django.core.actions import ActionAnswer, Actor
+from backwave_django.core.jobs.states import REQUEUEABLE, TERMINAL
 from backwave_django.models import Job, Pump
 from backwave_django.monitor import database_clock
 from tests.torture.enqueuers import has_room
@@ -75,9 +75,9 @@ class Operator:
         )
         return answer
 
-    def _pick(self, rows: "QuerySet[Job]", most: int) -> list[UUID]:
+    def _pick(self, rows: "QuerySet[Job]", maximum: int) -> list[UUID]:
         ids = list(rows.order_by("-id").values_list("id", flat=True)[:300])
-        return self._rng.sample(ids, min(len(ids), self._rng.randrange(1, most + 1)))
+        return self._rng.sample(ids, min(len(ids), self._rng.randrange(1, maximum + 1)))
 
     def _on_jobs(
         self,

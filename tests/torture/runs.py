@@ -11,12 +11,12 @@ from django.core.management import call_command
 from django.db import connection, connections
 
 from backwave_django import operations
-from backwave_django.core.contract import Actor
-from backwave_django.core.limits import queue_key
-from backwave_django.core.schedules import ScheduleSpec
-from backwave_django.core.states import TERMINAL
-from backwave_django.core.suspicion import PROMPT_LOSSES
-from backwave_django.core.timetables import Rule
+from backwave_django.core.actions import Actor
+from backwave_django.core.jobs.crashes import PROMPT_LOSSES
+from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.limits.keys import queue_key
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.models import Job, Lease, Outcome, SettleQueue
 from backwave_django.monitor import database_clock
 from backwave_django.pumps.clock import SystemClock
@@ -47,7 +47,7 @@ class Plan:
     operators: int = 1
     backlog: int = 400
     torment: bool = True
-    patience_seconds: float = 60.0
+    max_wait_seconds: float = 60.0
     other_pumps: Callable[[str], int] | None = None
 
 
@@ -154,7 +154,7 @@ class Run:
         return rested
 
     def _freed(self) -> bool:
-        ends_at = self._clock.mark() + self._plan.patience_seconds / 3
+        ends_at = self._clock.mark() + self._plan.max_wait_seconds / 3
         while tried(self._free) is None:
             if self._clock.mark() > ends_at:
                 return False
@@ -165,7 +165,7 @@ class Run:
         """Wait until nothing is left to do, as long as something is being done."""
         began = progress_at = self._clock.mark()
         written = 0
-        while self._clock.mark() - progress_at < self._plan.patience_seconds:
+        while self._clock.mark() - progress_at < self._plan.max_wait_seconds:
             if self._clock.mark() - began > LONGEST_REST_SECONDS:
                 return False
             self._crew.tend(at=self._clock.mark())

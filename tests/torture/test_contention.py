@@ -15,8 +15,8 @@ import pytest
 from django.db import connection, transaction
 
 from backwave_django import models
-from backwave_django.core.limits import queue_key
-from backwave_django.core.outcomes import Outcome, Verdict
+from backwave_django.core.jobs.outcomes import Outcome, Verdict
+from backwave_django.core.limits.keys import queue_key
 from backwave_django.store.database.faults import is_deadlock
 from backwave_django.store.opening import PumpStore
 from tests.builders import ACTOR, T0, claim_request, new_job, succeeded, uid

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from backwave_django.management.choosing import act, add_job_arguments
-from backwave_django.management.speaking import DatabaseCommand
+from backwave_django.management.base import DatabaseCommand
+from backwave_django.management.selection import act, add_job_arguments
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser

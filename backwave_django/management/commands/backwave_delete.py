@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 from django.core.management.base import CommandError
 
-from backwave_django.management.choosing import act, add_job_arguments
-from backwave_django.management.speaking import DatabaseCommand
+from backwave_django.management.base import DatabaseCommand
+from backwave_django.management.selection import act, add_job_arguments
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser

@@ -8,7 +8,7 @@ from typing import Any
 from django.utils import timezone
 
 from backwave_django import monitor
-from backwave_django.management.speaking import DatabaseCommand, tell_alerts
+from backwave_django.management.base import DatabaseCommand, print_alerts
 
 
 class Command(DatabaseCommand):
@@ -21,9 +21,9 @@ class Command(DatabaseCommand):
     requires_system_checks: list[str] = []  # it reports them itself
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Look."""
+        """Run the checks and print the problems."""
         found = monitor.examine(node_clock=timezone.now())
-        tell_alerts(self, found)
+        print_alerts(self, found)
         if not found:
             self.stdout.write("No problems found.")
         if any(alert.severe for alert in found):

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 from django.core.management.base import CommandError
 
 from backwave_django.core.errors import InvalidOption, UsageError
-from backwave_django.core.texts import trimmed
-from backwave_django.jobs.documents import read_json
-from backwave_django.jobs.registry import registry
-from backwave_django.management.speaking import DatabaseCommand, span
+from backwave_django.core.texts import trim
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.payload.documents import read_json
+from backwave_django.management.base import DatabaseCommand, span
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
@@ -72,7 +72,7 @@ class Command(DatabaseCommand):
         names = ("queue", "priority", "unique", "delay")
         given = {name: options[name] for name in names if options[name] is not None}
         try:
-            job_type = registry.get(trimmed(options["wire_name"]))
+            job_type = registry.get(trim(options["wire_name"]))
             handle = job_type.options(**given).enqueue(*positional, **named)
         except UsageError as error:
             raise CommandError(str(error)) from error

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from backwave_django import monitor
-from backwave_django.management.speaking import DatabaseCommand
+from backwave_django.management.base import DatabaseCommand
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Command(DatabaseCommand):
-    """Show what fails."""
+    """Show the current failures."""
 
     help = (
         "Show how jobs fail: how many of each type, since when, and with which error. To requeue "
@@ -29,7 +29,7 @@ class Command(DatabaseCommand):
             return
         self.stdout.write(f"{'failed':>8}{'retried':>9}  {'last seen':<18}{'fingerprint':<18}type")
         for row in rows:
-            ago = f"{monitor.span(clock - row.last_at)} ago"
+            ago = f"{monitor.format_duration(clock - row.last_at)} ago"
             counts = f"{row.dead!s:>8}{row.retrying!s:>9}"
             self.stdout.write(f"{counts}  {ago:<18}{row.fingerprint:<18}{row.wire_name}")
             for note in _notes(row, clock):
@@ -37,8 +37,8 @@ class Command(DatabaseCommand):
 
 
 def _notes(row: monitor.FailureRow, clock: datetime) -> Iterator[str]:
-    yield f"{row.error}, first seen {monitor.span(clock - row.first_at)} ago"
+    yield f"{row.error}, first seen {monitor.format_duration(clock - row.first_at)} ago"
     if row.came_back and row.back_at is not None:
-        yield f"came back {monitor.span(clock - row.back_at)} ago"
+        yield f"came back {monitor.format_duration(clock - row.back_at)} ago"
     if row.is_acknowledged:
         yield f"acknowledged by {row.acknowledged_by}{row.note and f': {row.note}'}"

@@ -9,17 +9,17 @@ from django.db import connections, transaction
 
 from backwave_django import monitor, operations
 from backwave_django.conf import get_config
-from backwave_django.core.contract import ActionResult
+from backwave_django.core.actions import ActionResult
 from backwave_django.core.errors import UsageError
-from backwave_django.core.kinds import one_of
+from backwave_django.core.settings.validators import one_of
+from backwave_django.management.base import DatabaseCommand, actor_from, add_actor_arguments
 from backwave_django.management.beat import read_schedules
-from backwave_django.management.speaking import DatabaseCommand, actor_from, add_actor_arguments
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
 
-    from backwave_django.core.contract import Actor
-    from backwave_django.core.schedules import ScheduleSpec
+    from backwave_django.core.actions import Actor
+    from backwave_django.core.schedules.schedule import ScheduleSpec
 
 
 class Command(DatabaseCommand):
@@ -31,7 +31,7 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take what to write, and where from."""
+        """Take the source database, and whether to save and enable the schedules."""
         parser.add_argument(
             "--write", action="store_true", help="Save the schedules. They are paused."
         )
@@ -46,7 +46,7 @@ class Command(DatabaseCommand):
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Import each row that can be imported, and say why the others cannot."""
+        """Import each row that can be imported, and print why the others cannot."""
         if options["enable"] and not options["write"]:
             raise CommandError("--enable needs --write")
         rows = read_schedules(using=one_of(*connections)(options["database"], "--database"))
@@ -69,9 +69,9 @@ class Command(DatabaseCommand):
             without = f", without {', '.join(row.ignored)}" if row.ignored else ""
             rule = spec.rule.cron or f"every {spec.rule.every_seconds:g} s"
             self.stdout.write(f"ok        {row.name}: {spec.wire_name}, {rule}{without}")
-        self._conclude(len(rows) - refused, refused, options)
+        self._print_summary(len(rows) - refused, refused, options)
 
-    def _conclude(self, good: int, refused: int, options: dict[str, Any]) -> None:
+    def _print_summary(self, good: int, refused: int, options: dict[str, Any]) -> None:
         if not options["write"]:
             self.stdout.write(f"{good} can be imported, {refused} cannot. Pass --write to import.")
             return

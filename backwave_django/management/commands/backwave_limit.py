@@ -10,11 +10,11 @@ from django.core.management.base import CommandError
 from backwave_django import monitor, operations
 from backwave_django.core.bounds import MAX_CAP
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.kinds import optional, whole
-from backwave_django.core.limits import queue_key
-from backwave_django.core.rates import Rate
+from backwave_django.core.limits.keys import queue_key
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.settings.validators import optional, whole
 from backwave_django.core.texts import same_word
-from backwave_django.management.speaking import (
+from backwave_django.management.base import (
     DatabaseCommand,
     actor_from,
     add_actor_arguments,
@@ -25,7 +25,7 @@ from backwave_django.management.speaking import (
 if TYPE_CHECKING:
     from argparse import ArgumentParser
 
-    from backwave_django.core.limits import CapChange
+    from backwave_django.core.limits.keys import CapChange
 
 #: Stands for an option that was not given, whose value does not change.
 KEEP: Final = object()
@@ -34,7 +34,7 @@ KEEP: Final = object()
 def limit(text: str) -> int | None:
     """Return a whole number, or ``None`` for the word ``none``, for argparse."""
     try:
-        return optional(whole(least=0, most=MAX_CAP))(text, "limit")
+        return optional(whole(minimum=0, maximum=MAX_CAP))(text, "limit")
     except InvalidOption as error:
         raise ArgumentTypeError(f"{text!r} is not a limit: {error.hint}") from None
 
@@ -86,7 +86,7 @@ class Command(DatabaseCommand):
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Set what was given. Running jobs continue."""
+        """Set the given values. Running jobs continue."""
         given = {"number": options["limit"], "rate": options["rate"]}
         change: CapChange = {  # type: ignore[assignment]  # argparse made them what they must be
             name: value for name, value in given.items() if value is not KEEP

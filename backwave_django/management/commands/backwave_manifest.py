@@ -10,9 +10,9 @@ from django.core.management import call_command
 from django.core.management.base import CommandError
 
 from backwave_django.compat.deprecation import warn
-from backwave_django.jobs import manifest
-from backwave_django.jobs.registry import registry
-from backwave_django.management.manifests import FILE, committed, tell_changes
+from backwave_django.jobs.declare import manifest
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.management.manifests import FILE, print_changes, read_manifest
 from backwave_django.management.terminal import TerminalCommand
 
 if TYPE_CHECKING:
@@ -51,8 +51,8 @@ class Command(TerminalCommand):
             call_command("backwave_preflight", manifest=str(path), **streams)
             return
         now = manifest.entries(registry.all())
-        changes = manifest.changes(committed(path) or {}, now)
-        tell_changes(self, changes)
+        changes = manifest.changes(read_manifest(path) or {}, now)
+        print_changes(self, changes)
         breaking = sum(change.breaks for change in changes)
         if breaking and not options["accept"]:
             self.stdout.write(

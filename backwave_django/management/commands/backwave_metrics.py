@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from backwave_django.management.speaking import DatabaseCommand
+from backwave_django.management.base import DatabaseCommand
 from backwave_django.management.terminal import Verbatim
-from backwave_django.monitor.metrics import metrics_text
+from backwave_django.monitor.health.metrics import metrics_text
 
 
 class Command(DatabaseCommand):
@@ -15,5 +15,5 @@ class Command(DatabaseCommand):
     help = "Print the metrics of all pumps, queues and job types in OpenMetrics format."
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Print them."""
+        """Print the metrics."""
         self.stdout.write(Verbatim(metrics_text()), ending="")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from backwave_django import monitor, operations
-from backwave_django.management.speaking import (
+from backwave_django.management.base import (
     DatabaseCommand,
     actor_from,
     add_actor_arguments,
@@ -53,7 +53,7 @@ class Command(DatabaseCommand):
         until = now + options["length"] if options["length"] else until
         operations.pause(queue, until=until, actor=actor_from(options), now=now)
         end = (
-            f"The pause ends {monitor.moment(until, now=now)}."
+            f"The pause ends {monitor.format_instant(until, now=now)}."
             if until
             else "Jobs start again when you resume it."
         )

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 from django.core.management.base import CommandError
 
 from backwave_django import monitor
-from backwave_django.jobs import manifest
-from backwave_django.jobs.registry import registry
-from backwave_django.management.manifests import FILE, committed, tell_changes
-from backwave_django.management.speaking import DatabaseCommand
-from backwave_django.monitor.preflight import limits_that_gain_a_rate
+from backwave_django.jobs.declare import manifest
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.management.base import DatabaseCommand
+from backwave_django.management.manifests import FILE, print_changes, read_manifest
+from backwave_django.monitor.health.preflight import limits_that_gain_a_rate
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
@@ -28,7 +28,7 @@ class Command(DatabaseCommand):
         "release would strand jobs. With --manifest it needs no database and compares the code "
         "with the committed manifest."
     )
-    requires_system_checks: list[str] = []  # some ask the database, which may be the old one
+    requires_system_checks: list[str] = []  # some query the database, which may be the old one
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Take the manifest to compare with instead of a database."""
@@ -49,7 +49,7 @@ class Command(DatabaseCommand):
             self.stdout.write(
                 f"An operator's limit of {key} has no rate, so a rate in the code will apply to it."
             )
-        found, read = monitor.stranded()
+        found, read = monitor.find_stranded()
         for (wire_name, problem, schedule), count in found.most_common():
             what = (
                 f"schedule {schedule} with"
@@ -66,14 +66,14 @@ class Command(DatabaseCommand):
         self.stdout.write(f"This code can run all {read:,} waiting jobs and all schedules.")
 
     def _compare(self, path: Path) -> None:
-        before, now = committed(path), manifest.entries(registry.all())
+        before, now = read_manifest(path), manifest.entries(registry.all())
         if before is None:
             raise CommandError(f"{path} does not exist: create it with `backwave_manifest`")
         if before == now:
             self.stdout.write(f"{path} matches the code.")
             return
         changes = manifest.changes(before, now)
-        tell_changes(self, changes)
+        print_changes(self, changes)
         breaking = sum(change.breaks for change in changes)
         advice = (
             f"Changes that break waiting jobs: {breaking}."

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from backwave_django import monitor, operations
+from backwave_django.management.base import DatabaseCommand
 from backwave_django.management.progress import LongWork
-from backwave_django.management.results import counted
-from backwave_django.management.speaking import DatabaseCommand
+from backwave_django.management.results import format_job_count
 
 
 class Command(DatabaseCommand):
@@ -27,7 +27,7 @@ class Command(DatabaseCommand):
                     operations.purge_steps(now=monitor.database_clock())
                 ):
                     count += step
-                    work.show(f"{counted(count, 'row')} so far")
+                    work.show(f"{format_job_count(count, 'row')} so far")
             finally:
                 work.show("")
-                self.stdout.write(f"Deleted {counted(count, 'row')} past their retention.")
+                self.stdout.write(f"Deleted {format_job_count(count, 'row')} past their retention.")

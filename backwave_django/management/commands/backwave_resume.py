@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from backwave_django import monitor, operations
-from backwave_django.management.speaking import (
+from backwave_django.management.base import (
     DatabaseCommand,
     actor_from,
     add_actor_arguments,

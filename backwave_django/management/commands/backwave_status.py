@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from backwave_django import monitor
-from backwave_django.management.speaking import DatabaseCommand, tell_alerts
+from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.management.terminal import Verbatim
 
 if TYPE_CHECKING:
@@ -59,19 +59,19 @@ class Command(DatabaseCommand):
         pumps: Sequence[monitor.PumpView],
         clock: datetime,
     ) -> None:
-        tell_alerts(self, alerts)
+        print_alerts(self, alerts)
         self.stdout.write(f"{'queue':<24}{'running':>9}{'due':>9}{'later':>9}{'pumps':>7}")
         for queue in queues:
             counts = queue.counts
             columns = "".join(f"{n!s:>9}" for n in (counts.running, counts.due, counts.later))
-            mark = "".join(f"  {word}" for word in _marks(queue))
+            mark = "".join(f"  {word}" for word in _queue_notes(queue))
             self.stdout.write(f"{queue.name:<24}{columns}{len(queue.pumps):>7}{mark}")
         for group, health in monitor.group_health(pumps).items():
             self.stdout.write(f"group {group}: {health}")
         for view in pumps:
             pump = view.pump
             slots = f"{pump.executing}/{pump.pool_size}"
-            silent = monitor.span(view.silent)
+            silent = monitor.format_duration(view.silent)
             self.stdout.write(
                 f"pump {pump}: {view.label}, {slots} slots in use, heartbeat {silent} ago"
             )
@@ -94,7 +94,7 @@ class Command(DatabaseCommand):
         status = {
             "healthy": not any(alert.severe for alert in alerts),
             "alerts": [alert._asdict() for alert in alerts],
-            "queues": [_queue(view) for view in queues],
+            "queues": [_queue_json(view) for view in queues],
             "groups": monitor.group_health(pumps),
             "pumps": [_pump(view) for view in pumps],
             "attempts_last_hour": monitor.attempts_since(clock - HOUR),
@@ -103,7 +103,7 @@ class Command(DatabaseCommand):
         self.stdout.write(Verbatim(json.dumps(status, indent=2)))
 
 
-def _marks(view: monitor.QueueView) -> Iterator[str]:
+def _queue_notes(view: monitor.QueueView) -> Iterator[str]:
     """Iterate over the notes beside a queue's counts."""
     sources = view.sources
     if view.paused:
@@ -112,15 +112,23 @@ def _marks(view: monitor.QueueView) -> Iterator[str]:
         yield f"limit {view.cap.number} ({sources['limit']})"
     if view.cap.rate is not None:
         token = view.next_token
-        used_up = "" if token is None else f", next start in {monitor.span(token - view.clock)}"
+        used_up = (
+            ""
+            if token is None
+            else f", next start in {monitor.format_duration(token - view.clock)}"
+        )
         yield f"rate {view.cap.rate} ({sources['rate']}{used_up})"
     if view.window is not None:
         opening = view.opens_at
-        state = "open" if opening is None else f"opens in {monitor.span(opening - view.clock)}"
+        state = (
+            "open"
+            if opening is None
+            else f"opens in {monitor.format_duration(opening - view.clock)}"
+        )
         yield f"window {view.window} ({sources['window']}, {state})"
 
 
-def _queue(view: monitor.QueueView) -> dict[str, object]:
+def _queue_json(view: monitor.QueueView) -> dict[str, object]:
     counts = view.counts
     return {
         "name": view.name,

@@ -10,8 +10,8 @@ from django.db import transaction
 
 from backwave_django.compat.deprecation import warn
 from backwave_django.core.errors import UsageError
-from backwave_django.core.schedule_answers import DeclareResult
-from backwave_django.management.speaking import DatabaseCommand
+from backwave_django.core.schedules.schedule import DeclareResult
+from backwave_django.management.base import DatabaseCommand
 from backwave_django.store import default_store
 from backwave_django.store.sync import sync_schedules
 

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Any
 from django.core.management.base import CommandError
 
 from backwave_django import monitor
-from backwave_django.management.speaking import DatabaseCommand, job_id
+from backwave_django.management.base import DatabaseCommand, job_id
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
 
 
 class Command(DatabaseCommand):
-    """Say why a job does not run."""
+    """Explain why a job is not running."""
 
     help = "Explain why a job is not running. The first reason is the decisive one."
 
@@ -36,7 +36,7 @@ class Command(DatabaseCommand):
             self.stdout.write(f"{'*' if reason.blocks else '-'} {reason.text}")
         for attempt in found.attempts:
             outcome = attempt.outcome
-            when = monitor.moment(outcome.finished_at, now=clock)
+            when = monitor.format_instant(outcome.finished_at, now=clock)
             error = f" {outcome.error_class}" if outcome.error_class else ""
             what = monitor.outcome_label(outcome)
             self.stdout.write(f"  attempt {outcome.attempt}: {what}{error}, {when}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from backwave_django import monitor, operations
-from backwave_django.management.speaking import (
+from backwave_django.management.base import (
     DatabaseCommand,
     actor_from,
     add_actor_arguments,
@@ -52,7 +52,9 @@ class Command(DatabaseCommand):
         operations.open_queue(queue, window, actor=actor_from(options), now=now)
         view = monitor.queue_view(queue, clock=now)
         opens_at = view.opens_at
-        state = "is open" if opens_at is None else f"opens {monitor.moment(opens_at, now=now)}"
+        state = (
+            "is open" if opens_at is None else f"opens {monitor.format_instant(opens_at, now=now)}"
+        )
         self.stdout.write(
             f"The window of queue {queue} is {view.window or 'always'}. The queue {state}."
         )

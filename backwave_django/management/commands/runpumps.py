@@ -1,4 +1,4 @@
-"""``manage.py runpumps``: run the pumps of one or more worker groups until told to stop."""
+"""``manage.py runpumps``: run the pumps of one or more worker groups until a stop signal."""
 
 from __future__ import annotations
 
@@ -23,23 +23,27 @@ from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.conf.reference import listing
 from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.groups import StopRule
-from backwave_django.core.kinds import whole
-from backwave_django.core.texts import same_word, trimmed
-from backwave_django.monitor.migrations import unapplied
-from backwave_django.pumps import error_reports
-from backwave_django.pumps.children import CHILD_OPTION, ParentProcess
+from backwave_django.core.settings.validators import whole
+from backwave_django.core.texts import same_word, trim
+from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.clock import SystemClock
-from backwave_django.pumps.deaths import bury
-from backwave_django.pumps.memory_databases import memory_databases_in_files
-from backwave_django.pumps.nodes import Node
-from backwave_django.pumps.own_process import ATTEMPT_OPTION, FORKSERVER_OPTION, open_own_processes
+from backwave_django.pumps.node.node import Node
+from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED
+from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps
+from backwave_django.pumps.own_process.client import (
+    ATTEMPT_OPTION,
+    FORKSERVER_OPTION,
+    open_own_processes,
+)
 from backwave_django.pumps.plans import NodePlan, plan_node
-from backwave_django.pumps.probes import Probes, serving
-from backwave_django.pumps.processes import Parent
-from backwave_django.pumps.reload import Reloader, watch_files
-from backwave_django.pumps.shutdown import ABANDONED, DRAINED
-from backwave_django.pumps.sole_pump import refuse_other_pumps
-from backwave_django.pumps.timeouts import limit_waits
+from backwave_django.pumps.pump.dead_pumps import recover_jobs
+from backwave_django.pumps.reporting import sentry
+from backwave_django.pumps.sessions.keepalives import limit_waits
+from backwave_django.pumps.sessions.memory_databases import memory_databases_in_files
+from backwave_django.pumps.supervisor.children import CHILD_OPTION, ParentProcess
+from backwave_django.pumps.supervisor.probes import Probes, serving
+from backwave_django.pumps.supervisor.reloader import Reloader, watch_files
+from backwave_django.pumps.supervisor.supervisor import Supervisor
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -73,7 +77,7 @@ IN_A_TEST: Final = (
 
 
 class Command(BaseCommand):
-    """Runs pumps in the foreground."""
+    """Run pumps in the foreground."""
 
     help = "Run the pumps of one or more worker groups until you stop them."
 
@@ -144,15 +148,15 @@ class Command(BaseCommand):
         parser.add_argument(ATTEMPT_OPTION, type=int, nargs=2, help=argparse.SUPPRESS)
 
     def check(self, *args: Any, **kwargs: Any) -> None:
-        """Look for the database before the checks: some ask it, and would end in a traceback."""
+        """Connect before the checks, because some query the database and would raise."""
         if self._is_whole_process():
             limit_waits()
-        with suppress(ConfigurationError):  # a check says so, by its id
+        with suppress(ConfigurationError):  # a check reports it, with its id
             _connect(get_config())
         super().check(*args, **kwargs)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Run; end with one of the exit codes above."""
+        """Run the pumps, and exit with one of the codes in ``EPILOG``."""
         if options["forkserver_of"] is not None:
             _serve_own_processes(options["forkserver_of"], attempt=options["attempt_of"])
             return
@@ -169,7 +173,7 @@ class Command(BaseCommand):
         self._end(code)
 
     def _run(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
-        _show_log()
+        _log_to_stderr()
         if options["child_of"] is not None:
             return self._run_as_child(plan, config, options)
         for option, is_given in (
@@ -177,19 +181,19 @@ class Command(BaseCommand):
             ("--processes", options["processes"] > 1),
         ):
             if is_given and not options["dry_run"]:
-                self._need_command_line(option)
+                self._require_command_line(option)
         _check_other_pumps(plan, config, processes=options["processes"])
-        self._greet(plan, config, options)
+        self._print_plan(plan, config, options)
         if options["dry_run"]:
             return DRAINED
-        runner: Reloader | Parent | Node
+        runner: Reloader | Supervisor | Node
         if options["reload"]:
             runner = Reloader()
         elif options["processes"] > 1:
-            runner = Parent(
+            runner = Supervisor(
                 processes=options["processes"],
                 clock=SystemClock(),
-                bury=partial(bury, using=config.database),
+                recover=partial(recover_jobs, using=config.database),
             )
         else:
             runner = self._node(plan, config)
@@ -215,10 +219,10 @@ class Command(BaseCommand):
         return Node(plan, config=config, own_processes=processes, manager=parent)
 
     def _is_whole_process(self) -> bool:
-        """Whether this process is here for this command, and ends with it."""
+        """Return whether this process was started for this command, and ends with it."""
         return bool(getattr(self, "_called_from_command_line", False))
 
-    def _greet(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> None:
+    def _print_plan(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> None:
         processes = options["processes"]
         settings = connections[config.database].settings_dict
         self.stdout.write(
@@ -236,43 +240,43 @@ class Command(BaseCommand):
                     self.stdout.write(f"    {key} = {value}")
         self.stdout.flush()
 
-    def _need_command_line(self, option: str) -> None:
+    def _require_command_line(self, option: str) -> None:
         if os.name != "posix":
             raise CommandError(f"{option} needs a POSIX system: start several commands instead.")
         if not self._is_whole_process():
             raise CommandError(f"{option} restarts the command line: run it from a shell.")
 
     def _end(self, code: int) -> None:
-        """End with ``code``, and do not wait for what bodies left behind."""
-        leaves = code == ABANDONED or _left_behind()
-        if leaves and self._is_whole_process():
+        """Exit with ``code``, without waiting for threads that job functions left running."""
+        has_threads = code == ABANDONED or _has_lingering_threads()
+        if has_threads and self._is_whole_process():
             self.stdout.flush()
             self.stderr.flush()
             logging.shutdown()
-            error_reports.flush()
+            sentry.flush()
             sys.stdout.flush()
             sys.stderr.flush()
-            # A thread of a body that never ends, or a pool with a stuck task, would keep the
-            # interpreter from ending; all that had to be written is written.
+            # A job's thread that never ends, or a pool with a stuck task, would keep the
+            # interpreter from exiting. All output has been flushed.
             os._exit(code)
         if code:
             raise SystemExit(code)
 
 
 def _serve_own_processes(descriptor: int, *, attempt: Sequence[int] | None) -> None:
-    """Be the fork server of a pump, or the new interpreter that it has started for an attempt."""
+    """Run as the fork server of a pump, or as the interpreter that it started for an attempt."""
     # Windows lacks modules that these need.
-    from backwave_django.pumps import forkserver, job_process  # noqa: PLC0415
+    from backwave_django.pumps.own_process import child, forkserver  # noqa: PLC0415
 
-    _show_log()
+    _log_to_stderr()
     if attempt is None:
         forkserver.serve(descriptor)
     else:
-        job_process.load_project()
-        job_process.run_and_exit(socket.socket(fileno=attempt[0]), trace=attempt[1])
+        child.load_project()
+        child.run_and_exit(socket.socket(fileno=attempt[0]), trace=attempt[1])
 
 
-def _show_log() -> None:
+def _log_to_stderr() -> None:
     """Write the log to standard error where the project has no handler for it."""
     log = logging.getLogger("backwave")
     if log.hasHandlers():
@@ -292,7 +296,7 @@ def _plan(config: Config, options: dict[str, Any]) -> NodePlan:
             same_word(name, config.groups) or name
             for name in options["group"] or _default_group(config)
         ],
-        queues=None if queues is None else [*filter(None, map(trimmed, queues.split(",")))],
+        queues=None if queues is None else [*filter(None, map(trim, queues.split(",")))],
         stop=StopRule(
             when_idle=options["drain"], once=options["once"], max_jobs=options["max_jobs"]
         ),
@@ -310,9 +314,9 @@ def _check_database(config: Config) -> None:
     connection = _connect(config)
     if connection.in_atomic_block:
         raise CommandError(IN_A_TEST)
-    with _refusing_outages(config):
-        missing = unapplied(connection)
-    connection.close()  # a parent would hold it for as long as it lives
+    with _outage_as_command_error(config):
+        missing = find_unapplied(connection)
+    connection.close()  # a supervisor would hold it until it exits
     if missing:
         raise CommandError(
             f"Database {config.database!r} lacks migrations of backwave: {', '.join(missing)}. "
@@ -321,23 +325,23 @@ def _check_database(config: Config) -> None:
 
 
 def _check_other_pumps(plan: NodePlan, config: Config, *, processes: int) -> None:
-    """Refuse to start where pumps would be in each other's way. Leaves no connection open."""
-    with _refusing_outages(config):
+    """Refuse to start where pumps would block each other. Leaves no connection open."""
+    with _outage_as_command_error(config):
         refuse_other_pumps(plan, processes=processes, using=config.database)
     connections[config.database].close()
 
 
 def _connect(config: Config) -> BaseDatabaseWrapper:
-    """Return Django's connection to the jobs' database, or refuse when it is not to be had."""
+    """Return an open connection to the jobs' database. Raises ``CommandError`` in an outage."""
     connection = connections[config.database]
-    with _refusing_outages(config):
+    with _outage_as_command_error(config):
         connection.ensure_connection()
     return connection
 
 
 @contextmanager
-def _refusing_outages(config: Config) -> Iterator[None]:
-    """Refuse to start, in one line, when the database is away, or goes just now."""
+def _outage_as_command_error(config: Config) -> Iterator[None]:
+    """Turn a database error into a one-line ``CommandError``."""
     try:
         yield
     except DatabaseError as error:
@@ -348,8 +352,8 @@ def _refusing_outages(config: Config) -> Iterator[None]:
         ) from error
 
 
-def _left_behind() -> bool:
-    """Whether threads are alive that the interpreter would wait for."""
+def _has_lingering_threads() -> bool:
+    """Return whether threads are alive that the interpreter would wait for."""
     main = threading.main_thread()
     return any(not thread.daemon and thread is not main for thread in threading.enumerate())
 
@@ -361,7 +365,7 @@ def _queues(queues: Iterable[str], weights: Any) -> str:
 
 
 def _address(text: str) -> tuple[str, int]:
-    host, _colon, port = trimmed(text).rpartition(":")
+    host, _colon, port = trim(text).rpartition(":")
     if not host or not port.isdecimal() or int(port) >= 2**16:
         raise argparse.ArgumentTypeError(f"{text!r} is not valid: use HOST:PORT, 127.0.0.1:9100")
     return host.strip("[]"), int(port)

@@ -1,4 +1,4 @@
-"""The event loop of a process, on a thread of its own, and what to do about jobs that block it."""
+"""The event loop of a process, on its own thread, and the handling of jobs that block it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 from django.db import connections
 
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.event_loop.families import LIBRARY_PATHS, Family, make_task
+from backwave_django.pumps.event_loop.task_groups import LIBRARY_PATHS, AttemptTasks, make_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -28,14 +28,14 @@ logger = SafeLogger("backwave.pump")
 P = ParamSpec("P")
 T = TypeVar("T")
 
-#: How often the loop says that it turns, and when it counts as blocked.
+#: How often the loop records that it is running, and when it counts as blocked.
 _TICK_SECONDS: Final = 0.25
 _BLOCKED_SECONDS: Final = 1.0
-#: For ``asyncio.to_thread`` and name look-ups. Python's default is 4 more than there are cores.
+#: For ``asyncio.to_thread`` and name lookups. Python's default is 4 more than there are cores.
 _CALL_THREADS: Final = 32
 _END_SECONDS: Final = 2.0
-#: What runs while no job does anything.
-_MACHINERY: Final = (str(Path(asyncio.__file__).parent), selectors.__file__)
+#: The code that runs while no job is active.
+_ASYNCIO_PATHS: Final = (str(Path(asyncio.__file__).parent), selectors.__file__)
 
 
 class EventLoop:
@@ -44,41 +44,43 @@ class EventLoop:
     def __init__(self, name: str) -> None:
         self._loop = asyncio.new_event_loop()
         self._loop.set_task_factory(make_task)
-        self._loop.set_default_executor(_Calls(_CALL_THREADS, thread_name_prefix=f"{name}-call"))
-        self._families: set[Family] = set()
+        self._loop.set_default_executor(
+            _DefaultExecutor(_CALL_THREADS, thread_name_prefix=f"{name}-call")
+        )
+        self._attempts: set[AttemptTasks] = set()
         self._ends = False
-        self._turned_at = self._told_at = time.perf_counter()
+        self._ticked_at = self._warned_at = time.perf_counter()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
     def begin(
-        self, attempts: Sequence[tuple[Family, Callable[[], Coroutine[Any, Any, None]]]]
+        self, attempts: Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
     ) -> None:
         """Run each attempt in a task. Safe to call from any thread."""
         self._loop.call_soon_threadsafe(self._begin, attempts)
 
     @property
     def blocked_for(self) -> float:
-        """For how many seconds the loop has not turned; 0 if it does."""
-        late = time.perf_counter() - self._turned_at - _TICK_SECONDS
+        """How many seconds the loop has been blocked, or 0 if it is running."""
+        late = time.perf_counter() - self._ticked_at - _TICK_SECONDS
         return late if late > _BLOCKED_SECONDS else 0.0
 
     def warn_if_blocked(self) -> None:
         """Log which job blocks the loop, and where. Once for each time that it is blocked."""
-        seconds, turned_at = self.blocked_for, self._turned_at
-        if not seconds or turned_at == self._told_at:
+        seconds, ticked_at = self.blocked_for, self._ticked_at
+        if not seconds or ticked_at == self._warned_at:
             return
         task = asyncio.current_task(self._loop)
         frame = sys._current_frames().get(self._thread.ident or 0)  # noqa: SLF001 - no other way
         place = None if frame is None else _place(extract_stack(frame))
         if place is None:
-            return  # it waits for events: this process stood still, and not only its loop
-        self._told_at = turned_at
+            return  # the loop is idle: the whole process was suspended
+        self._warned_at = ticked_at
         where = f'File "{place.filename}", line {place.lineno}, in {place.name}'
-        for family in tuple(self._families):
-            if task in family:
+        for tasks_of_attempt in tuple(self._attempts):
+            if task in tasks_of_attempt:
                 text = "has blocked the event loop for %.1f s: %s"
-                family.log(logging.WARNING, text, seconds, where)
+                tasks_of_attempt.log(logging.WARNING, text, seconds, where)
                 return
         logger.warning("a callback has blocked the event loop for %.1f s: %s", seconds, where)
 
@@ -89,19 +91,19 @@ class EventLoop:
         self._thread.join(_END_SECONDS)
 
     def _begin(
-        self, attempts: Sequence[tuple[Family, Callable[[], Coroutine[Any, Any, None]]]]
+        self, attempts: Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
     ) -> None:
-        for family, run in attempts:
-            name = f"job {family.job.job_id} ({family.job.wire_name})"
-            task = self._loop.create_task(run(), name=name, context=family.context())
-            self._families.add(family)
-            task.add_done_callback(partial(self._forget, family))
+        for tasks_of_attempt, run in attempts:
+            name = f"job {tasks_of_attempt.job.job_id} ({tasks_of_attempt.job.wire_name})"
+            task = self._loop.create_task(run(), name=name, context=tasks_of_attempt.context())
+            self._attempts.add(tasks_of_attempt)
+            task.add_done_callback(partial(self._forget, tasks_of_attempt))
 
-    def _forget(self, family: Family, _task: asyncio.Task[None]) -> None:
-        self._families.discard(family)
+    def _forget(self, tasks_of_attempt: AttemptTasks, _task: asyncio.Task[None]) -> None:
+        self._attempts.discard(tasks_of_attempt)
 
     def _turn(self) -> None:
-        self._turned_at = time.perf_counter()
+        self._ticked_at = time.perf_counter()
         self._loop.call_later(_TICK_SECONDS, self._turn)
 
     def _run(self) -> None:
@@ -123,7 +125,7 @@ class EventLoop:
 class EventLoops:
     """The event loop of this process, which starts with the first async job.
 
-    There are two if a job blocks the first one for good. Safe to use from any thread.
+    There are two if a job blocks the first one permanently. Safe to use from any thread.
     """
 
     def __init__(self) -> None:
@@ -159,12 +161,12 @@ class EventLoops:
             loop.warn_if_blocked()
 
     def close(self) -> None:
-        """End all loops, which must have no attempts any more whose end counts."""
+        """Close all loops. No attempt whose result still counts may be running."""
         for loop in self._loops:
             loop.close()
 
 
-class _Calls(ThreadPoolExecutor):
+class _DefaultExecutor(ThreadPoolExecutor):
     """Threads for calls that belong to no attempt. They keep no database connections."""
 
     def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
@@ -182,6 +184,6 @@ class _Calls(ThreadPoolExecutor):
 def _place(stack: Sequence[FrameSummary]) -> FrameSummary | None:
     """Return the innermost line of a project's own code, or of a library if there is none."""
     begin = max((i for i, frame in enumerate(stack) if frame.filename == __file__), default=-1)
-    inside = [f for f in stack[begin + 1 :] if not f.filename.startswith(_MACHINERY)]
+    inside = [f for f in stack[begin + 1 :] if not f.filename.startswith(_ASYNCIO_PATHS)]
     own = [frame for frame in inside if not frame.filename.startswith(LIBRARY_PATHS)]
     return next(reversed(own or inside), None)

@@ -1,7 +1,6 @@
-"""Database connections of attempts: each is as good as new, and the session below it is kept.
+"""Database connections of attempts, over reused server sessions. Start with ``connections``.
 
-``connections`` gives every attempt Django connections of its own, and takes them back. ``stacks``
-holds the sessions that wait for the next attempt. ``postgresql`` and ``sqlite`` know how a session
-forgets, or how one sees that it has nothing to forget. Whatever is not in perfect order is closed:
-nothing is rolled back or repaired.
+``connections`` gives every attempt its own Django connections, and takes them back. ``pool`` holds
+the idle sessions. ``postgresql`` resets a session, and ``sqlite`` checks that it needs no reset. A
+session that is not clean is closed: nothing is rolled back or repaired.
 """

@@ -1,4 +1,4 @@
-"""Django's connections of attempts: made at first use, and gone with their attempt.
+"""Django's connections of attempts: created at first use, and discarded with the attempt.
 
 Django keeps one for each thread and alias. Here it belongs to the attempt, so that nothing of it
 reaches the next: no transaction, hook or query log, and no tenant that a job function has set.
@@ -17,8 +17,8 @@ from django.db import connections
 from django.db.utils import ConnectionHandler
 
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.sessions.crowding import lend_patiently
-from backwave_django.pumps.sessions.stacks import NewSessions
+from backwave_django.pumps.sessions.backoff import acquire_with_backoff
+from backwave_django.pumps.sessions.pool import NewSessions
 from backwave_django.store.database.connecting import log_fallback
 
 if TYPE_CHECKING:
@@ -26,14 +26,14 @@ if TYPE_CHECKING:
 
     from django.db.backends.base.base import BaseDatabaseWrapper
 
-    from backwave_django.pumps.sessions.session import Parameters, Session
-    from backwave_django.pumps.sessions.stacks import Sessions, Source
+    from backwave_django.pumps.sessions.pool import Sessions, Source
+    from backwave_django.pumps.sessions.session import Parameters, ServerSession
 
 logger = SafeLogger("backwave.job")
 
 #: How long a server may take to end a session; it takes a millisecond.
-_GOODBYE_SECONDS: Final = 0.25
-_GOODBYE_BYTES: Final = 4096
+_CLOSE_SECONDS: Final = 0.25
+_CLOSE_BYTES: Final = 4096
 
 
 class AttemptConnections:
@@ -54,7 +54,7 @@ class AttemptConnections:
         this_thread.lend = self._lend
 
     def end_attempt(self) -> None:
-        """Take back what the attempt on the calling thread has used. Raises nothing."""
+        """Release the connections of the calling thread's attempt. Raises nothing."""
         lent = this_thread.lent
         while lent:
             loan = lent.pop()
@@ -69,78 +69,80 @@ class AttemptConnections:
         return NewSessions() if self._sessions is None else self._sessions.source_of(wrapper)
 
     def _lend(self, wrapper: BaseDatabaseWrapper) -> None:
-        this_thread.lent.append(Loan(wrapper, self.source_of(wrapper), slots=self.slots))
+        this_thread.lent.append(
+            BorrowedConnection(wrapper, self.source_of(wrapper), slots=self.slots)
+        )
 
 
-class Loan:
-    """One of Django's connections in the hands of an attempt, over a session from ``source``."""
+class BorrowedConnection:
+    """A Django connection that belongs to an attempt, over a session from ``source``."""
 
     def __init__(self, wrapper: BaseDatabaseWrapper, source: Source, *, slots: int) -> None:
         self.wrapper = wrapper
         self._source = source
         self._slots = slots
-        self._session: Session | None = None
+        self._session: ServerSession | None = None
         # All else that ``connect()`` does stays Django's: time zone, role, connection_created.
         self._connect = wrapper.get_new_connection
         wrapper.get_new_connection = self._lend  # type: ignore[method-assign]  # of this one alone
 
     def _lend(self, conn_params: Parameters) -> Any:
         lend = partial(self._source.lend, self.wrapper, self._connect, conn_params)
-        self._session = lend_patiently(lend, self.wrapper, slots=self._slots)
+        self._session = acquire_with_backoff(lend, self.wrapper, slots=self._slots)
         return self._session.raw
 
     def interrupt(self) -> None:
         """Interrupt the statement that the attempt runs, if it runs one and the driver can."""
-        with _taking_back:
+        with _give_back_lock:
             if self._session is not None:
                 self._session.interrupt()
 
     def end(self) -> None:
         """Give the session back, and lend no other. Raises nothing."""
-        # Somebody may still refer to the wrapper. A session that it takes would never come back.
+        # Other code may still refer to the wrapper. A session that it takes would never come back.
         vars(self.wrapper).pop("get_new_connection", None)
         self.give_back()
 
     def give_back(self) -> None:
         """Give the session back, or close it, if there is one. Raises nothing."""
         wrapper = self.wrapper
-        with _taking_back:  # from here on, an interruption would hit the next attempt
+        with _give_back_lock:  # from here on, an interruption would hit the next attempt
             session, self._session = self._session, None
         if wrapper.connection is None:
             return
         try:
             is_ours = session is not None and wrapper.connection is session.raw
-            if session is None or not is_ours or not self._gave_back(session):
+            if session is None or not is_ours or not self._try_give_back(session):
                 _end_session(wrapper)
-        except Exception:  # a broken connection breaks here; it is let go all the same
+        except Exception:  # a broken connection raises here, and is dropped anyway
             logger.debug("a connection to %r did not close", wrapper.alias, exc_info=True)
 
-    def _gave_back(self, session: Session) -> bool:
-        """Give the session back if it is as good as new; tell whether it was."""
+    def _try_give_back(self, session: ServerSession) -> bool:
+        """Give the session back if it is clean, and return whether it was."""
         wrapper = self.wrapper
         wrapper.connection = None
         try:
             if not wrapper.errors_occurred and session.forget() and not session.is_held():
                 self._source.take_back(wrapper, session)
                 return True
-        except Exception:  # whatever is wrong with it, it is not as good as new
+        except Exception:  # any error means that it is not clean
             logger.debug("a session of %r is not kept", wrapper.alias, exc_info=True)
         wrapper.connection = session.raw
         return False
 
 
 class _Thread(threading.local):
-    """What a thread does with connections that Django makes there, and those of its attempt."""
+    """A thread's hook for new Django connections, and the connections of its attempt."""
 
     def __init__(self) -> None:
         self.lend: Callable[[BaseDatabaseWrapper], None] | None = None
-        self.lent: list[Loan] = []
+        self.lent: list[BorrowedConnection] = []
 
 
 this_thread: Final = _Thread()
-#: What the attempts on other threads have at the moment.
-_lent: Final[WeakKeyDictionary[threading.Thread, list[Loan]]] = WeakKeyDictionary()
-_taking_back: Final = threading.Lock()
+#: The current connections of the attempts on other threads.
+_lent: Final[WeakKeyDictionary[threading.Thread, list[BorrowedConnection]]] = WeakKeyDictionary()
+_give_back_lock: Final = threading.Lock()
 
 
 def interrupt_statements(thread: threading.Thread, *, still_runs: Callable[[], bool]) -> None:
@@ -154,7 +156,7 @@ def interrupt_statements(thread: threading.Thread, *, still_runs: Callable[[], b
 def _end_session(wrapper: BaseDatabaseWrapper) -> None:
     """Close a connection, and wait a moment until the server's side of it is gone as well.
 
-    Without that the next attempt would open a session beside one that is on its way out, and a
+    Without that the next attempt would open a session beside one that is still closing, and a
     server would see more of them than there are workers.
     """
     raw = wrapper.connection
@@ -162,9 +164,9 @@ def _end_session(wrapper: BaseDatabaseWrapper) -> None:
         with socket.socket(fileno=socket.dup(raw.fileno())) as other_end:
             # Closed here, because Django would give it back to its pool as it is.
             raw.close()
-            other_end.settimeout(_GOODBYE_SECONDS)
+            other_end.settimeout(_CLOSE_SECONDS)
             with suppress(OSError):
-                while other_end.recv(_GOODBYE_BYTES):
+                while other_end.recv(_CLOSE_BYTES):
                     continue
     wrapper.close()
 
@@ -172,14 +174,14 @@ def _end_session(wrapper: BaseDatabaseWrapper) -> None:
 def close_connections() -> None:
     """Close and forget the calling thread's connections. Raises nothing."""
     for wrapper in connections.all(initialized_only=True):
-        with suppress(Exception):  # a broken connection is let go all the same
+        with suppress(Exception):  # a broken connection is dropped anyway
             _end_session(wrapper)
         del connections[wrapper.alias]
 
 
 @cache
 def _watch_connections() -> bool:
-    """Hear of each connection that Django makes, once and for all threads; tell whether we do.
+    """Hook the creation of Django's connections, once for all threads. Return whether it worked.
 
     There is no signal for it, and to look through all aliases after each attempt would take as
     long as a small job function does.
@@ -197,5 +199,5 @@ def _watch_connections() -> bool:
             this_thread.lend(wrapper)
         return wrapper
 
-    connections.create_connection = create_connection  # type: ignore[method-assign]  # as we say
+    connections.create_connection = create_connection  # type: ignore[method-assign]  # the hook
     return True

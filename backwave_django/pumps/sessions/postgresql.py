@@ -1,4 +1,4 @@
-"""PostgreSQL sessions, which forget everything between two attempts."""
+"""PostgreSQL sessions, which are reset between attempts."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import psycopg
 from psycopg.errors import ConnectionTimeout
 from psycopg.pq import ExecStatus, PipelineStatus, TransactionStatus
 
-from backwave_django.pumps.sessions.session import Session, identity
+from backwave_django.pumps.sessions.session import ServerSession, identity
 from backwave_django.store.database.connecting import log_fallback
-from backwave_django.store.database.postgresql import ENDS_WHEN_CUT, patient
+from backwave_django.store.database.postgresql import ENDS_WHEN_CUT, with_timeout
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
@@ -20,22 +20,22 @@ if TYPE_CHECKING:
 
     from backwave_django.pumps.sessions.session import Connect, Parameters
 
-#: How long an attempt waits for its session to forget. It takes a tenth of a millisecond. A server
-#: that hangs must not hold up the outcome, which may belong to another database.
-_PATIENCE_SECONDS: Final = 0.25
-#: ``DISCARD ALL`` without what would make the next query of a psycopg that prepares fail.
+#: How long an attempt waits for its session to be reset. It takes a tenth of a millisecond. A
+#: server that hangs must not hold up the outcome, which may belong to another database.
+_WAIT_SECONDS: Final = 0.25
+#: ``DISCARD ALL``, except for the parts that would break psycopg's prepared statements.
 _ALL_BUT_PREPARED: Final = (
     b"CLOSE ALL; SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; UNLISTEN *; "
     b"SELECT pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES"
 )
-#: What changes on psycopg's connection with any use of it.
+#: The attributes of psycopg's connection that change with any use.
 _CHANGING: Final = frozenset({"_autocommit", "_begin_statement"})
-#: What ``vars()`` must show of it. Otherwise, a change of an attempt could go unnoticed.
+#: The attributes that ``vars()`` must show. Otherwise, an attempt's change could go unnoticed.
 _VISIBLE: Final = _CHANGING | {"row_factory", "cursor_factory", "_notice_handlers"}
 _NOT_KEPT: Final = "each attempt opens new connections"
 
 
-class PostgresSession(Session):
+class PostgresSession(ServerSession):
     """A psycopg connection."""
 
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
@@ -48,7 +48,7 @@ class PostgresSession(Session):
         wrapper.isolation_level = self._isolation_level  # type: ignore[attr-defined]  # PostgreSQL's
 
     def is_alive(self) -> bool:
-        """Read what has arrived: a server that ends a session says why, and hangs up."""
+        """Read pending input, because a server that ends a session sends an error and closes."""
         server = self.raw.pgconn
         try:
             server.consume_input()
@@ -58,8 +58,8 @@ class PostgresSession(Session):
         return True
 
     def forget(self) -> bool:
-        """Let the server discard all that an attempt can leave in a session."""
-        if not self._can_forget():
+        """Make the server discard all state that an attempt can leave in a session."""
+        if not self._can_reset():
             return False
         prepares = self.raw.prepare_threshold is not None
         self.ask(_ALL_BUT_PREPARED if prepares else b"DISCARD ALL")
@@ -73,7 +73,7 @@ class PostgresSession(Session):
         server = self.raw.pgconn
         server.send_query(statement)
         try:
-            answers = self.raw.wait(patient(psycopg.generators.execute(server), _PATIENCE_SECONDS))
+            answers = self.raw.wait(with_timeout(psycopg.generators.execute(server), _WAIT_SECONDS))
         except psycopg.Error:
             server.finish()
             raise
@@ -82,17 +82,17 @@ class PostgresSession(Session):
             raise psycopg.DatabaseError(answer.error_message.decode(errors="replace"))
         return answer
 
-    def _can_forget(self) -> bool:
+    def _can_reset(self) -> bool:
         server = self.raw.pgconn
         return bool(
-            _is_as_known(self.raw)
+            _has_expected_internals(self.raw)
             and server.transaction_status == TransactionStatus.IDLE
             and server.pipeline_status == PipelineStatus.OFF
         )
 
 
 class _FirstSession(PostgresSession):
-    """A session that nobody knows yet whether to keep. It finds out, and is closed."""
+    """The first session, which detects whether sessions can be kept, and is then closed."""
 
     def __init__(
         self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters, server: PostgresServer
@@ -102,14 +102,14 @@ class _FirstSession(PostgresSession):
         self._server = server
 
     def forget(self) -> bool:
-        """Tell the server's record what later sessions are to be opened with."""
-        if self._can_forget():
+        """Record the options for later sessions on the ``PostgresServer``."""
+        if self._can_reset():
             pid = self.ask(b"SELECT pg_backend_pid()").get_value(0, 0)
             # A pooler that shares sessions has to make up the number that clients cancel by.
             is_own = pid == str(self.raw.pgconn.backend_pid).encode()
             ours = {**ENDS_WHEN_CUT, "TimeZone": self._zone}
             options = [f"-c {name}={value}" for name, value in ours.items()]
-            options.append(self.raw.info.options)  # what the project says comes last, and holds
+            options.append(self.raw.info.options)  # the project's options come last, and win
             self._server.learn(self.parameters, " ".join(options) if is_own else None)
         return False
 
@@ -117,30 +117,30 @@ class _FirstSession(PostgresSession):
 class PostgresServer:
     """Opens the sessions of one alias, and remembers whether they can be kept.
 
-    Behind a pooler that shares sessions they cannot: ``DISCARD ALL`` would reach somebody else's,
-    and release their locks. Each attempt then gets a new connection to the pooler, which costs
-    little. Kept sessions begin with options of ours, which outlive ``DISCARD ALL``; a pooler would
-    refuse them. So the first session is opened as Django does it.
+    Behind a pooler that shares sessions they cannot: ``DISCARD ALL`` would reach another client's
+    session, and release its locks. Each attempt then gets a new connection to the pooler, which
+    costs little. Kept sessions begin with options of ours, which outlive ``DISCARD ALL``; a pooler
+    would refuse them. So the first session is opened as Django does it.
     """
 
     def __init__(self) -> None:
-        #: With what the first session was opened, and the options of those that are kept, or
-        #: ``None`` if there is a pooler. One value, because many threads look at it.
+        #: The parameters of the first session, and the options for kept sessions (``None`` behind a
+        #: pooler). They are one value, because many threads read it.
         self._learnt: tuple[Parameters, str | None] | None = None
 
     def learn(self, parameters: Parameters, options: str | None) -> None:
-        """Note what the first session has found out."""
+        """Record the findings of the first session."""
         self._learnt = parameters, options
 
     def open(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
-    ) -> Session:
+    ) -> ServerSession:
         """Open a session. Raises what ``connect`` raises."""
         known, options = self._learnt or (None, None)
         if known != identity(parameters):
             return _FirstSession(connect(parameters), wrapper, parameters, self)
         if options is None:
-            return Session(connect(parameters), wrapper, parameters)
+            return ServerSession(connect(parameters), wrapper, parameters)
         try:
             raw = connect({**parameters, "options": options})
         except ConnectionTimeout:
@@ -152,15 +152,15 @@ class PostgresServer:
 
 
 class PooledSessions:
-    """The sessions of Django's own pool, which does not let them forget."""
+    """The sessions of Django's own pool, which does not reset them."""
 
     def lend(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
-    ) -> Session:
+    ) -> ServerSession:
         """Take a connection out of the pool. Raises what ``connect`` raises."""
         return PostgresSession(connect(parameters), wrapper, parameters)
 
-    def take_back(self, wrapper: BaseDatabaseWrapper, session: Session) -> None:
+    def take_back(self, wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
         """Give a connection back. Django sets those of its pool up once, when they are opened."""
         session.raw.autocommit = True
         if configure := getattr(wrapper, "_configure_connection", None):
@@ -172,8 +172,8 @@ class PooledSessions:
         wrapper.close()
 
 
-def _is_as_known(raw: Any) -> bool:
-    """Tell whether psycopg has the private parts by which a session forgets."""
+def _has_expected_internals(raw: Any) -> bool:
+    """Return whether psycopg has the private attributes that a reset needs."""
     if not getattr(raw, "__dict__", {}).keys() >= _VISIBLE:
         log_fallback("psycopg's vars(connection)", _NOT_KEPT)
     elif not (hasattr(raw, "wait") and hasattr(getattr(psycopg, "generators", None), "execute")):
@@ -184,7 +184,7 @@ def _is_as_known(raw: Any) -> bool:
 
 
 def _state(raw: Any) -> dict[str, Any]:
-    """Return what Python knows of a connection: factories, handlers, and what was set on it."""
+    """Return the client-side state of a connection: factories, handlers and attributes."""
     state = {
         name: copy(value) if isinstance(value, list | deque) else value
         for name, value in getattr(raw, "__dict__", {}).items()

@@ -7,15 +7,14 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
-from backwave_django.pumps.sessions.session import Session, references
+from backwave_django.pumps.sessions.session import ServerSession, references
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
 
     from backwave_django.pumps.sessions.session import Connect, Parameters
 
-#: Those that change what statements do, for whom they wait, or what a crash destroys. Each costs
-#: some microseconds.
+#: The pragmas that affect results, lock waits or durability. Each costs some microseconds.
 _PRAGMAS: Final = (
     "busy_timeout",
     "cache_size",
@@ -47,7 +46,7 @@ def _own_references() -> int:
         alone.raw.close()
 
 
-class SqliteSession(Session):
+class SqliteSession(ServerSession):
     """A connection of the ``sqlite3`` module."""
 
     own_references = _own_references()
@@ -62,17 +61,19 @@ class SqliteSession(Session):
             self.raw.interrupt()
 
     def forget(self) -> bool:
-        """Compare: nothing makes a SQLite connection forget."""
+        """Return whether the connection is unchanged, because SQLite cannot reset one."""
         return not self.raw.in_transaction and _state(self.raw) == self._opened_as
 
 
-def open_sqlite(wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters) -> Session:
+def open_sqlite(
+    wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
+) -> ServerSession:
     """Open a connection. Raises what ``connect`` raises."""
     raw = connect(parameters)
     try:
         return SqliteSession(raw, wrapper, parameters)
     except sqlite3.Error:  # a library that is built without one of the pragmas
-        return Session(raw, wrapper, parameters)
+        return ServerSession(raw, wrapper, parameters)
 
 
 def _state(raw: Any) -> tuple[object, ...]:

@@ -27,7 +27,7 @@ _local: Final = threading.local()
 def close_with_threads() -> None:
     """Close each connection that is opened from now on when its thread ends.
 
-    Without this, it keeps its place in Django's pool for ever.
+    Without this, it keeps its place in Django's pool forever.
     """
     connection_created.connect(_watch)
 

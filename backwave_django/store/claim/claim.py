@@ -8,52 +8,55 @@ from typing import TYPE_CHECKING
 from backwave_django.core.contract import ClaimAnswer
 from backwave_django.logs import SafeLogger
 from backwave_django.store.claim.lanes import Cursors, LaneMemory
-from backwave_django.store.claim.limited import next_tokens, take_carefully
+from backwave_django.store.claim.limited import next_tokens, take_within_limits
 from backwave_django.store.claim.shares import take_turns
 from backwave_django.store.claim.survey import survey
 from backwave_django.store.database.faults import database_errors
-from backwave_django.store.edits import repairing
+from backwave_django.store.edits import repair_and_retry
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.jobs import LeasedJob
-    from backwave_django.store.claim.lanes import Lane, Survey
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.store.claim.lanes import Survey
+    from backwave_django.store.database.rows import Lane
     from backwave_django.store.database.session import Session
 
 logger = SafeLogger("backwave.store")
 
 
-@repairing
+@repair_and_retry
 def claim(session: Session, request: ClaimRequest, *, now: datetime) -> ClaimAnswer:
     """Lease due jobs of ``request.queues``; see ``Store.claim``."""
     jobs = session.database.claim_known(session, request, now=now)
     return complete(session, request, jobs or [], now=now)
 
 
-@repairing
+@repair_and_retry
 def complete(
     session: Session, request: ClaimRequest, jobs: list[LeasedJob], *, now: datetime
 ) -> ClaimAnswer:
     """Answer a full batch; otherwise look everywhere, and take what is due there.
 
-    What a hint was about is answered at once: it runs while the next claim looks everywhere.
+    Jobs that a hint announced are returned immediately. They run while the next claim looks
+    everywhere.
     """
     if jobs and (len(jobs) >= request.size or request.hinted):
-        return _withheld(session, request, jobs, now=now)
+        return _answer_early(session, request, jobs, now=now)
     try:
         return _full_pass(session, request, jobs, now=now)
     except database_errors() as error:
         if not jobs:
             raise
-        # These are leased: their pump must hear of them, or they idle until it recovers them.
+        # These jobs are leased, so their pump must receive them. Otherwise they idle until it
+        # recovers them.
         logger.warning("a claim was cut short: %s", error)
-        return _withheld(session, request, jobs, now=now)
+        return _answer_early(session, request, jobs, now=now)
 
 
-def _withheld(
+def _answer_early(
     session: Session,
     request: ClaimRequest,
     jobs: Sequence[LeasedJob],
@@ -61,7 +64,7 @@ def _withheld(
     now: datetime,
     cursors: Cursors | None = None,
 ) -> ClaimAnswer:
-    """Answer at once; cursors stay where they are, unless keys or shares had their turn."""
+    """Answer immediately; cursors stay where they are, unless keys or shares had their turn."""
     key, share = cursors or (request.key_cursor, request.share_cursor)
     return ClaimAnswer(
         jobs=tuple(jobs),
@@ -76,8 +79,8 @@ def _withheld(
 def _full_pass(
     session: Session, request: ClaimRequest, jobs: list[LeasedJob], *, now: datetime
 ) -> ClaimAnswer:
-    """Look at all lanes, take what is due, and look again if anything was."""
-    seen = _look(session, request, now=now)
+    """Survey all lanes, lease the due jobs, and survey again if any were due."""
+    seen = _survey_lanes(session, request, now=now)
     due = seen.due(now=now)
     size = request.size
     before = served = Cursors(request.key_cursor, request.share_cursor)
@@ -87,9 +90,9 @@ def _full_pass(
         if jobs and request.hinted and not session.exact:
             session.memory(LaneMemory).rotation.reset()
             cursors = _cursors(seen, served, full=len(jobs) >= size)
-            return _withheld(session, request, jobs, now=now, cursors=cursors)
+            return _answer_early(session, request, jobs, now=now, cursors=cursors)
         if len(jobs) < size or session.exact:
-            seen = _look(session, request, now=now)
+            seen = _survey_lanes(session, request, now=now)
     short, next_due = len(jobs) < size, _next_due(session, request, seen, now=now)
     rotation = session.memory(LaneMemory).rotation
     if jobs or seen.whole:
@@ -111,7 +114,7 @@ def _full_pass(
 
 
 def _cursors(seen: Survey, served: Cursors, *, full: bool) -> Cursors:
-    """Return where the rotations go on: unless the claim is full, all in sight had their turn."""
+    """Return the next cursors. Unless the claim is full, all surveyed lanes had their turn."""
     if full:
         return served
     return Cursors(seen.reached.key or served.key, seen.reached.share or served.share)
@@ -120,14 +123,14 @@ def _cursors(seen: Survey, served: Cursors, *, full: bool) -> Cursors:
 def _next_due(
     session: Session, request: ClaimRequest, seen: Survey, *, now: datetime
 ) -> datetime | None:
-    """Return when to look again; what a rate alone withholds comes with its next token."""
+    """Return when to look again. Jobs that only a rate withholds are due with its next token."""
     due = seen.due(now=now)
     held_back = due and seen.is_held_back(now=now)
     tokens = next_tokens(session, request, due, now=now) if held_back else {}
     return seen.next_due(tokens, now=now)
 
 
-def _look(session: Session, request: ClaimRequest, *, now: datetime) -> Survey:
+def _survey_lanes(session: Session, request: ClaimRequest, *, now: datetime) -> Survey:
     queues = tuple(dict.fromkeys(request.queues))
     cursors = Cursors(request.key_cursor, request.share_cursor)
     seen = survey(session, queues, declared=request.declared, cursors=cursors, now=now)
@@ -144,7 +147,7 @@ def _take(
     *,
     now: datetime,
 ) -> tuple[list[LeasedJob], Cursors]:
-    """Take from lanes in their order, and say which key and which share were served last.
+    """Lease from lanes in order, and also return the key and the share that were served last.
 
     Neighbours of one kind share a statement; those of one queue and priority take turns if any has
     a share.
@@ -166,7 +169,7 @@ def _take(
                 session, request, list(neighbours), left, cursors=cursors, now=now
             )
         else:
-            take = session.database.claim if how else take_carefully
+            take = session.database.claim if how else take_within_limits
             found = take(session, request, list(neighbours), left, now=now)
             key = next((job.limit_key for job in reversed(found) if job.limit_key), key)
         jobs += found

@@ -1,8 +1,8 @@
 """Where due jobs may be found: a lane is one queue at one priority, or one key or share of it.
 
-A pump remembers the lanes of the unkeyed jobs and, per lane, a floor: the last row that it
-claimed there. Rows below the floor are gone already, and walking over what is left of them is
-what makes a claim slow while somebody's open transaction keeps them from being cleaned away.
+A pump remembers the lanes of the unkeyed jobs and, per lane, a floor: the last row that it claimed
+there. Rows below the floor are gone already, and walking over their dead versions makes a claim
+slow while an open transaction prevents their cleanup.
 """
 
 from __future__ import annotations
@@ -12,8 +12,9 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.limits import own_key
+from backwave_django.core.limits.keys import own_key
 from backwave_django.store.claim.rotation import Rotation
+from backwave_django.store.database.rows import Lane
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -26,16 +27,6 @@ PASS_SHARE: Final = 20
 _LOWEST: Final = (datetime(1, 1, 1, tzinfo=UTC), UUID(int=0))
 
 
-class Lane(NamedTuple):
-    """One index range of scheduled jobs. ``priority`` is as stored; ``first_due`` is advice."""
-
-    queue: str
-    priority: int
-    key: str | None
-    first_due: datetime | None
-    share: str = ""
-
-
 class Cursors(NamedTuple):
     """Where the rotations over the limit keys and over the shares of some queues stand."""
 
@@ -44,12 +35,12 @@ class Cursors(NamedTuple):
 
 
 class Survey(NamedTuple):
-    """Lanes in claim order, and what the database says beside them.
+    """Lanes in claim order, with the other results of the survey.
 
     ``limited`` are queues with a cap, a rate or a window of their own. ``reached`` are the last
     limit key and the last share that it has looked at, where there are more than one claim looks
     at, and empty where there are not. ``opens_at`` is when the first closed queue opens in which
-    jobs are scheduled; ``cost`` is how long the looking took.
+    jobs are scheduled; ``cost`` is how long the survey took.
     """
 
     lanes: list[Lane]
@@ -61,15 +52,15 @@ class Survey(NamedTuple):
 
     @property
     def whole(self) -> bool:
-        """Whether all limit keys and all shares were in sight."""
+        """Whether all limit keys and all shares were surveyed."""
         return not any(self.reached)
 
     def is_plain(self, lane: Lane) -> bool:
-        """Tell whether ``lane`` has neither key nor share, and nothing limits its queue."""
+        """Return whether ``lane`` has neither key nor share, and nothing limits its queue."""
         return lane.key is None and lane.queue not in self.limited
 
     def is_unlimited(self, lane: Lane) -> bool:
-        """Tell whether no cap and no rate can concern ``lane``."""
+        """Return whether no cap and no rate can concern ``lane``."""
         return own_key(lane.key) is None and lane.queue not in self.limited
 
     def due(self, *, now: datetime) -> list[Lane]:
@@ -77,13 +68,13 @@ class Survey(NamedTuple):
         return [lane for lane in self.lanes if lane.first_due is not None and lane.first_due <= now]
 
     def is_held_back(self, *, now: datetime) -> bool:
-        """Tell whether whatever is due lies in lanes that a cap or a rate may concern."""
+        """Return whether all due jobs are in lanes that a cap or a rate may concern."""
         return not any(map(self.is_unlimited, self.due(now=now)))
 
     def next_due(self, tokens: Mapping[Lane, datetime], *, now: datetime) -> datetime | None:
-        """Return ``now`` if something in sight may start, else when something may.
+        """Return ``now`` if a surveyed job may start, otherwise the time at which one may.
 
-        ``tokens`` says of lanes in which jobs are due when rates let the next one start.
+        ``tokens`` gives, for lanes with due jobs, the time at which rates let the next one start.
         """
         instants = [tokens.get(lane, lane.first_due) for lane in self.lanes]
         first = min((at for at in (*instants, self.opens_at) if at is not None), default=None)
@@ -92,12 +83,12 @@ class Survey(NamedTuple):
 
 @dataclass(slots=True)
 class LaneMemory:
-    """What one pump remembers of its last survey. Nothing in it is needed for correctness."""
+    """The cache of one pump's last survey. Nothing in it is needed for correctness."""
 
     floors: dict[tuple[str, int], tuple[datetime, UUID]] = field(default_factory=dict)
     #: The queues that it looked at; none if limits or keys want a survey each time.
     queues: frozenset[str] = frozenset()
-    #: Nothing was due: until a hint comes, looking again tells as much as trying to claim.
+    #: Nothing was due. Until a hint arrives, a survey finds as much as a claim would.
     idle: bool = False
     trusted_until: datetime = _LOWEST[0]
     rotation: Rotation = field(default_factory=Rotation)
@@ -107,21 +98,22 @@ class LaneMemory:
     ) -> list[Lane]:
         """Return the lanes of ``queues`` in claim order; none when a survey is the better move.
 
-        ``hinted`` are lanes that a hint spoke of; their priorities are as callers write them.
+        ``hinted`` are lanes that a hint named; their priorities are as callers write them.
         """
         if not self.queues.issuperset(queues):
             return []
         news = {(queue, -priority): _LOWEST for queue, priority in hinted if queue in queues}
         if not (news if self.idle else now < self.trusted_until):
             return []
-        # An idle pump believes one hint, however old the survey is: more must not put off the next.
+        # An idle pump trusts one hint, however old the survey is. Further hints must not delay the
+        # next survey.
         self.idle = False
         self.floors = news | self.floors
         lanes = [Lane(*lane, None, None) for lane in self.floors if lane[0] in queues]
         return sorted(lanes, key=lambda lane: (queues.index(lane.queue), lane.priority))
 
     def learn(self, queues: Sequence[str], seen: Survey, *, now: datetime) -> None:
-        """Take in a survey: these are the lanes of ``queues`` now, and no floor is known."""
+        """Record a survey: these are the lanes of ``queues`` now, and no floor is known."""
         plain = not seen.limited and all(map(seen.is_plain, seen.lanes))
         self.queues = frozenset(queues if plain else ())
         self.floors = {(lane.queue, lane.priority): _LOWEST for lane in seen.lanes}

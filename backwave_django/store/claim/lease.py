@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.jobs import LeasedJob
+from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.store.database.statements import Id, Statement
-from backwave_django.store.report.hand_backs import LeftToOthers
+from backwave_django.store.report.unroutable import LeftToOthers
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.store.claim.lanes import Lane
+    from backwave_django.store.database.rows import Lane
     from backwave_django.store.database.session import Session
 
 _CANDIDATES: Final = """
@@ -62,7 +62,7 @@ class _Read(NamedTuple):
     own_attempts: int | None
 
 
-# What is said of the lease here is a place for what is made below.
+# The lease's columns here are placeholders for the values that are made below.
 _READ: Final = Statement(
     """
 SELECT j.id AS lease_id, j.id AS job_id, j.wire_name, j.queue, j.run + 1 AS run, j.spent, j.payload,

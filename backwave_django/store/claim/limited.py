@@ -2,8 +2,8 @@
 
 A claim first looks which keys have room, and locks nothing for that. It then takes the lock of each
 key that it needs, without waiting, and counts once more in a later statement: to count in the
-locking statement would count what was true before the lock. The locks are advisory. So no row has
-to exist for a key, and pumps never meet the transactions of those who write limits.
+locking statement would count the state before the lock. The locks are advisory. So no row has to
+exist for a key, and pumps never meet the transactions that write limits.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.limits import (
+from backwave_django.core.limits.keys import (
     UNLIMITED,
     Cap,
     Limits,
-    holding,
     keys_of,
     own_key,
     queue_of,
+    resolve_limit,
 )
-from backwave_django.core.rates import Rate, UnreadableRate, stored_rate
+from backwave_django.core.limits.rates import Rate, UnreadableRate, stored_rate
 from backwave_django.store.claim.lease import candidates, lease_rows
 from backwave_django.store.claim.survey import warn
 from backwave_django.store.database.statements import Statement
@@ -31,13 +31,13 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.jobs import LeasedJob
-    from backwave_django.store.claim.lanes import Lane
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.store.database.rows import Lane
     from backwave_django.store.database.session import Session
 
 
 class _Chosen(NamedTuple):
-    """What an operator chose for a key or a pattern."""
+    """The limit that an operator set for a key or a pattern."""
 
     key: str
     limit: int | None
@@ -91,7 +91,7 @@ ON CONFLICT (key) DO UPDATE SET full_at = excluded.full_at
 
 
 @dataclass(slots=True)
-class _Room:
+class _Capacity:
     """How many more jobs may start under one key, and how many did."""
 
     cap: Cap
@@ -100,17 +100,17 @@ class _Room:
     taken: int = 0
 
     def measure(self, running: int, full_at: datetime | None, *, now: datetime) -> None:
-        """Take in what the database says."""
+        """Compute the free capacity from the database's counts."""
         number, rate = self.cap
         bounds = [] if number is None else [max(0, number - running)]
         bounds += [] if rate is None else [rate.tokens(full_at, now=now)]
         self.full_at, self.free = full_at, min(bounds)
 
 
-Rooms = dict[str, _Room]
+Rooms = dict[str, _Capacity]
 
 
-def take_carefully(
+def take_within_limits(
     session: Session, request: ClaimRequest, lanes: Sequence[Lane], limit: int, *, now: datetime
 ) -> list[LeasedJob]:
     """Lease at most ``limit`` due jobs of ``lanes``, in their order, within all limits."""
@@ -128,9 +128,9 @@ def take_carefully(
             batch, left = left[:wanted], left[wanted:]
             held |= hold(session, rooms, batch, besides=held, now=now)
             for lane in batch:
-                most = most_of(rooms, lane, limit - len(picked))
-                if most:
-                    found = candidates(session, request, lane, most, now=now)
+                maximum = most_of(rooms, lane, limit - len(picked))
+                if maximum:
+                    found = candidates(session, request, lane, maximum, now=now)
                     fill(rooms, lane, len(found))
                     picked += found
         take_tokens(session, held, now=now)
@@ -165,11 +165,11 @@ def rooms_of(session: Session, request: ClaimRequest, lanes: Sequence[Lane]) -> 
     rows = session.executor.fetch(_CHOSEN, {"keys": keys})
     chosen = Limits({key: Cap(number, stored_rate(rate)) for key, number, rate in rows})
     declared = request.declared.limits_of(_job_types_of(session, request, lanes))
-    caps = {key: holding(key, chosen=chosen, declared=declared).cap for key in keys}
+    caps = {key: resolve_limit(key, chosen=chosen, declared=declared).cap for key in keys}
     for key, cap in caps.items():
         if isinstance(cap.rate, UnreadableRate):
             warn(f"nothing starts under {key}", f"rate {cap.rate.text!r}", cap.rate.problem)
-    return {key: _Room(cap) for key, cap in caps.items() if cap != UNLIMITED}
+    return {key: _Capacity(cap) for key, cap in caps.items() if cap != UNLIMITED}
 
 
 def _job_types_of(session: Session, request: ClaimRequest, lanes: Iterable[Lane]) -> dict[str, str]:
@@ -217,12 +217,12 @@ def hold(
     return held
 
 
-def most_of(rooms: Mapping[str, _Room], lane: Lane, wanted: int) -> int:
+def most_of(rooms: Mapping[str, _Capacity], lane: Lane, wanted: int) -> int:
     """Return how many jobs of ``lane`` may be leased, at most ``wanted``."""
     return min((wanted, *(rooms[key].free for key in _keys(lane) if key in rooms)))
 
 
-def fill(rooms: Mapping[str, _Room], lane: Lane, count: int) -> None:
+def fill(rooms: Mapping[str, _Capacity], lane: Lane, count: int) -> None:
     """Note that ``count`` jobs of ``lane`` take their slots and their tokens."""
     for key in _keys(lane):
         if key in rooms:
@@ -230,8 +230,8 @@ def fill(rooms: Mapping[str, _Room], lane: Lane, count: int) -> None:
             rooms[key].taken += count
 
 
-def take_tokens(session: Session, rooms: Mapping[str, _Room], *, now: datetime) -> None:
-    """Write down what was taken of the buckets of these keys."""
+def take_tokens(session: Session, rooms: Mapping[str, _Capacity], *, now: datetime) -> None:
+    """Store the tokens that were taken from the buckets of these keys."""
     spent = [
         {"key": key, "full_at": room.cap.rate.taken(room.full_at, room.taken, now=now)}
         for key, room in rooms.items()

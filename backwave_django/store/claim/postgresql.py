@@ -10,12 +10,12 @@ import json
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.core.jobs import LeasedJob
+from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.store.claim.lanes import LaneMemory
+from backwave_django.store.database.rows import ANY_LEASE
 from backwave_django.store.database.statements import Statement
-from backwave_django.store.report.applied import ANY_LEASE
-from backwave_django.store.report.hand_backs import LeftToOthers
-from backwave_django.store.report.postgresql import applied, report_query
+from backwave_django.store.report.postgresql import read_applied, report_query
+from backwave_django.store.report.unroutable import LeftToOthers
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,15 +23,14 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.outcomes import Outcome
-    from backwave_django.core.retries import RetryTable
-    from backwave_django.store.claim.lanes import Lane
+    from backwave_django.core.jobs.outcomes import Outcome
+    from backwave_django.core.jobs.retries import RetryTable
     from backwave_django.store.database.executor import Query
+    from backwave_django.store.database.rows import Applied, Lane
     from backwave_django.store.database.session import Session
-    from backwave_django.store.report.applied import Applied
 
 
-class Claimed(NamedTuple):
+class ClaimedRow(NamedTuple):
     """A leased job, and the clock when it was."""
 
     job: LeasedJob
@@ -103,9 +102,9 @@ SELECT lease_id, id AS job_id, wire_name, queue, run, spent, payload, payload_ve
   priority, lost, crashed, at_most_once, clock_timestamp() AS clock
 FROM claimed ORDER BY ord, due_at, id
 """
-CLAIM: Final = Statement(_PICK + _LEASE, Claimed)
-CLAIM_IN_ONE: Final = Statement(_PICK_IN_ONE + _LEASE, Claimed)
-LEASE: Final = Statement(_PICKED + _LEASE, Claimed)
+CLAIM: Final = Statement(_PICK + _LEASE, ClaimedRow)
+CLAIM_IN_ONE: Final = Statement(_PICK_IN_ONE + _LEASE, ClaimedRow)
+LEASE: Final = Statement(_PICKED + _LEASE, ClaimedRow)
 
 
 def claim_known(
@@ -127,7 +126,7 @@ def claim(
 ) -> list[LeasedJob]:
     """Lease at most ``limit`` due jobs of ``lanes``, as far as nothing limits them."""
     query = claim_query(session, request, lanes, limit, now=now)
-    return _leased(session, session.executor.fetch(*query))
+    return _read_leased_jobs(session, session.executor.fetch(*query))
 
 
 def claim_query(
@@ -178,10 +177,10 @@ def turn(
         claim_query(session, request, lanes, request.size, now=now),
     )
     session.clock_of(answers[-1].clock)
-    return applied(outcomes, answers), _leased(session, claimed)
+    return read_applied(outcomes, answers), _read_leased_jobs(session, claimed)
 
 
-def _leased(session: Session, rows: Sequence[Claimed]) -> list[LeasedJob]:
+def _read_leased_jobs(session: Session, rows: Sequence[ClaimedRow]) -> list[LeasedJob]:
     """Return the jobs of claimed rows, and remember the last of each lane: they come in order."""
     last = {(job.queue, job.priority): (job.due_at, job.job_id) for job, _clock in rows}
     session.memory(LaneMemory).claimed(last)

@@ -1,6 +1,6 @@
-"""A pump's way round the limit keys and the shares of its queues, while one claim cannot see all.
+"""A pump's rotation over limit keys and shares, when one claim cannot survey them all.
 
-Each claim looks at those after its cursors, and so on round and round. A round in which nothing
+Each claim looks at those after its cursors, and wraps around at the end. A round in which nothing
 was found is remembered until it is over: only then is it known that nothing can start, and when
 something may.
 """
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Rotation:
-    """One fruitless round. Nothing in it is needed for correctness.
+    """One round that has found no job. Nothing in it is needed for correctness.
 
     Limit keys and shares have a cursor each, and the round is over when each has been all the way.
     """
@@ -29,7 +29,7 @@ class Rotation:
     under_way: frozenset[int] = frozenset()
 
     def reset(self) -> None:
-        """Begin anew: something was found, or all was in sight."""
+        """Start again, because a job was found or everything was surveyed."""
         self.began = self.next_due = None
 
     def is_over(
@@ -40,10 +40,10 @@ class Rotation:
         reached: Sequence[str],
         next_due: datetime | None,
     ) -> bool:
-        """Take in that a claim found nothing from ``cursors`` to ``reached``; end the round there.
+        """Record an empty claim from ``cursors`` to ``reached``. Return whether the round is over.
 
-        ``reached`` is empty for those of which all are in sight. ``next_due`` is what the claim
-        saw; once the round is over, that of the rotation is of all of it.
+        ``reached`` is empty for a cursor whose keys or shares were all surveyed. ``next_due`` comes
+        from this claim. Once the round is over, the rotation's ``next_due`` covers the whole round.
         """
         began = self.began
         first = began is None or self.queues != frozenset(queues)

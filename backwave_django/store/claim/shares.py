@@ -1,7 +1,7 @@
 """Claims of jobs that have shares: each share starts one job, then the next one has its turn.
 
 The due jobs of a lane are locked a few at a time, as many as each share can be expected to start.
-What is locked and not leased is free again at the commit.
+Jobs that are locked but not leased are free again at the commit.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from backwave_django.core.limits import own_key
+from backwave_django.core.limits.keys import own_key
 from backwave_django.store.claim.lanes import Cursors
 from backwave_django.store.claim.lease import candidates, lease_rows
 from backwave_django.store.claim.limited import (
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.jobs import LeasedJob
-    from backwave_django.store.claim.lanes import Lane
+    from backwave_django.core.jobs.job import LeasedJob
     from backwave_django.store.claim.limited import Rooms
+    from backwave_django.store.database.rows import Lane
     from backwave_django.store.database.session import Session
 
 #: A forgotten turn only lets one share go first again.
@@ -39,7 +39,7 @@ _MAX_REMEMBERED: Final = 10_000
 
 @dataclass(slots=True)
 class _LastServed:
-    """Which share each pump served last, in each queue and priority and under each limit key.
+    """The share that each pump served last, in each queue and priority and under each limit key.
 
     One cursor is not enough: if other shares move it, the first share behind it would get each
     place that a limit frees.
@@ -125,7 +125,7 @@ def _in_order(share: str, lanes: list[Lane], *, now: datetime) -> list[Lane]:
 
 @dataclass(slots=True, kw_only=True)
 class _Turns:
-    """One claim's way round the shares. ``at_once`` jobs of a lane are looked up together."""
+    """One claim's rotation over the shares. ``at_once`` jobs of a lane are looked up together."""
 
     session: Session
     request: ClaimRequest

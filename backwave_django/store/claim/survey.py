@@ -1,4 +1,4 @@
-"""Where scheduled jobs are: the lanes of the served queues, with the first due time of each."""
+"""The survey of scheduled jobs: the lanes of the served queues, each with its first due time."""
 
 from __future__ import annotations
 
@@ -7,18 +7,19 @@ from functools import cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_KEYS_PER_CLAIM
-from backwave_django.core.limits import queue_key
-from backwave_django.core.windows import UnreadableWindow, stored_window
+from backwave_django.core.limits.keys import queue_key
+from backwave_django.core.limits.windows import UnreadableWindow, stored_window
 from backwave_django.logs import SafeLogger
-from backwave_django.store.claim.lanes import Cursors, Lane, Survey
+from backwave_django.store.claim.lanes import Cursors, Survey
 from backwave_django.store.claim.rotation import in_round
+from backwave_django.store.database.rows import Lane
 from backwave_django.store.database.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from datetime import datetime
 
-    from backwave_django.core.limits import Declared
+    from backwave_django.core.limits.keys import Declared
     from backwave_django.store.database.session import Session
 
 logger = SafeLogger("backwave.store")
@@ -27,7 +28,7 @@ logger = SafeLogger("backwave.store")
 class _Served(NamedTuple):
     """A queue that is not paused, with one of its unkeyed lanes if it has any.
 
-    ``limited`` says that an operator limits it or gave it a window, which is ``hours``.
+    ``limited`` means that an operator limits it or gave it a window, which is ``hours``.
     ``last_share`` is the last share of its scheduled jobs with limit keys, which those with shares
     always have: ``None`` if there are no such jobs, and empty if none has a share.
     """
@@ -115,7 +116,7 @@ FROM lane JOIN {{job}} f ON f.id = lane.id
 """
 
 
-def _keyed(bounds: str, further: str) -> Statement[_Keyed]:
+def _make_keyed_statement(bounds: str, further: str) -> Statement[_Keyed]:
     return Statement(
         _KEYED.format(bounds=bounds, further=further),
         _Keyed,
@@ -125,16 +126,18 @@ def _keyed(bounds: str, further: str) -> Statement[_Keyed]:
 
 # Two lower bounds on one column, and PostgreSQL may enter the index by the lower of them: each step
 # would walk over all jobs of the keys before. The one that was reached implies the cursor.
-KEYS_AFTER: Final = _keyed(
+KEYS_AFTER: Final = _make_keyed_statement(
     "j.share <= '' AND (j.share, j.limit_key, j.priority) > ('', %(cursor)s, 32767)",
     "j.share <= ''",
 )
-_KEYS_UP_TO: Final = _keyed(*["(j.share, j.limit_key) <= ('', %(cursor)s)"] * 2)
-_REST_OF_SHARE: Final = _keyed(
+_KEYS_UP_TO: Final = _make_keyed_statement(*["(j.share, j.limit_key) <= ('', %(cursor)s)"] * 2)
+_REST_OF_SHARE: Final = _make_keyed_statement(
     "j.share = %(cursor)s AND (j.limit_key, j.priority) > (%(key)s, 32767)", "j.share = %(cursor)s"
 )
-SHARES_AFTER: Final = _keyed("j.share > %(cursor)s", "true")
-_SHARES_UP_TO: Final = _keyed("j.share > '' AND j.share <= %(cursor)s", "j.share <= %(cursor)s")
+SHARES_AFTER: Final = _make_keyed_statement("j.share > %(cursor)s", "true")
+_SHARES_UP_TO: Final = _make_keyed_statement(
+    "j.share > '' AND j.share <= %(cursor)s", "j.share <= %(cursor)s"
+)
 
 
 def survey(
@@ -151,9 +154,11 @@ def survey(
     """
     rows = session.executor.fetch(PLAIN, {"queues": list(queues), "now": now})
     place = {queue: number for number, queue in enumerate(queues)}
-    limited = frozenset(row.name for row in rows if row.limited or _is_bound(row.name, declared))
+    limited = frozenset(
+        row.name for row in rows if row.limited or _has_declared_limit(row.name, declared)
+    )
     windows = {row.name: row.hours or declared.windows.get(row.name) for row in rows}
-    closed = _closed(windows, now=now)
+    closed = _find_closed_queues(windows, now=now)
     lanes = [
         Lane(row.name, row.priority, None, row.first_due)
         for row in rows
@@ -165,12 +170,12 @@ def survey(
     for queue, last_share in shares.items():
         if last_share is not None:
             after, up_to = _rotation(session, queue, (KEYS_AFTER, _KEYS_UP_TO), cursor=cursors.key)
-            keys_reached += _reached([lane.key or "" for lane in (*after, *up_to)])
+            keys_reached += _last_complete([lane.key or "" for lane in (*after, *up_to)])
             lanes += [*after, *up_to][:MAX_KEYS_PER_CLAIM]
         if last_share:
             after, up_to = _shares(session, queue, cursor=cursors.share)
             looked_at = [*after, *up_to][: MAX_KEYS_PER_CLAIM + 1]
-            shares_reached += _reached([f"{lane.share}\0{lane.key}" for lane in looked_at])
+            shares_reached += _last_complete([f"{lane.share}\0{lane.key}" for lane in looked_at])
             # Jobs without a share have their turn between the last share and the first.
             lanes = [*after[:MAX_KEYS_PER_CLAIM], *lanes]
             lanes += up_to[: max(0, MAX_KEYS_PER_CLAIM - len(after))]
@@ -180,7 +185,7 @@ def survey(
         return Survey(lanes, limited, clock=session.clock(), cost=timedelta(0))
     used = {row.name for row in rows if (row.last_share, row.priority) != (None, None)}
     opens_at = min((at for queue, at in closed.items() if queue in used), default=None)
-    # The last row's clock was read when all of the looking was done.
+    # The last row's clock was read when the whole survey was done.
     last = rows[-1]
     return Survey(
         lanes,
@@ -207,7 +212,7 @@ def _shares(session: Session, queue: str, *, cursor: str) -> list[list[Lane]]:
     return [after, up_to]
 
 
-def _reached(names: Sequence[str]) -> list[str]:
+def _last_complete(names: Sequence[str]) -> list[str]:
     """Return the last key or share that was looked at as a whole, if there are more of them.
 
     One that has more lanes than a claim looks at counts as looked at.
@@ -219,16 +224,16 @@ def _reached(names: Sequence[str]) -> list[str]:
 
 
 def _first(reached: Sequence[str], *, after: str) -> str:
-    """Return where the first queue stopped: what lies behind was not looked at in all of them."""
+    """Return where the first queue stopped. Later names were not surveyed in every queue."""
     return min(reached, key=lambda name: in_round(name, after=after), default="")
 
 
-def _is_bound(queue: str, declared: Declared) -> bool:
-    """Tell whether code or settings limit a queue, or give it a window."""
+def _has_declared_limit(queue: str, declared: Declared) -> bool:
+    """Return whether code or settings limit a queue, or give it a window."""
     return queue_key(queue) in declared.limits.caps or queue in declared.windows
 
 
-def _closed(windows: Mapping[str, str | None], *, now: datetime) -> dict[str, datetime]:
+def _find_closed_queues(windows: Mapping[str, str | None], *, now: datetime) -> dict[str, datetime]:
     """Return the queues that are outside their windows, with when they open."""
     known = {queue: stored_window(text) for queue, text in windows.items() if text is not None}
     for queue, window in known.items():
@@ -240,7 +245,7 @@ def _closed(windows: Mapping[str, str | None], *, now: datetime) -> dict[str, da
 
 @cache
 def warn(consequence: str, what: str, problem: str) -> None:
-    """Log, once, that a stored value cannot be read, and what stands still because of it."""
+    """Log, once, that a stored value cannot be read, and the consequence."""
     logger.error("%s: its %s cannot be read: %s", consequence, what, problem)
 
 

@@ -1,14 +1,13 @@
-"""A pump's turn: what was done is reported, and what is next is claimed, at one commit."""
+"""A pump's round trip: report outcomes and claim the next jobs at one commit."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from backwave_django.core.contract import ReportAnswer
-from backwave_django.core.errors import TurnFailed
+from backwave_django.core.contract import ReportAnswer, TurnFailed
 from backwave_django.store.claim.claim import claim, complete
-from backwave_django.store.database.faults import database_errors, is_refused_data, translated
-from backwave_django.store.edits import repairing
+from backwave_django.store.database.faults import database_errors, is_refused_data, translate_error
+from backwave_django.store.edits import repair_and_retry
 from backwave_django.store.report.failing import remember_failures
 from backwave_django.store.report.observers import is_watched
 from backwave_django.store.report.report import report, settle_applied
@@ -18,8 +17,8 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from backwave_django.core.contract import ClaimAnswer, ClaimRequest
-    from backwave_django.core.jobs import LeasedJob
-    from backwave_django.core.outcomes import Outcome
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.outcomes import Outcome
     from backwave_django.store.database.session import Session
 
 
@@ -27,21 +26,21 @@ def turn(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
 ) -> tuple[ReportAnswer, ClaimAnswer]:
     """Report, then claim; see ``Store.turn``."""
-    done = _together(session, outcomes, request, now=now)
+    done = _report_and_claim(session, outcomes, request, now=now)
     reported, jobs = done or (report(session, outcomes, now=now), None)
     try:
         if jobs is None:
             return reported, claim(session, request, now=now)
         return reported, complete(session, request, jobs, now=now)
     except database_errors() as error:
-        raise TurnFailed(reported, translated(error)) from error
+        raise TurnFailed(reported, translate_error(error)) from error
 
 
-@repairing
-def _together(
+@repair_and_retry
+def _report_and_claim(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
 ) -> tuple[ReportAnswer, list[LeasedJob]] | None:
-    """Do both at one commit; nothing when that cannot be, or a row has to be isolated first."""
+    """Do both at one commit. Return ``None`` if that is impossible, or a row must be isolated."""
     once = len({outcome.lease_id for outcome in outcomes}) == len(outcomes)
     routable = all(outcome.unroutable is None for outcome in outcomes)
     if not (outcomes and once and routable) or is_watched(session, outcomes):

@@ -1,7 +1,7 @@
 """How statements reach a database.
 
-An executor knows no verb of the contract. It runs statements, makes transactions, and turns
-values into what its database keeps and back.
+An executor does not know the contract. It runs statements, makes transactions, and converts values
+to and from its database's types.
 """
 
 from __future__ import annotations
@@ -14,9 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
     from contextlib import AbstractContextManager
 
-    from backwave_django.store.database.statements import Statement
+    from backwave_django.store.database.statements import Dialect, Statement
     from backwave_django.store.database.values import Values
-    from backwave_django.store.databases import Database
 
 R = TypeVar("R", bound=tuple[Any, ...])
 Row = tuple[Any, ...]
@@ -28,8 +27,8 @@ class Executor(Protocol):
 
     #: The alias of the database.
     using: str
-    #: What this database does in its own way.
-    database: Database
+    #: The dialect of this database.
+    database: Dialect
     #: Whether a failing statement may spoil a transaction that is not ours.
     guards_statements: bool
     #: How values are written and read.
@@ -67,10 +66,10 @@ class Executor(Protocol):
         """Like ``execute_many``, but may return false instead of waiting for another writer."""
 
     def on_commit(self, callback: Callable[[], object]) -> None:
-        """Call ``callback`` once what was written is visible to others; never if it is not."""
+        """Call ``callback`` once the writes are committed; never after a rollback."""
 
-    def last_promise(self) -> Callable[[], object] | None:
-        """Return what was last given to ``on_commit`` in this transaction, and waits still."""
+    def last_commit_callback(self) -> Callable[[], object] | None:
+        """Return the last callback that still waits for the commit of this transaction."""
 
     def close(self) -> None:
         """Close the connection for good."""
@@ -80,15 +79,15 @@ class Executor(Protocol):
 
 
 class OwnConnection(ABC):
-    """What the connections of pumps have in common: they are opened when they are first used.
+    """The base class for the connections of pumps, which open on first use.
 
-    Nobody else is on them, so a transaction is ours or there is none.
+    No other code uses them, so a transaction is ours or there is none.
     """
 
     guards_statements = False
     begin: ClassVar[str] = "BEGIN"
 
-    def __init__(self, using: str, database: Database) -> None:
+    def __init__(self, using: str, database: Dialect) -> None:
         self.using = using
         self.database = database
         self._inside = False
@@ -122,7 +121,7 @@ class OwnConnection(ABC):
         self.drop()
 
     def limit_lock_wait(self, seconds: float | None) -> None:  # noqa: B027 - most need nothing
-        """Nothing: jobs lock rows, which pumps pass over."""
+        """Do nothing, because jobs lock only rows, which pumps skip."""
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -134,7 +133,7 @@ class OwnConnection(ABC):
         self.command(self.begin)
         self._inside = True
         try:
-            self._begun()
+            self._on_begin()
             yield
             self.command("COMMIT")
         except BaseException:
@@ -152,11 +151,11 @@ class OwnConnection(ABC):
         if not self._inside:
             self._run_callbacks()
 
-    def last_promise(self) -> Callable[[], object] | None:
+    def last_commit_callback(self) -> Callable[[], object] | None:
         """Return the last callback that waits for the transaction."""
         return self._after[-1] if self._after else None
 
-    def _begun(self) -> None:  # noqa: B027 - most need nothing
+    def _on_begin(self) -> None:  # noqa: B027 - most need nothing
         """Prepare a transaction that has just begun."""
 
     @contextmanager
@@ -165,7 +164,8 @@ class OwnConnection(ABC):
         try:
             yield
         except BaseException:
-            # What the part did is undone; the transaction goes on if the caller wants it to.
+            # The savepoint's writes are undone; the transaction continues if the caller wants it
+            # to.
             with suppress(Exception):
                 self.command("ROLLBACK TO SAVEPOINT part")
             raise

@@ -1,4 +1,4 @@
-"""Which faults of a database time heals, told apart by class and SQLSTATE, never by message."""
+"""Database errors, classified as transient or not by class and SQLSTATE, never by message."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ if TYPE_CHECKING:
 _TRANSIENT_CLASSES: Final = frozenset({"08", "53"})
 _TRANSIENT_STATES: Final = frozenset(
     {
-        # A prepared statement is older than an ALTER TABLE: the next connection prepares it anew.
+        # A prepared statement is older than an ALTER TABLE: the next connection prepares it again.
         # The server supports whatever else our statements do.
         "0A000",
         "25006",  # read-only: a failover left us on a standby
         "25P03",  # idle in transaction for too long
-        "25P04",  # transaction time-out
+        "25P04",  # transaction timeout
         "40001",  # serialization failure
         "40P01",  # deadlock
         "55P03",  # lock not available in time
-        "57014",  # statement time-out
+        "57014",  # statement timeout
         "57P01",  # server stops
         "57P02",  # server crashed
         "57P03",  # server starts
-        "57P05",  # idle session time-out
+        "57P05",  # idle session timeout
     }
 )
 #: The database read the statement and refuses a value in it.
@@ -70,7 +70,7 @@ _R = TypeVar("_R")
 
 
 def database_errors() -> tuple[type[Exception], ...]:
-    """Return what Django and the drivers raise, for ``except``."""
+    """Return the exception classes that Django and the drivers raise, for ``except``."""
     return (DjangoError, sqlite3.Error, *_psycopg("Error"))
 
 
@@ -82,13 +82,13 @@ def _psycopg(*names: str) -> tuple[type[Exception], ...]:
 
 
 def sqlstate(error: BaseException) -> str | None:
-    """Return the SQLSTATE of ``error`` or of what it was raised from."""
+    """Return the SQLSTATE of ``error`` or of its cause."""
     found: object = getattr(_origin(error), "sqlstate", None)
     return found if isinstance(found, str) else None
 
 
 def is_transient(error: BaseException) -> bool:
-    """Tell whether time heals ``error``."""
+    """Return whether a retry may fix ``error``."""
     origin = _origin(error)
     if isinstance(origin, sqlite3.Error):
         code: int | None = getattr(origin, "sqlite_errorcode", None)
@@ -102,7 +102,7 @@ def is_transient(error: BaseException) -> bool:
 
 
 def is_refused_data(error: BaseException) -> bool:
-    """Tell whether the database, or its driver, refuses a value as data."""
+    """Return whether the database, or its driver, refuses a value as data."""
     origin = _origin(error)
     if isinstance(origin, UnicodeEncodeError | OverflowError | sqlite3.DataError):
         return True
@@ -113,7 +113,7 @@ def is_refused_data(error: BaseException) -> bool:
 
 
 def is_duplicate(error: BaseException) -> bool:
-    """Tell whether ``error`` says that a unique value is taken."""
+    """Return whether ``error`` means that a unique value is taken."""
     origin = _origin(error)
     if isinstance(origin, sqlite3.Error):
         return getattr(origin, "sqlite_errorcode", None) == sqlite3.SQLITE_CONSTRAINT_UNIQUE
@@ -121,11 +121,11 @@ def is_duplicate(error: BaseException) -> bool:
 
 
 def is_deadlock(error: BaseException) -> bool:
-    """Tell whether ``error`` says that two transactions waited for each other."""
+    """Return whether ``error`` means that two transactions waited for each other."""
     return sqlstate(error) == "40P01"
 
 
-def translated(error: Exception) -> StoreError:
+def translate_error(error: Exception) -> StoreError:
     """Return the store error that ``error`` means."""
     kind = StoreUnavailable if is_transient(error) else StoreBroken
     state = sqlstate(error)
@@ -141,7 +141,7 @@ def translated(error: Exception) -> StoreError:
     return kind(words)
 
 
-def guarded(method: Callable[_P, _R]) -> Callable[_P, _R]:
+def translate_errors(method: Callable[_P, _R]) -> Callable[_P, _R]:
     """Let ``method`` raise ``StoreUnavailable`` or ``StoreBroken`` for a database's exceptions."""
 
     @functools.wraps(method)
@@ -149,7 +149,7 @@ def guarded(method: Callable[_P, _R]) -> Callable[_P, _R]:
         try:
             return method(*args, **kwargs)
         except database_errors() as error:
-            raise translated(error) from error
+            raise translate_error(error) from error
 
     return call
 

@@ -24,8 +24,7 @@ if TYPE_CHECKING:
     from psycopg.abc import PQGen
 
     from backwave_django.store.database.executor import Query
-    from backwave_django.store.database.statements import Statement
-    from backwave_django.store.databases import Database
+    from backwave_django.store.database.statements import Dialect, Statement
 
 R = TypeVar("R", bound=tuple[Any, ...])
 
@@ -49,32 +48,32 @@ ENDS_WHEN_CUT: Final = {
 _RELAX: Final = (
     "SELECT set_config(s.name, s.reset_val, true) FROM pg_settings s WHERE s.name = ANY($1)"
 )
-_MOST_STATEMENTS: Final = 400
+_MAX_STATEMENTS: Final = 400
 _SHORTEST_WAIT_MS: Final = 100
 _LONGEST_WAIT_MS: Final = 2**31 - 1
 _HAS_TRANSACTION_TIMEOUT: Final = 170_000
-#: A server that is well gives a statement up before its client does, and says why.
+#: A healthy server cancels a statement before its client gives up, and reports why.
 _SERVERS_SHARE: Final = 0.8
 
 
 def connect(
-    using: str, options: Mapping[str, Any], *, patience_seconds: float = 10.0
+    using: str, options: Mapping[str, Any], *, max_wait_seconds: float = 10.0
 ) -> psycopg.Connection[Any]:
     """Open a connection that raises ``OperationalError`` when the server is silent for too long.
 
-    A server that hangs, or a host that a firewall cut off, acknowledges what is sent or says
-    nothing at all: its own timeouts do not come, and those of TCP come late or never. What was
-    sent may still be carried out. After the error, the connection can only be closed.
+    A server that hangs, or a host that a firewall cut off, acknowledges what is sent or sends
+    nothing at all: its own timeouts do not come, and those of TCP come late or never. A statement
+    that was sent may still be carried out. After the error, the connection can only be closed.
 
     Nothing is prepared on it. ``options`` override the project's ``OPTIONS``.
     """
-    is_patient = False
+    limits_waits = False
 
     def limit_waits(connection: Any) -> None:
         def wait(gen: PQGen[Any], *args: Any, **kwargs: Any) -> Any:
-            nonlocal is_patient
-            is_patient = True
-            return wait_for_ever(patient(gen, patience_seconds), *args, **kwargs)
+            nonlocal limits_waits
+            limits_waits = True
+            return wait_for_ever(with_timeout(gen, max_wait_seconds), *args, **kwargs)
 
         with suppress(AttributeError):
             wait_for_ever = connection.wait
@@ -85,7 +84,7 @@ def connect(
     connection: psycopg.Connection[Any] = connect_as_django(using, options, on_open=limit_waits)
     # psycopg changes this in wait(), so it is also the probe.
     connection.autocommit = True
-    if not is_patient:
+    if not limits_waits:
         log_fallback("psycopg's Connection.wait", "only TCP notices a server that hangs")
     return connection
 
@@ -102,10 +101,10 @@ def _prepare_statements(connection: psycopg.Connection[Any]) -> None:
         return
     prepared._prepared_idx = randbits(63)  # noqa: SLF001 - there is no other way
     connection.prepare_threshold = 0
-    connection.prepared_max = _MOST_STATEMENTS
+    connection.prepared_max = _MAX_STATEMENTS
 
 
-def patient(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
+def with_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
     """Pass ``gen`` on until the socket has been silent for too long."""
     send = gen.send
     try:
@@ -125,8 +124,8 @@ def patient(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
 class PostgresPump(OwnConnection):
     """A pump's own connection, opened as Django opens its own.
 
-    Prepared statements, binary values, and settings for the hot statements. ``pooler`` says that
-    a transaction pooler sits in between: settings are then made in each transaction anew, and
+    Prepared statements, binary values, and settings for the hot statements. ``pooler`` means that a
+    transaction pooler sits in between: settings are then made in each transaction again, and
     nothing is prepared.
     """
 
@@ -136,7 +135,7 @@ class PostgresPump(OwnConnection):
     def __init__(
         self,
         using: str,
-        database: Database,
+        database: Dialect,
         *,
         application_name: str,
         lease_duration: timedelta,
@@ -144,7 +143,7 @@ class PostgresPump(OwnConnection):
     ) -> None:
         super().__init__(using, database)
         self._application_name = application_name
-        self._patience_ms = max(int(lease_duration.total_seconds() * 1000 / 6), _SHORTEST_WAIT_MS)
+        self._max_wait_ms = max(int(lease_duration.total_seconds() * 1000 / 6), _SHORTEST_WAIT_MS)
         self._pooler = pooler
         self._connection: psycopg.Connection[Any] | None = None
         self._cursor: psycopg.Cursor[Any] | None = None
@@ -200,7 +199,7 @@ class PostgresPump(OwnConnection):
             if rows:
                 cursor.executemany(reading.numbered, rows)
             # By itself: after the flush that ends a pipeline the server forgets how long a
-            # transaction may idle, and a pump that is stopped in one would hold its locks for ever.
+            # transaction may idle, and a pump that is stopped in one would hold its locks forever.
             cursor.execute(reading.numbered, last)
 
     def drop(self) -> None:
@@ -217,7 +216,7 @@ class PostgresPump(OwnConnection):
     ) -> psycopg.Cursor[Any]:
         cursor = self._cursors.get((statement, place))
         if cursor is None:
-            if len(self._cursors) >= _MOST_STATEMENTS:
+            if len(self._cursors) >= _MAX_STATEMENTS:
                 self._cursors.clear()
             cursor = self._cursors[statement, place] = _cursor(self._open().connection)
         reading = statement.on(self.database)
@@ -226,13 +225,13 @@ class PostgresPump(OwnConnection):
             reading.numbered, [array(each) if type(each) is list else each for each in values]
         )
 
-    def _begun(self) -> None:
+    def _on_begin(self) -> None:
         if self._pooler:
             self._make_settings(self._open(), local=True)
 
     def _open(self) -> psycopg.Cursor[Any]:
         if self._cursor is None:
-            self._connection = connection = self._connected()
+            self._connection = connection = self._connect()
             cursor = _cursor(connection)
             if not self._pooler:
                 try:
@@ -243,8 +242,8 @@ class PostgresPump(OwnConnection):
             self._cursor = cursor
         return self._cursor
 
-    def _connected(self) -> psycopg.Connection[Any]:
-        seconds = max(self._patience_ms // 1000, 1)
+    def _connect(self) -> psycopg.Connection[Any]:
+        seconds = max(self._max_wait_ms // 1000, 1)
         options = {
             "application_name": self._application_name,
             "connect_timeout": max(seconds, 2),  # libpq knows no shorter one
@@ -252,27 +251,27 @@ class PostgresPump(OwnConnection):
             "keepalives_idle": seconds,
             "keepalives_interval": max(seconds // 3, 1),
             "keepalives_count": 3,
-            "tcp_user_timeout": self._patience_ms,
+            "tcp_user_timeout": self._max_wait_ms,
         }
-        connection = connect(self.using, options, patience_seconds=self._patience_ms / 1000)
+        connection = connect(self.using, options, max_wait_seconds=self._max_wait_ms / 1000)
         if not self._pooler:
             _prepare_statements(connection)
         return connection
 
     def _make_settings(self, cursor: psycopg.Cursor[Any], *, local: bool) -> None:
-        patience = f"{int(self._patience_ms * _SERVERS_SHARE)}ms"
+        max_wait = f"{int(self._max_wait_ms * _SERVERS_SHARE)}ms"
         settings = {
             **PLANNER,
             "TimeZone": "UTC",
             "default_transaction_isolation": "read committed",
-            "lock_timeout": patience,
-            "statement_timeout": patience,
-            "idle_in_transaction_session_timeout": patience,
+            "lock_timeout": max_wait,
+            "statement_timeout": max_wait,
+            "idle_in_transaction_session_timeout": max_wait,
         }
         if cursor.connection.info.server_version >= _HAS_TRANSACTION_TIMEOUT:
             # No other timeout applies between the statements of a pipeline. Without this, a pump
             # that is frozen there keeps its leases locked, and nobody can recover its jobs.
-            settings["transaction_timeout"] = f"{min(6 * self._patience_ms, _LONGEST_WAIT_MS)}ms"
+            settings["transaction_timeout"] = f"{min(6 * self._max_wait_ms, _LONGEST_WAIT_MS)}ms"
         if not local:
             settings.update(ENDS_WHEN_CUT)
         role = connections[self.using].settings_dict["OPTIONS"].get("assume_role")
@@ -303,7 +302,7 @@ def array(items: list[Any]) -> str:
 
 
 def _cursor(connection: psycopg.Connection[Any]) -> psycopg.Cursor[Any]:
-    # Numbered parameters: psycopg would parse named ones anew in each long statement.
+    # Numbered parameters: psycopg would parse named ones again in each long statement.
     cursor = psycopg.RawCursor(connection, row_factory=tuple_row)
     cursor.format = Format.BINARY
     return cursor

@@ -1,32 +1,35 @@
-"""What every verb of the store works with: one connection, and what is remembered of it."""
+"""The session that every store method works with: one connection, and its cached state."""
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from dataclasses import KW_ONLY, dataclass, field
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from backwave_django.jobs.ids import new_id
 from backwave_django.store.database.faults import database_errors, is_deadlock
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.statements import Dialect, Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from datetime import datetime
+    from collections.abc import Callable, Mapping, Sequence
+    from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.contract import StoreSettings
+    from backwave_django.core.contract import ClaimRequest, StoreSettings
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.outcomes import Outcome
     from backwave_django.store.database.executor import Executor
-    from backwave_django.store.databases import Database
+    from backwave_django.store.database.rows import Applied, Fence, Lane
 
 T = TypeVar("T")
 R = TypeVar("R", bound=tuple[Any, ...])
 
-#: Whatever is in the way may have changed each time it is looked at. Where many fight for a few
-#: keys that happens three times in a row, to somebody who asked for nothing but to enqueue.
+#: A conflict may have changed at each try. When many transactions compete for a few keys, a plain
+#: enqueue can see that three times in a row.
 _TRIES: Final = 10
 
 #: A server takes a second to notice one.
-_MOST_DEADLOCKS: Final = 3
+_MAX_DEADLOCKS: Final = 3
 
 
 class _Clock(NamedTuple):
@@ -36,9 +39,59 @@ class _Clock(NamedTuple):
 _CLOCK: Final = Statement("SELECT {clock} AS clock", _Clock)
 
 
+class Operations(Dialect, ABC):
+    """The operations that each database may implement differently, in ``store.databases``."""
+
+    @abstractmethod
+    def insert(
+        self, session: Session, rows: Sequence[Mapping[str, Any]], *, keyed: bool
+    ) -> dict[UUID, datetime]:
+        """Insert rows of jobs. Return the creation time of those whose unique keys were free."""
+
+    @abstractmethod
+    def claim(
+        self,
+        session: Session,
+        request: ClaimRequest,
+        lanes: Sequence[Lane],
+        limit: int,
+        *,
+        now: datetime,
+    ) -> list[LeasedJob]:
+        """Lease due jobs of lanes that a survey found unlimited, in their order."""
+
+    @abstractmethod
+    def claim_known(
+        self, session: Session, request: ClaimRequest, *, now: datetime
+    ) -> list[LeasedJob] | None:
+        """Lease due jobs without a survey, if their lanes are known."""
+
+    @abstractmethod
+    def lease(
+        self, session: Session, request: ClaimRequest, ids: Sequence[UUID], *, now: datetime
+    ) -> list[LeasedJob]:
+        """Lease jobs that the transaction has locked."""
+
+    @abstractmethod
+    def apply(
+        self, session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
+    ) -> tuple[list[Applied], datetime]:
+        """Apply a batch of outcomes under their fences."""
+
+    @abstractmethod
+    def lock_lease(self, session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
+        """Lock a lease and its job, to report under it next."""
+
+    @abstractmethod
+    def turn(
+        self, session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
+    ) -> tuple[list[Applied], list[LeasedJob]] | None:
+        """Apply outcomes and lease jobs at one commit, if their lanes are known."""
+
+
 @dataclass(slots=True)
 class Session:
-    """One executor, with the settings and factories that the store's verbs need.
+    """One executor, with the settings and factories that the store's methods need.
 
     ``exact`` forbids passing over a due job even for a moment. ``hints`` sends wake-up
     notifications. ``fixed_clock`` replaces the database's clock, and ``new_id`` makes lease ids
@@ -57,25 +110,26 @@ class Session:
     _memories: dict[type, Any] = field(default_factory=dict)
 
     @property
-    def database(self) -> Database:
-        """What this database does in its own way."""
-        return self.executor.database
+    def database(self) -> Operations:
+        """The operations of this database."""
+        return cast("Operations", self.executor.database)
 
     def memory(self, kind: type[T]) -> T:
-        """Return what a subject remembers between calls: one ``kind`` for each session."""
+        """Return the state that is kept between calls: one ``kind`` for each session."""
         found: T | None = self._memories.get(kind)
         if found is None:
             found = self._memories[kind] = kind()
         return found
 
-    def tried(self, act: Callable[[bool], T], *, again_on: type[Exception]) -> T:
+    def retry_atomic(self, act: Callable[[bool], T], *, again_on: type[Exception]) -> T:
         """Return what ``act`` returns in a transaction, or raise what it raises at last.
 
-        After ``again_on`` all is undone, and it is called again with what is true by then. It is
-        told whether this is the last time. So it is after a deadlock, which lets the others go on;
-        but one with what the caller's own transaction holds does not end by that.
+        After ``again_on``, the transaction is rolled back and ``act`` runs again on the current
+        data. Its argument is true on the last try. A deadlock is retried too, because the rollback
+        lets the others continue. A retry cannot end a deadlock on locks that the caller's own
+        transaction holds.
         """
-        deadlocks_left = _MOST_DEADLOCKS
+        deadlocks_left = _MAX_DEADLOCKS
         for tries_left in reversed(range(_TRIES)):
             try:
                 with self.executor.transaction():

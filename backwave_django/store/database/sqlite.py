@@ -22,8 +22,7 @@ if TYPE_CHECKING:
     from datetime import timedelta
 
     from backwave_django.store.database.executor import Query
-    from backwave_django.store.database.statements import Statement
-    from backwave_django.store.databases import Database
+    from backwave_django.store.database.statements import Dialect, Statement
 
 R = TypeVar("R", bound=tuple[Any, ...])
 
@@ -85,13 +84,14 @@ sqlite_values = cache(SqliteValues)
 class SqlitePump(OwnConnection):
     """A pump's own connection, opened as Django opens its own."""
 
-    #: The write lock is taken at once: who began by reading could not wait for it later.
+    #: The write lock is taken immediately, because a transaction that began by reading cannot wait
+    #: for it later.
     begin = "BEGIN IMMEDIATE"
 
-    def __init__(self, using: str, database: Database, *, lease_duration: timedelta) -> None:
+    def __init__(self, using: str, database: Dialect, *, lease_duration: timedelta) -> None:
         super().__init__(using, database)
-        self._patience = lease_duration.total_seconds() / 6
-        self._wait_seconds = self._patience
+        self._max_wait = lease_duration.total_seconds() / 6
+        self._wait_seconds = self._max_wait
         self._connection: sqlite3.Connection | None = None
         self.values: Values = sqlite_values(connections[using].timezone)
 
@@ -100,11 +100,11 @@ class SqlitePump(OwnConnection):
         return self._open().execute(text)
 
     def relax(self) -> None:
-        """Nothing: no setting was made."""
+        """Do nothing, because no planner setting was made."""
 
     def limit_lock_wait(self, seconds: float | None) -> None:
         """Wait no longer than this for the write lock, in steps of half a second."""
-        wait = self._patience
+        wait = self._max_wait
         if seconds is not None:
             wait = min(wait, max(math.ceil(seconds * 2), 1) / 2)
         if wait != self._wait_seconds:
@@ -171,16 +171,17 @@ class SqlitePump(OwnConnection):
 
     def _open(self) -> sqlite3.Connection:
         if self._connection is None:
-            self._connection = self._connected()
+            self._connection = self._connect()
         return self._connection
 
-    def _connected(self) -> sqlite3.Connection:
+    def _connect(self) -> sqlite3.Connection:
         commands = connections[self.using].settings_dict["OPTIONS"].get("init_command", "")
-        # Values are read by hand, and nobody waits past a sixth of the lease, whatever patience
-        # the project's own requests have. The project's commands come last, so that they hold.
+        # Values are read by hand, and no statement waits past a sixth of the lease, whatever
+        # timeout the project's own requests have. The project's commands come last, so that they
+        # take precedence.
         options = {
             "detect_types": 0,
-            "timeout": self._patience,
+            "timeout": self._max_wait,
             "init_command": f"PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {commands}",
         }
         connection: sqlite3.Connection = connect_as_django(self.using, options)

@@ -1,16 +1,16 @@
 """The names of tables, and SQL texts in which they stand as ``{job}``, ``{lease}``, ...
 
-A statement is written once. Where databases differ in a word, the text says what is meant, like
-``{skip_locked:alias}`` or ``{any:parameter}``, and ``databases.py`` has the word of each. What
-follows ``--`` is for the reader. Values are always parameters: ``%(name)s``.
+A statement is written once. Where databases differ in a word, the text has a placeholder, like
+``{skip_locked:alias}`` or ``{any:parameter}``, and ``databases.py`` has the word of each. Comments
+after ``--`` are removed. Values are always parameters: ``%(name)s``.
 """
 
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, TypeVar, overload
 
-from backwave_django.core.outcomes import BODILESS, FAILING, SPENDING, SURVIVED
+from backwave_django.core.jobs.outcomes import FAILING, NOT_STARTED, SPENDING, SURVIVED
 from backwave_django.models import (
     AttemptCount,
     Bucket,
@@ -32,12 +32,11 @@ from backwave_django.models import (
 from backwave_django.models.choices import FAILING_STATES, TERMINAL_STATES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
     from uuid import UUID
 
     from django.db import models
 
-    from backwave_django.store.databases import Database
 
 R_co = TypeVar("R_co", bound=tuple[Any, ...], covariant=True)
 
@@ -65,21 +64,46 @@ _TABLES: Final[dict[str, object]] = {
 }
 
 
-def _listed(words: Iterable[str]) -> str:
+def _sql_list(words: Iterable[str]) -> str:
     return "(" + ", ".join(f"'{word}'" for word in words) + ")"
 
 
 #: Lists that are rules of the core, so that no statement has a copy of one.
 _SETS: Final[dict[str, object]] = {
     # As the model has it: SQLite takes a partial index only if its condition stands in the text.
-    "terminal": _listed(TERMINAL_STATES),
-    "may_fail": _listed(FAILING_STATES),
-    "spending": _listed(sorted(SPENDING)),
-    "bodiless": _listed(sorted(BODILESS)),
-    "failing": _listed(sorted(FAILING)),
-    "survived": _listed(sorted(SURVIVED)),
+    "terminal": _sql_list(TERMINAL_STATES),
+    "may_fail": _sql_list(FAILING_STATES),
+    "spending": _sql_list(sorted(SPENDING)),
+    "bodiless": _sql_list(sorted(NOT_STARTED)),
+    "failing": _sql_list(sorted(FAILING)),
+    "survived": _sql_list(sorted(SURVIVED)),
 }
 _COMMENT: Final = re.compile(r"^ *--.*\n| *--.*", re.MULTILINE)
+
+
+class Dialect:
+    """The words and abilities of one database, which statements and executors need to know."""
+
+    #: As Django calls it.
+    name: ClassVar[str]
+    #: The SQL for the placeholders ``{word}`` and ``{word:argument}`` in a statement.
+    words: ClassVar[Mapping[str, object]]
+    #: Whether it knows LATERAL. Some statements have a second text without.
+    has_lateral: ClassVar[bool] = False
+    #: Whether ``{now}`` is its clock, in the form in which instants are kept.
+    has_now: ClassVar[bool] = False
+    #: Whether one transaction at a time can write.
+    has_one_writer: ClassVar[bool] = False
+    #: Takes the only write lock, because a transaction that began by reading cannot wait for it
+    #: later.
+    take_write_lock: ClassVar[Statement[Any] | None] = None
+    #: Sends a hint to other processes, on ``%(channel)s``.
+    notify: ClassVar[Statement[Any] | None] = None
+
+    #: Forbids writing in the rest of a transaction. Empty where there is no such statement.
+    read_only: ClassVar[str] = ""
+    #: Lets a transaction see what others commit meanwhile, whatever the project or the server sets.
+    read_committed: ClassVar[Statement[Any] | None] = None
 
 
 class Word:
@@ -130,8 +154,8 @@ class Statement(Generic[R_co]):
     """One SQL text for all databases.
 
     ``rows`` is the type of the rows that it answers with: a named tuple whose fields are called as
-    the columns. Without it they are plain tuples. ``without_lateral`` says the same to a database
-    that knows no LATERAL.
+    the columns. Without it they are plain tuples. ``without_lateral`` is the same statement for a
+    database that knows no LATERAL.
     """
 
     __slots__ = ("_readings", "_without_lateral", "rows", "text")
@@ -152,9 +176,9 @@ class Statement(Generic[R_co]):
         self.text = text
         self.rows = rows
         self._without_lateral = text if without_lateral is None else without_lateral
-        self._readings: dict[Database, Reading] = {}
+        self._readings: dict[Dialect, Reading] = {}
 
-    def on(self, database: Database) -> Reading:
+    def on(self, database: Dialect) -> Reading:
         """Return the text for one database."""
         found = self._readings.get(database)
         if found is None:
@@ -163,7 +187,7 @@ class Statement(Generic[R_co]):
         return found
 
 
-def read(text: str, database: Database) -> Reading:
+def read(text: str, database: Dialect) -> Reading:
     """Put the words of ``database`` into a text."""
     plain = _COMMENT.sub("", text)
     named = plain.format_map({**_TABLES, **_SETS, **database.words}).strip()

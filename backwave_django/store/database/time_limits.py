@@ -19,7 +19,7 @@ _STEPS_PER_CALL: Final = 1_000_000
 _CALLS_PER_SECOND: Final = 20
 
 
-class TookTooLong(Exception):
+class StatementTimeout(Exception):
     """The statements inside a time limit were given up."""
 
     def __init__(self, seconds: float) -> None:
@@ -30,19 +30,19 @@ class TookTooLong(Exception):
 
 @contextmanager
 def by_timeout(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[None]:
-    """Let PostgreSQL give up a statement after ``seconds``. Raises ``TookTooLong``."""
+    """Let PostgreSQL give up a statement after ``seconds``. Raises ``StatementTimeout``."""
     is_nested = not connection.get_autocommit()
     try:
         with transaction.atomic(using=connection.alias):
             before = _swap_timeout(connection, f"{int(seconds * 1000)}ms")
             yield
-            # A caller's own transaction goes on after this with the limit that it had.
+            # A caller's own transaction continues after this with the limit that it had.
             if is_nested:
                 _swap_timeout(connection, before)
     except OperationalError as error:
         if getattr(error.__cause__, "sqlstate", None) != _QUERY_CANCELED:
             raise
-        raise TookTooLong(seconds) from error
+        raise StatementTimeout(seconds) from error
 
 
 def _swap_timeout(connection: BaseDatabaseWrapper, value: str) -> str:
@@ -58,7 +58,7 @@ def _swap_timeout(connection: BaseDatabaseWrapper, value: str) -> str:
 
 @contextmanager
 def by_steps(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[None]:
-    """Give up SQLite's statements after about ``seconds`` of work. Raises ``TookTooLong``."""
+    """Give up SQLite's statements after about ``seconds`` of work. Raises ``StatementTimeout``."""
     connection.ensure_connection()
     connection.connection.set_progress_handler(_counter(seconds), _STEPS_PER_CALL)
     try:
@@ -66,7 +66,7 @@ def by_steps(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[Non
     except OperationalError as error:
         if getattr(error.__cause__, "sqlite_errorname", None) != "SQLITE_INTERRUPT":
             raise
-        raise TookTooLong(seconds) from error
+        raise StatementTimeout(seconds) from error
     finally:
         connection.connection.set_progress_handler(None, 0)
 

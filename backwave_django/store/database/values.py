@@ -18,14 +18,14 @@ if TYPE_CHECKING:
 R = TypeVar("R", bound=tuple[Any, ...])
 Converter = Callable[[Any], Any]
 
-#: What rows name and their modules import for the type checker alone.
+#: Types that rows use, but that their modules import only for the type checker.
 _NAMES: Final = {"UUID": UUID, "datetime": datetime}
 
 
 class Values:
     """PostgreSQL's, read by psycopg: it knows identifiers, instants, truth and arrays itself."""
 
-    #: What makes a Python value of a column, by the type that the row's field has.
+    #: The converter of a column, by the type of the row's field.
     converters: Mapping[type, Converter] = {}
 
     def __init__(self) -> None:
@@ -42,7 +42,7 @@ class Values:
             return found
         make = self._makers.get(statement)
         if make is None:
-            # Only now: psycopg builds what it says of the columns anew each time it is asked.
+            # Read this only now, because psycopg builds the description again on each access.
             columns = [each[0] for each in cursor.description]
             make = self._makers[statement] = row_maker(statement.rows, columns, self.converters)
         return list(map(make, found))
@@ -66,7 +66,7 @@ class DjangosValues(Values):
 def row_maker(
     rows: type[R], columns: Sequence[str], converters: Mapping[type, Converter]
 ) -> Callable[[Sequence[Any]], R]:
-    """Return what makes a row of a driver's tuple, whose columns are called as the row's fields.
+    """Return a function that builds a row from a driver's tuple. Columns are named as the fields.
 
     The first field may be a named tuple itself: its columns come first.
     """
@@ -85,10 +85,10 @@ def row_maker(
         for place, kind in enumerate(kinds.values())
         if (convert := _converter(kind, converters)) is not None
     ]
-    return _converting(make, found) if found else make
+    return _add_conversions(make, found) if found else make
 
 
-def _converting(
+def _add_conversions(
     make: Callable[[Sequence[Any]], R], found: Sequence[tuple[int, Converter]]
 ) -> Callable[[Sequence[Any]], R]:
     def converted(row: Sequence[Any]) -> R:
@@ -113,12 +113,13 @@ def _kinds(rows: type[Any]) -> dict[str, Any]:
 
 
 def _converter(kind: Any, converters: Mapping[type, Converter]) -> Converter | None:
-    """Return what makes a value of type ``kind``, which may be ``... | None``, of a column."""
+    """Return the converter from a column to type ``kind``, which may be ``... | None``."""
     if NoneType in get_args(kind):
         (kind,) = [each for each in get_args(kind) if each is not NoneType]
     if isinstance(kind, type) and issubclass(kind, Enum):
         members = {member.value: member for member in kind}
-        # Anything may stand in a row. What this release does not know reads as the first member.
+        # A row may contain anything. A value that this release does not know reads as the first
+        # member.
         return partial(_known, members, next(iter(kind)))
     return converters.get(kind)
 

@@ -1,13 +1,18 @@
-"""Enqueueing jobs with unique keys and parents: keys first, then edges and births."""
+"""Enqueueing jobs with unique keys and parents: keys first, then edges and initial states."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.core.dependencies import Birth, birth, is_over, parents_first
 from backwave_django.core.errors import StoreUnavailable, UnknownParent
-from backwave_django.core.jobs import EdgeMode, Enqueued
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.dependencies import (
+    InitialState,
+    initial_state_of,
+    is_over,
+    parents_first,
+)
+from backwave_django.core.jobs.job import EdgeMode, Enqueued
+from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.enqueue.unique_keys import HoldersChanged, Keys, resolve_keys
 from backwave_django.store.report.dependents import cancel_rows, queue_parents
@@ -17,7 +22,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs import NewJob
+    from backwave_django.core.jobs.job import NewJob
     from backwave_django.store.database.session import Session
 
 Edges = dict["UUID", EdgeMode]
@@ -38,7 +43,7 @@ VALUES (%(parent)s, %(child)s, %(mode)s, %(settled)s)
 _SETTLED: Final = Statement(
     "UPDATE {dependency} SET settled = {true} WHERE parent_id = %(parent)s AND child_id = %(child)s"
 )
-_BORN: Final = Statement(
+_SET_INITIAL_STATE: Final = Statement(
     """
 UPDATE {job} SET state = CASE WHEN state = 'cancelled' THEN state ELSE %(state)s END,
   pending_parents = %(pending)s WHERE id = %(job)s
@@ -49,7 +54,7 @@ UPDATE {job} SET state = CASE WHEN state = 'cancelled' THEN state ELSE %(state)s
 def enqueue_related(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     """Insert jobs of which some have a key or a parent; see ``Store.enqueue``."""
     try:
-        return session.tried(
+        return session.retry_atomic(
             lambda last_try: _enqueue(session, jobs, last_try=last_try), again_on=HoldersChanged
         )
     except HoldersChanged as changed:
@@ -118,14 +123,16 @@ def _link(
     # Looked at after the edges are written: a parent that ends from here on is found again by
     # way of the settle queue, because its report cannot see these edges.
     outside = {parent for found in edges.values() for parent in found} - edges.keys()
-    # What has been purged since we first saw it is what it was then.
+    # A job that was purged since the first read keeps the state that it had then.
     states = keys.states | read_states(session, outside | set(keys.holders.values()))
-    births: dict[UUID, Birth] = {}
+    initial_states: dict[UUID, InitialState] = {}
     for job_id in order:
-        births[job_id] = birth((mode, states.get(parent)) for parent, mode in edges[job_id].items())
+        initial_states[job_id] = initial_state_of(
+            (mode, states.get(parent)) for parent, mode in edges[job_id].items()
+        )
         superseded = job_id in keys.superseded
-        states[job_id] = JobState.CANCELLED if superseded else births[job_id].state
-    _write_births(session, edges, births, states, keys, clock=clock)
+        states[job_id] = JobState.CANCELLED if superseded else initial_states[job_id].state
+    _write_initial_states(session, edges, initial_states, states, keys, clock=clock)
     live = {
         parent for found in edges.values() for parent in found if not is_over(states.get(parent))
     }
@@ -133,10 +140,10 @@ def _link(
     return states
 
 
-def _write_births(
+def _write_initial_states(
     session: Session,
     edges: Mapping[UUID, Edges],
-    births: Mapping[UUID, Birth],
+    initial_states: Mapping[UUID, InitialState],
     states: Mapping[UUID, JobState],
     keys: Keys,
     *,
@@ -151,20 +158,20 @@ def _write_births(
     session.executor.execute_many(_SETTLED, settled)
     doomed = [
         job_id
-        for job_id, born in births.items()
-        if born.state is JobState.CANCELLED and job_id not in keys.superseded
+        for job_id, initial in initial_states.items()
+        if initial.state is JobState.CANCELLED and job_id not in keys.superseded
     ]
     changed: list[dict[str, Any]] = [
         {
             "job": job_id,
-            # A job without a parent began as scheduled; one to be cancelled is so below.
-            "state": JobState.AWAITING.value if job_id in doomed else born.state.value,
-            "pending": born.pending,
+            # A job without a parent began as scheduled; one to be cancelled is cancelled below.
+            "state": JobState.AWAITING.value if job_id in doomed else initial.state.value,
+            "pending": initial.pending,
         }
-        for job_id, born in births.items()
+        for job_id, initial in initial_states.items()
         if edges[job_id]
     ]
-    session.executor.execute_many(_BORN, changed)
+    session.executor.execute_many(_SET_INITIAL_STATE, changed)
     cancel_rows(session, doomed, cause=Cause.PARENT, now=clock)
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from backwave_django.core.jobs import Enqueued
-from backwave_django.core.states import JobState
+from backwave_django.core.jobs.job import Enqueued
+from backwave_django.core.jobs.states import JobState
 from backwave_django.store.enqueue.dependencies import enqueue_related
 from backwave_django.store.hints import announce
 from backwave_django.store.insert import insert_plain
@@ -13,7 +13,7 @@ from backwave_django.store.insert import insert_plain
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from backwave_django.core.jobs import NewJob
+    from backwave_django.core.jobs.job import NewJob
     from backwave_django.store.database.session import Session
 
 
@@ -28,7 +28,7 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
             Enqueued(job.id, created=True, state=JobState.SCHEDULED, created_at=instant)
             for job, instant in zip(jobs, insert_plain(session, jobs), strict=True)
         )
-    # A job that is due later wakes nobody; a minted one is due.
+    # A job that is due later wakes no pump. The job of a schedule is always due.
     announce(
         session,
         [

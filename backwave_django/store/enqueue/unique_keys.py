@@ -1,14 +1,14 @@
-"""Unique keys at enqueue: who holds a key, who gets it, and who makes session.
+"""Unique keys at enqueue: which job holds a key, which gets it, and which is replaced.
 
-A key is fought for by inserting: ``unique_live`` is unique, an insert that meets a live holder
-does nothing, and one that meets another transaction's waits for that. What the holders were is
-read before; when an insert did nothing, all is undone and read again.
+A key is acquired by inserting: ``unique_live`` is unique, an insert that meets a live holder does
+nothing, and one that meets another transaction's waits for that. The holders are read first; when
+an insert did nothing, all is undone and read again.
 
-Rows of holders are locked first, by id, then keys are taken in their order, here and wherever
-else keys are taken, so that nobody waits in a circle. So a second try may keep nothing of the
-first. One circle is left: holders that make session give up their keys all at once, before the new
-ones are inserted, and who looked before those holders came may wait for the one and hold the
-other. The server ends it, and the enqueue is tried again.
+Rows of holders are locked first, by id, then keys are taken in their order, here and wherever else
+keys are taken, so that transactions do not deadlock. So a second try may keep nothing of the first.
+One deadlock remains: holders that are replaced give up their keys all at once, before the new ones
+are inserted, and a transaction that read before those holders existed may wait for one key while it
+holds another. The server ends it, and the enqueue is tried again.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.jobs import IfDuplicate
-from backwave_django.core.states import Cause, JobState
-from backwave_django.core.workflows import FAILURES
+from backwave_django.core.jobs.job import IfDuplicate
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.jobs.workflows import FAILURES
 from backwave_django.store.database.statements import Id, Statement
 from backwave_django.store.insert import insert_related
 from backwave_django.store.report.dependents import append_cancelled, cancel_rows
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs import NewJob
+    from backwave_django.core.jobs.job import NewJob
     from backwave_django.store.database.session import Session
 
 
@@ -91,7 +91,7 @@ _REMOVE: Final = Statement("DELETE FROM {job} WHERE id {any:jobs}")
 
 
 class HoldersChanged(Exception):
-    """Somebody else changed who holds these keys meanwhile: undo it all, and try again."""
+    """Another transaction changed the holders of these keys: roll back, and try again."""
 
     def __init__(self, keys: Iterable[str]) -> None:
         super().__init__(", ".join(sorted(keys)))
@@ -99,11 +99,11 @@ class HoldersChanged(Exception):
 
 @dataclass(slots=True)
 class Keys:
-    """What unique keys make of a batch.
+    """The effect of unique keys on a batch.
 
     ``holders`` maps a new job to the job that answers in its place; ``superseded`` are new jobs
-    that a later one of the same batch replaced. ``states`` are what holders were when they were
-    looked at: one that has ended may be purged at any moment.
+    that a later one of the same batch replaced. ``states`` are the holders' states when they were
+    read: one that has ended may be purged at any moment.
     """
 
     holders: dict[UUID, UUID] = field(default_factory=dict)
@@ -123,7 +123,7 @@ class _Plan:
     inserted: list[NewJob] = field(default_factory=list)
 
     def decide(self, job: NewJob) -> None:
-        """Find out who answers for ``job``, or let it be inserted."""
+        """Find the holder that answers for ``job``, or plan to insert it."""
         key = job.unique_key
         assert key is not None
         holder = self._holder(job, key)
@@ -155,7 +155,7 @@ class _Plan:
 def resolve_keys(
     session: Session, jobs: Sequence[NewJob], *, clock: datetime, last_try: bool
 ) -> Keys:
-    """Insert all jobs that get their key, or have none, and say who answers for the others.
+    """Insert the jobs that get their key or have none, and return the holders for the others.
 
     Raises ``HoldersChanged``. On the last try a live holder that came just now answers, also to
     a job that would replace it: as if that job had come first, and had been replaced by it.
@@ -201,7 +201,7 @@ def _insert(session: Session, plan: _Plan, keys: Keys, *, clock: datetime, last_
 
 
 def _live(session: Session, jobs: Sequence[NewJob], keys: Keys) -> dict[str, tuple[UUID, bool]]:
-    """Per key its live holder, and whether that one never started and nobody waits for it."""
+    """Return each key's unfinished holder, and whether it never started and has no dependents."""
     found: dict[str, tuple[UUID, bool]] = {}
     for holder in session.executor.fetch(_LIVE, {"keys": _names(jobs)}):
         keys.states[holder.id] = holder.state
@@ -293,9 +293,9 @@ def _yield_to_terminal(session: Session, plan: _Plan, won: set[UUID], keys: Keys
         if holder is not None:
             plan.answer_with(holder, instead_of=job.id)
             late.append(job.id)
-    _take_back(session, late)
+    _delete_inserted(session, late)
 
 
-def _take_back(session: Session, ids: Sequence[UUID]) -> None:
+def _delete_inserted(session: Session, ids: Sequence[UUID]) -> None:
     if ids:
         session.executor.execute(_REMOVE, {"jobs": list(ids)})

@@ -1,1 +1,1 @@
-"""What operators do: each action is a compare-and-set transition with an audit row."""
+"""Operator actions: each is a compare-and-set transition with an audit row."""

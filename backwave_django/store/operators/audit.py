@@ -6,7 +6,7 @@ import json
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
-from backwave_django.core.contract import ActionResult
+from backwave_django.core.actions import ActionResult
 from backwave_django.models import OperatorAction
 from backwave_django.store.database.statements import Statement
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from datetime import datetime
 
-    from backwave_django.core.contract import Actor
+    from backwave_django.core.actions import Actor
     from backwave_django.store.database.session import Session
 
 _WRITE: Final = Statement(
@@ -29,7 +29,7 @@ VALUES (%(at)s, %(actor_name)s, %(actor_id)s, %(source)s, %(action)s, %(target_k
 
 @dataclass(slots=True)
 class Audit:
-    """Collects what an operator did, and writes it at once."""
+    """Collects an operator's actions, and writes them together."""
 
     session: Session
     actor: Actor

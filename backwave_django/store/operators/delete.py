@@ -1,22 +1,27 @@
-"""Deleting ended jobs because somebody asks for it, with everything that belongs to them."""
+"""The operator action that deletes ended jobs, with everything that belongs to them."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from backwave_django.core.contract import ActionAnswer, ActionResult
-from backwave_django.core.states import TERMINAL
+from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.jobs.states import TERMINAL
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.operators.audit import Audit
-from backwave_django.store.operators.jobs import answers_to, gone, lock_jobs, refused
-from backwave_django.store.upkeep.purge import UNNEEDED, Ended, delete_jobs
+from backwave_django.store.operators.jobs import (
+    answer_not_found,
+    answer_refused,
+    answers_to,
+    lock_jobs,
+)
+from backwave_django.store.upkeep.purge import UNNEEDED, EndedJob, delete_jobs
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.contract import Actor
+    from backwave_django.core.actions import Actor
     from backwave_django.store.database.session import Session
     from backwave_django.store.operators.jobs import Locked
 
@@ -24,7 +29,7 @@ _NEEDED: Final = "others that have not ended depend on it, or belong to its work
 _UNNEEDED: Final = Statement(
     "SELECT j.id, j.workflow FROM {job} j WHERE j.id {any:jobs} AND j.state IN {terminal} AND "  # noqa: S608 - constants
     + UNNEEDED,
-    Ended,
+    EndedJob,
 )
 
 
@@ -53,10 +58,10 @@ def delete(
 
 def _answer(job_id: UUID, job: Locked | None, *, unneeded: bool) -> ActionAnswer:
     if job is None:
-        return gone(job_id)
+        return answer_not_found(job_id)
     if unneeded:
         return ActionAnswer(job_id=job_id, result=ActionResult.DONE, state=None)
     result, detail = ActionResult.REFUSED, _NEEDED
     if job.state not in TERMINAL:
-        result, detail = refused(job.state, "deleted")
+        result, detail = answer_refused(job.state, "deleted")
     return ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)

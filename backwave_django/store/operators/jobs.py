@@ -1,14 +1,14 @@
 """Operator actions on jobs: compare-and-set, in one transaction with their audit.
 
-Unlike a pump, a person waits: rows are locked, not skipped.
+Unlike a pump, an operator action waits: rows are locked, not skipped.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.contract import ActionAnswer, ActionResult
-from backwave_django.core.states import CANCELLABLE, Cause, JobState
+from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.jobs.states import CANCELLABLE, Cause, JobState
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.hints import announce, announce_cancel
 from backwave_django.store.operators.audit import Audit
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.contract import Actor
+    from backwave_django.core.actions import Actor
     from backwave_django.store.database.session import Session
 
 
@@ -36,7 +36,7 @@ _MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(due)s WHERE id = %(job
 
 
 class _ClaimedMeanwhile(Exception):
-    """A job has a lease now that had none when leases were looked for, and it is not to be had."""
+    """A job was claimed after its lease was looked for, and the new lease is locked."""
 
 
 class Locked(NamedTuple):
@@ -62,15 +62,15 @@ WHERE j.id {any:jobs} ORDER BY j.id {lock:j}
 
 
 def lock_jobs(session: Session, ids: Iterable[UUID]) -> dict[UUID, Locked]:
-    """Lock jobs in the order of their ids, waiting for whoever holds them."""
+    """Lock jobs in the order of their ids, waiting for other transactions."""
     wanted = sorted(set(ids))
     if not wanted:
         return {}
     return {job.id: job for job in session.executor.fetch(_JOBS, {"jobs": wanted})}
 
 
-def refused(state: JobState, what: str) -> tuple[ActionResult, str]:
-    """Say that an action does not apply to a state."""
+def answer_refused(state: JobState, what: str) -> tuple[ActionResult, str]:
+    """Return the refusal for an action that does not apply to a state."""
     return ActionResult.REFUSED, f"a job that is {state} cannot be {what}"
 
 
@@ -81,8 +81,8 @@ def answers_to(
     return tuple(answers[job_id] for job_id in job_ids)
 
 
-def gone(job_id: UUID) -> ActionAnswer:
-    """Say that a job is not in the database."""
+def answer_not_found(job_id: UUID) -> ActionAnswer:
+    """Return the answer for a job that is not in the database."""
     return ActionAnswer(job_id=job_id, result=ActionResult.GONE, state=None)
 
 
@@ -97,8 +97,8 @@ def cancel(
         audit = Audit(session, actor, now)
         answers = {}
         for job_id in dict.fromkeys(job_ids):
-            answers[job_id] = answer = _cancelled(job_id, before.get(job_id), asked)
-            view = _was(job_id, before, asked)
+            answers[job_id] = answer = _answer_cancel(job_id, before.get(job_id), asked)
+            view = _state_before(job_id, before, asked)
             after = {"state": str(answer.state)} if answer.state else {}
             audit.note("cancel", ("job", str(job_id)), view, after, answer.result)
         audit.write()
@@ -112,9 +112,9 @@ def cancel_each(
 ) -> tuple[dict[UUID, Locked], set[UUID]]:
     """Try the lease first, then the job; return jobs as they were, and those asked to stop."""
     ids = list(job_ids)
-    # Undone when a job was claimed meanwhile and somebody has its lease: to wait for that while we
-    # hold jobs is to wait in a circle with whoever locks leases first, as all do.
-    return session.tried(
+    # This is rolled back when a job was claimed meanwhile and its lease is locked. Waiting for that
+    # lease while we hold jobs would deadlock, because all other transactions lock leases first.
+    return session.retry_atomic(
         lambda last_try: _cancel_each(session, ids, now=now, last_try=last_try),
         again_on=_ClaimedMeanwhile,
     )
@@ -141,7 +141,7 @@ def _ask(session: Session, job_ids: Sequence[UUID], leases: Statement[_Lease]) -
     return {lease.job_id for lease in found}
 
 
-def _cancelled(job_id: UUID, job: Locked | None, asked: set[UUID]) -> ActionAnswer:
+def _answer_cancel(job_id: UUID, job: Locked | None, asked: set[UUID]) -> ActionAnswer:
     if job_id in asked:
         return ActionAnswer(
             job_id=job_id,
@@ -150,14 +150,16 @@ def _cancelled(job_id: UUID, job: Locked | None, asked: set[UUID]) -> ActionAnsw
             detail="it runs; its body was asked to stop",
         )
     if job is None:
-        return gone(job_id)
+        return answer_not_found(job_id)
     if job.state in CANCELLABLE:
         return ActionAnswer(job_id=job_id, result=ActionResult.DONE, state=JobState.CANCELLED)
-    result, detail = refused(job.state, "cancelled")
+    result, detail = answer_refused(job.state, "cancelled")
     return ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
 
 
-def _was(job_id: UUID, before: Mapping[UUID, Locked], asked: set[UUID]) -> dict[str, object]:
+def _state_before(
+    job_id: UUID, before: Mapping[UUID, Locked], asked: set[UUID]
+) -> dict[str, object]:
     if job_id in asked:
         return {"state": str(JobState.LEASED)}
     job = before.get(job_id)
@@ -173,7 +175,7 @@ def run_now(
         audit = Audit(session, actor, now)
         answers, due = {}, []
         for job_id in dict.fromkeys(job_ids):
-            answers[job_id] = answer = _made_due(job_id, found.get(job_id))
+            answers[job_id] = answer = _answer_run_now(job_id, found.get(job_id))
             job = found.get(job_id)
             at = min(job.due_at, now) if job is not None else now
             if answer.result is ActionResult.DONE:
@@ -189,12 +191,12 @@ def run_now(
     return answers_to(job_ids, answers)
 
 
-def _made_due(job_id: UUID, job: Locked | None) -> ActionAnswer:
+def _answer_run_now(job_id: UUID, job: Locked | None) -> ActionAnswer:
     if job is None:
-        return gone(job_id)
+        return answer_not_found(job_id)
     if job.state is JobState.SCHEDULED:
         return ActionAnswer(job_id=job_id, result=ActionResult.DONE, state=job.state)
-    result, detail = refused(job.state, "made due")
+    result, detail = answer_refused(job.state, "made due")
     return ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
 
 

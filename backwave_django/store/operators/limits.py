@@ -1,19 +1,19 @@
-"""What operators choose: limits by key, and windows of queues."""
+"""Operator actions on limits by key, and on windows of queues."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Unpack
 
-from backwave_django.core.limits import (
+from backwave_django.core.limits.keys import (
     UNLIMITED,
     Cap,
     cap_view,
-    checked_number,
     queue_of,
     source_of,
+    validate_number,
 )
-from backwave_django.core.rates import stored_rate
-from backwave_django.core.windows import Window
+from backwave_django.core.limits.rates import stored_rate
+from backwave_django.core.limits.windows import Window
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.queues import ADD_QUEUE
@@ -21,8 +21,8 @@ from backwave_django.store.operators.queues import ADD_QUEUE
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from backwave_django.core.contract import Actor
-    from backwave_django.core.limits import CapChange
+    from backwave_django.core.actions import Actor
+    from backwave_django.core.limits.keys import CapChange
     from backwave_django.store.database.session import Session
 
 # A row that two operators make at once is there for both, so neither loses what the other chose.
@@ -49,7 +49,7 @@ def set_limit(
     session: Session, key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]
 ) -> None:
     """Limit a queue, a limit key or a pattern; see ``Store.set_limit``."""
-    checked_number(change.get("number"))
+    validate_number(change.get("number"))
     row = {"key": key, "source": source_of(key)}
     with session.executor.transaction():
         session.executor.execute(_ADD, row)

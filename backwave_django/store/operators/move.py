@@ -1,22 +1,27 @@
-"""Giving waiting jobs another queue or priority because somebody asks for it."""
+"""The operator action that gives waiting jobs another queue or priority."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from backwave_django.core.contract import ActionAnswer, ActionResult
-from backwave_django.core.states import CANCELLABLE, JobState
+from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.jobs.states import CANCELLABLE, JobState
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.hints import announce
 from backwave_django.store.operators.audit import Audit
-from backwave_django.store.operators.jobs import answers_to, gone, lock_jobs, refused
+from backwave_django.store.operators.jobs import (
+    answer_not_found,
+    answer_refused,
+    answers_to,
+    lock_jobs,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.contract import Actor
+    from backwave_django.core.actions import Actor
     from backwave_django.store.database.session import Session
     from backwave_django.store.operators.jobs import Locked
 
@@ -60,10 +65,10 @@ def move(
 
 def _answer(job_id: UUID, job: Locked | None) -> ActionAnswer:
     if job is None:
-        return gone(job_id)
+        return answer_not_found(job_id)
     if job.state in CANCELLABLE:
         return ActionAnswer(job_id=job_id, result=ActionResult.DONE, state=job.state)
-    result, detail = refused(job.state, "moved")
+    result, detail = answer_refused(job.state, "moved")
     return ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
 
 

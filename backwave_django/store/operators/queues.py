@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.contract import ActionResult
+from backwave_django.core.actions import ActionResult
 from backwave_django.core.durations import stored_duration
-from backwave_django.core.leases import is_running
+from backwave_django.core.jobs.leases import is_running
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.operators.audit import Audit
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.contract import Actor
+    from backwave_django.core.actions import Actor
     from backwave_django.store.database.session import Session
 
 ADD_QUEUE: Final = Statement(

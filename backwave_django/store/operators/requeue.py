@@ -1,27 +1,38 @@
-"""Requeue: terminal jobs other than successes come back, with what their ends cancelled."""
+"""Requeueing of terminal jobs other than successes, with the dependents that they cancelled."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from backwave_django.core.contract import ActionAnswer, ActionResult
-from backwave_django.core.dependencies import birth, is_dead, is_over, parents_first, released_due
-from backwave_django.core.states import REQUEUEABLE, JobState
-from backwave_django.core.workflows import TRIAL_TYPE, Edge, requeued_parent
+from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.jobs.dependencies import (
+    due_after_release,
+    initial_state_of,
+    is_dead,
+    is_over,
+    parents_first,
+)
+from backwave_django.core.jobs.states import REQUEUEABLE, JobState
+from backwave_django.core.jobs.workflows import TRIAL_TYPE, Edge, requeued_parent
 from backwave_django.store.database.faults import is_duplicate
 from backwave_django.store.database.statements import Id, Statement
 from backwave_django.store.enqueue.dependencies import read_states
 from backwave_django.store.hints import announce
 from backwave_django.store.operators.audit import Audit
-from backwave_django.store.operators.jobs import answers_to, gone, lock_jobs, refused
+from backwave_django.store.operators.jobs import (
+    answer_not_found,
+    answer_refused,
+    answers_to,
+    lock_jobs,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.contract import Actor
+    from backwave_django.core.actions import Actor
     from backwave_django.store.database.session import Session
     from backwave_django.store.operators.jobs import Locked
 
@@ -51,7 +62,7 @@ CANCELLED_BELOW: Final = Statement(
     without_lateral=_BELOW.replace("EDGES", "{dependency} d ON d.parent_id = b.id"),
 )
 _HOLDER: Final = Statement("SELECT id FROM {job} WHERE unique_live = %(key)s", Id)
-_BRING_BACK: Final = Statement(
+_REQUEUE: Final = Statement(
     """
 UPDATE {job} SET state = %(state)s, spent = 0, lost = 0, crashed = 0, due_at = %(due)s,
   deadline = NULL, cause = NULL, terminal_at = NULL, unroutable_since = NULL, output = NULL,
@@ -70,10 +81,10 @@ _FORGET: Final = Statement("DELETE FROM {checkpoint} WHERE job_id {any:jobs}")
 
 
 @dataclass(slots=True)
-class Comeback:
+class Requeuer:
     """The jobs concerned, their parents, and what state each is in by now.
 
-    What comes back is in the database once ``write`` has been called.
+    Requeued jobs are in the database once ``write`` has been called.
     """
 
     session: Session
@@ -81,21 +92,21 @@ class Comeback:
     jobs: dict[UUID, Locked]
     edges: dict[UUID, list[Edge]]
     states: dict[UUID, JobState]
-    #: What nobody can refuse: it is written in one go.
+    #: Writes that cannot conflict. They are sent in one batch.
     _jobs_left: list[dict[str, Any]] = field(default_factory=list)
     _edges_left: list[dict[str, Any]] = field(default_factory=list)
 
     def requeue(self, job_id: UUID, *, keeps_due: bool) -> tuple[ActionResult, str]:
-        """Bring one job back, or say why not."""
+        """Requeue one job, or return why that is not possible."""
         job = self.jobs[job_id]
         if self.states[job_id] not in REQUEUEABLE:
-            return refused(self.states[job_id], "requeued")
+            return answer_refused(self.states[job_id], "requeued")
         edges = self.edges.get(job_id, [])
         failed = [e.parent for e in edges if is_dead(e.mode, self.states.get(e.parent))]
         if failed:
             names = ", ".join(sorted(map(str, failed)))
             return ActionResult.REFUSED, f"requeue its parent first: {names}"
-        holder = self.bring_back(job, keeps_due=keeps_due)
+        holder = self.reschedule(job, keeps_due=keeps_due)
         if holder is not None:
             return ActionResult.CONFLICT, f"job {holder} holds its unique key"
         return ActionResult.DONE, ""
@@ -107,21 +118,21 @@ class Comeback:
         rows = self.session.executor.fetch(_HOLDER, {"key": job.unique_key})
         return rows[0].id if rows else None
 
-    def bring_back(self, job: Locked, *, keeps_due: bool) -> UUID | str | None:
+    def reschedule(self, job: Locked, *, keeps_due: bool) -> UUID | str | None:
         """Make the job wait again, or return the job that holds its unique key."""
         if holder := self.holder(job):
             return holder
         edges = self.edges.get(job.id, [])
-        born = birth((edge.mode, self.states.get(edge.parent)) for edge in edges)
+        initial = initial_state_of((edge.mode, self.states.get(edge.parent)) for edge in edges)
         executor = self.session.executor
-        due = released_due(job.due_at, now=self.now) if keeps_due else self.now
-        row = {"job": job.id, "state": born.state.value, "pending": born.pending, "due": due}
+        due = due_after_release(job.due_at, now=self.now) if keeps_due else self.now
+        row = {"job": job.id, "state": initial.state.value, "pending": initial.pending, "due": due}
         if job.unique_key is None:
             self._jobs_left.append(row)
         else:
             try:
                 with executor.transaction():
-                    executor.execute(_BRING_BACK, row)
+                    executor.execute(_REQUEUE, row)
             except Exception as error:
                 if not is_duplicate(error):
                     raise
@@ -130,12 +141,12 @@ class Comeback:
             {"parent": e.parent, "child": job.id, "over": is_over(self.states.get(e.parent))}
             for e in edges
         ]
-        self.states[job.id] = born.state
+        self.states[job.id] = initial.state
         return None
 
     def write(self) -> None:
-        """Write what is left to write."""
-        self.session.executor.execute_many(_BRING_BACK, self._jobs_left)
+        """Send the remaining writes."""
+        self.session.executor.execute_many(_REQUEUE, self._jobs_left)
         self.session.executor.execute_many(_REOPEN, self._edges_left)
         self._jobs_left, self._edges_left = [], []
 
@@ -148,15 +159,15 @@ def requeue(
     actor: Actor,
     now: datetime,
 ) -> tuple[ActionAnswer, ...]:
-    """Bring terminal jobs back; see ``Store.requeue``."""
+    """Requeue terminal jobs; see ``Store.requeue``."""
     with session.executor.transaction():
         ids, edges, jobs = _lock_with_dependents(session, job_ids)
-        comeback = Comeback(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
+        requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
         audit = Audit(session, actor, now)
         more = {"from_beginning": True} if from_beginning else {}
         order = _parents_first(in_key_order(ids, jobs), edges)
-        answers = _requeue_each(comeback, order, named=set(job_ids), audit=audit, more=more)
-        comeback.write()
+        answers = _requeue_each(requeuer, order, named=set(job_ids), audit=audit, more=more)
+        requeuer.write()
         if from_beginning:
             back = [job_id for job_id, a in answers.items() if a.result is ActionResult.DONE]
             session.executor.execute(_FORGET, {"jobs": back})
@@ -167,7 +178,7 @@ def requeue(
 
 
 def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
-    """Return how many other jobs a requeue of these would take along now. Locks nothing."""
+    """Return how many other jobs a requeue of these would include now. Locks nothing."""
     named, ids = set(job_ids), _with_dependents(session, job_ids)
     if len(ids) == len(named):
         return 0
@@ -209,7 +220,7 @@ def _lock_with_dependents(
     ids = _with_dependents(session, job_ids)
     while True:
         edges = edges_into(session, ids)
-        # Parents too: one that ends while we look would leave the job waiting for nobody.
+        # Parents too: one that ends while we look would leave the job waiting forever.
         jobs = lock_jobs(session, _with_parents(ids, edges))
         # A job that failed while we waited for its lock has cancelled more dependents.
         before, ids = ids, _with_dependents(session, job_ids)
@@ -218,7 +229,7 @@ def _lock_with_dependents(
 
 
 def _requeue_each(
-    comeback: Comeback,
+    requeuer: Requeuer,
     order: Sequence[UUID],
     *,
     named: set[UUID],
@@ -228,16 +239,16 @@ def _requeue_each(
     """Return the answer for each named job, which contains those for its dependents."""
     answers: dict[UUID, ActionAnswer] = {}
     dependents: dict[UUID, list[ActionAnswer]] = {job_id: [] for job_id in named}
-    # For each job that is back: the named job that it came with.
+    # Maps each requeued job to the named job that caused its requeue.
     roots: dict[UUID, UUID] = {}
     for job_id in order:
-        edges = comeback.edges.get(job_id, [])
+        edges = requeuer.edges.get(job_id, [])
         if job_id in named:
             root = job_id
-            answer = answers[job_id] = _one(comeback, job_id, audit, more)
-        elif parent := requeued_parent(edges, comeback.states, requeued=roots):
+            answer = answers[job_id] = _requeue_one(requeuer, job_id, audit, more)
+        elif parent := requeued_parent(edges, requeuer.states, requeued=roots):
             root = roots[parent]
-            answer = _one(comeback, job_id, audit, {}, root=root)
+            answer = _requeue_one(requeuer, job_id, audit, {}, root=root)
             dependents[root].append(answer)
         else:
             continue
@@ -259,8 +270,8 @@ def edges_into(session: Session, job_ids: Sequence[UUID]) -> dict[UUID, list[Edg
     return found
 
 
-def _one(
-    comeback: Comeback,
+def _requeue_one(
+    requeuer: Requeuer,
     job_id: UUID,
     audit: Audit,
     more: Mapping[str, object],
@@ -268,12 +279,12 @@ def _one(
     root: UUID | None = None,
 ) -> ActionAnswer:
     target = ("job", str(job_id))
-    if job_id not in comeback.jobs:
+    if job_id not in requeuer.jobs:
         audit.note("requeue", target, {}, {}, ActionResult.GONE)
-        return gone(job_id)
-    before = {"state": str(comeback.states[job_id])}
-    result, detail = comeback.requeue(job_id, keeps_due=root is not None)
-    state = comeback.states[job_id]
+        return answer_not_found(job_id)
+    before = {"state": str(requeuer.states[job_id])}
+    result, detail = requeuer.requeue(job_id, keeps_due=root is not None)
+    state = requeuer.states[job_id]
     after = {"state": str(state), **(more if result is ActionResult.DONE else {})}
     if root is not None:
         after["with"] = str(root)

@@ -1,4 +1,4 @@
-"""Workflows: inserting them, and what people do to one as a whole."""
+"""Workflows: their insertion, and operator actions on a whole workflow."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import json
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.core.contract import ActionResult, WorkflowAnswer
-from backwave_django.core.dependencies import parents_first
-from backwave_django.core.jobs import IfDuplicate, NewJob
-from backwave_django.core.states import CANCELLABLE, TERMINAL, Cause, JobState
-from backwave_django.core.workflows import (
+from backwave_django.core.actions import ActionResult, WorkflowAnswer
+from backwave_django.core.jobs.dependencies import parents_first
+from backwave_django.core.jobs.job import IfDuplicate, NewJob
+from backwave_django.core.jobs.states import CANCELLABLE, TERMINAL, Cause, JobState
+from backwave_django.core.jobs.workflows import (
     NOTHING_TO_CANCEL,
     NOTHING_TO_RETRY,
     STILL_ALIVE,
@@ -26,7 +26,7 @@ from backwave_django.store.enqueue.enqueue import enqueue
 from backwave_django.store.hints import announce, announce_cancel
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.jobs import cancel_each, lock_jobs
-from backwave_django.store.operators.requeue import Comeback, edges_into, in_key_order
+from backwave_django.store.operators.requeue import Requeuer, edges_into, in_key_order
 from backwave_django.store.report.dependents import settle_dependents
 
 if TYPE_CHECKING:
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.contract import Actor
-    from backwave_django.core.jobs import Enqueued
-    from backwave_django.core.workflows import Edge, NewWorkflow, RetryScope
+    from backwave_django.core.actions import Actor
+    from backwave_django.core.jobs.job import Enqueued
+    from backwave_django.core.jobs.workflows import Edge, NewWorkflow, RetryScope
     from backwave_django.store.database.session import Session
 
 _INSERT: Final = Statement(
@@ -135,7 +135,7 @@ def cancel_workflow(
 def retry_workflow(
     session: Session, workflow_id: UUID, *, scope: RetryScope, actor: Actor, now: datetime
 ) -> WorkflowAnswer:
-    """Bring failed members back in place; see ``Store.retry_workflow``."""
+    """Retry failed members in place; see ``Store.retry_workflow``."""
     action = _Action(session, workflow_id, actor, now)
     return action.run("retry", lambda it: _retry(it, scope), scope=scope.value)
 
@@ -167,7 +167,7 @@ class _Action:
     def run(
         self, name: str, act: Callable[[_Action], WorkflowAnswer], **more: object
     ) -> WorkflowAnswer:
-        """Act, unless the workflow is gone, and write it down whatever came of it."""
+        """Run the action, unless the workflow is gone, and audit it whatever the result."""
         with self.session.executor.transaction():
             before = self.members()
             known = self.session.executor.fetch(_WORKFLOW, {"id": self.workflow_id})
@@ -189,7 +189,7 @@ class _Action:
             return refusal.answer
 
     def members(self) -> dict[UUID, Standing]:
-        """Return where each member stands."""
+        """Return the state and cause of each member."""
         members = self.session.executor.fetch(_MEMBERS, {"id": self.workflow_id})
         return {member.id: Standing(member.state, member.cause) for member in members}
 
@@ -211,13 +211,13 @@ class _Action:
         )
 
     def refuse_shared_key(self, keys: Iterable[tuple[UUID, str | None]]) -> None:
-        """Give up where two of the jobs have one unique key: only one of them can live."""
+        """Give up where two of the jobs have one unique key: only one of them can be unfinished."""
         shared = shared_key(keys)
         if shared is not None:
             raise self.conflict(*shared)
 
     def conflict(self, job_id: UUID, holder: UUID | str) -> _CannotBeDone:
-        """Return what to raise when a live job holds the unique key of a member."""
+        """Return the exception to raise when a live job holds the unique key of a member."""
         return _CannotBeDone(self.answer(ActionResult.CONFLICT, key_is_held(job_id, holder)))
 
 
@@ -245,7 +245,7 @@ def _retry(action: _Action, scope: RetryScope) -> WorkflowAnswer:
     known = list(action.members())
     edges = edges_into(session, known)
     flat: list[Edge] = [edge for found in edges.values() for edge in found]
-    # Parents too: one that ends while we look would leave a job waiting for nobody.
+    # Parents too: one that ends while we look would leave a job waiting forever.
     jobs = lock_jobs(session, {*known, *(edge.parent for edge in flat)})
     members = action.members()
     outside = {job.id: job.state for job in jobs.values() if job.id not in members}
@@ -253,23 +253,23 @@ def _retry(action: _Action, scope: RetryScope) -> WorkflowAnswer:
     if not chosen:
         return action.answer(ActionResult.REFUSED, NOTHING_TO_RETRY)
     action.refuse_shared_key((job_id, jobs[job_id].unique_key) for job_id in chosen)
-    comeback = Comeback(
+    requeuer = Requeuer(
         session, action.now, jobs, edges, {job.id: job.state for job in jobs.values()}
     )
     parents = {child: [edge.parent for edge in found] for child, found in edges.items()}
     for job_id in parents_first(in_key_order(chosen, jobs), parents=parents):
-        holder = comeback.bring_back(jobs[job_id], keeps_due=jobs[job_id].cause is Cause.PARENT)
+        holder = requeuer.reschedule(jobs[job_id], keeps_due=jobs[job_id].cause is Cause.PARENT)
         if holder is not None:
             raise action.conflict(job_id, holder)
-    comeback.write()
-    due = (jobs[job_id] for job_id in chosen if comeback.states[job_id] is JobState.SCHEDULED)
+    requeuer.write()
+    due = (jobs[job_id] for job_id in chosen if requeuer.states[job_id] is JobState.SCHEDULED)
     announce(session, [(job.queue, -job.priority) for job in due])
     return action.answer(ActionResult.DONE, jobs=sorted(chosen))
 
 
 def _restart(action: _Action, new_id: Callable[[], UUID]) -> WorkflowAnswer:
     session = action.session
-    # A retry that runs at the same time moves all members or none: whoever comes second waits.
+    # A retry that runs at the same time moves all members or none: the second action waits.
     locked = lock_jobs(session, action.members())
     members = action.members()
     ((name, size, steps),) = session.executor.fetch(_WORKFLOW, {"id": action.workflow_id})

@@ -1,19 +1,19 @@
-"""The end of an atomic body: its outcome in the transaction that holds what it wrote."""
+"""The end of an atomic job: its outcome, in the transaction that holds its writes."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from backwave_django.core.outcomes import OutcomeKind
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.store.database.rows import ANY_LEASE
 from backwave_django.store.database.statements import Statement
-from backwave_django.store.report.applied import ANY_LEASE
 from backwave_django.store.report.report import apply_and_settle
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.outcomes import Outcome, Reported
+    from backwave_django.core.jobs.outcomes import Outcome, Reported
     from backwave_django.store.database.session import Session
 
 _RECORDED: Final = Statement(
@@ -23,19 +23,19 @@ _RECORDED: Final = Statement(
 
 
 def report_inside(
-    session: Session, outcome: Outcome, *, patience: timedelta | None, now: datetime
+    session: Session, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
 ) -> Reported:
     """Apply a success in the transaction that is open; unless it is ``applied``, roll that back.
 
-    A value that the database refuses raises: what is left of the outcome must not be committed
-    with what the body wrote. With ``patience`` no lock is waited for any longer.
+    A value that the database refuses raises: the rest of the outcome must not be committed with the
+    job function's writes. With ``max_wait`` no lock is waited for any longer.
     """
-    session.database.lock_lease(session, outcome.lease_id, patience=patience)
+    session.database.lock_lease(session, outcome.lease_id, max_wait=max_wait)
     (row,), _clock = apply_and_settle(session, [outcome], fence=ANY_LEASE, now=now)
     return row
 
 
 def is_recorded(session: Session, *, job_id: UUID, run: int) -> bool:
-    """Tell whether a run of a job has succeeded."""
+    """Return whether a run of a job has succeeded."""
     parameters = {"job": job_id, "run": run, "kind": OutcomeKind.SUCCEEDED.value}
     return bool(session.executor.fetch(_RECORDED, parameters))

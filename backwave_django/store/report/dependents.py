@@ -1,7 +1,7 @@
 """Settling: the edges of ended parents are marked, once each, and their children move.
 
-Children that somebody else holds, and those past the bound of one transaction, are left; their
-parent's id goes into the settle queue.
+Children that another transaction holds, and those past the bound of one transaction, are left;
+their parent's id goes into the settle queue.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
-from backwave_django.core.dependencies import is_dead, released_due
-from backwave_django.core.jobs import EdgeMode
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.dependencies import due_after_release, is_dead
+from backwave_django.core.jobs.job import EdgeMode
+from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.hints import announce
 from backwave_django.store.report.observers import observe_ends
@@ -49,8 +49,8 @@ class _Child(NamedTuple):
 
 # Whatever the planner believes of the tables, edges are looked up parent by parent, and jobs by
 # their keys. Parents come as given, the children of each by id. On PostgreSQL two comparisons stand
-# for one "=": with that, the order were by child alone, and while there are few edges a plan that
-# walks over all of them in that order looks as good, and is kept.
+# for one "=": with that, the order would be by child alone, and while there are few edges a plan
+# that walks over all of them in that order looks as good, and is kept.
 _COLUMNS: Final = """
 SELECT d.id, o.id AS parent, d.child_id, d.mode,
   (SELECT p.state FROM {job} p WHERE p.id = o.id) AS parent_state,
@@ -79,8 +79,9 @@ WHERE j.id {any:children} ORDER BY j.id {skip_locked:j}
 """,
     _Child,
 )
-# A child's row is locked by now; whoever marked an edge before us has committed. In these words the
-# condition is not that of the index of open edges, which would be walked over for a few keys.
+# A child's row is locked by now; any transaction that marked an edge before us has committed. In
+# these words the condition is not that of the index of open edges, which would be walked over for a
+# few keys.
 _MARK: Final = Statement(
     "UPDATE {dependency} SET settled = {true}"
     " WHERE id {any:edges} AND settled IS NOT TRUE RETURNING id"
@@ -91,8 +92,8 @@ _COUNT: Final = Statement(
 _RELEASE: Final = Statement(
     "UPDATE {job} SET state = 'scheduled', due_at = %(due)s WHERE id {any:jobs}"
 )
-# A row that is there spares another one only if it stays until we commit, so it is locked; one that
-# somebody else has may be on its way out.
+# An existing row replaces a new one only if it stays until we commit, so it is locked. A row that
+# another transaction holds may be about to be deleted.
 _QUEUE_ALL: Final = """
 INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents}
 WHERE NOT EXISTS (SELECT 1 FROM {settle} s WHERE s.parent_id = o.id {skip_locked:s})
@@ -124,23 +125,23 @@ def settle_dependents(
     now: datetime,
     bound: int = MAX_SETTLED_IN_REPORT,
 ) -> None:
-    """Settle what waits for ``parents``, which are over, and for what is cancelled thereby."""
+    """Settle the dependents of ended ``parents``, and of the jobs that this cancels."""
     level = list(parents)
     while level:
-        # One more than may be settled tells whether any is left.
+        # One more than may be settled shows whether any is left.
         found = _open_edges(session, level, bound + 1)
         edges = found[:bound]
         bound -= len(edges)
-        locked = _locked(session, edges)
+        locked = _lock_children(session, edges)
         free = [edge for edge in edges if edge.child is None or edge.child in locked]
-        mine = _marked(session, free)
+        mine = _mark_settled(session, free)
         if len(free) < len(found):
-            # Of some there are more than may be settled here, of others somebody holds a child.
+            # Some parents have more edges than may be settled here, or a child that is locked.
             session.executor.execute(_QUEUE_OPEN, {"parents": level})
         level = _move_children(session, mine, locked, now=now)
 
 
-# A row that somebody else has, who links a child in an open transaction, is left to the sweep.
+# A row that is locked by an open transaction that links a child is left to the sweep.
 _LEAVE: Final = Statement(
     """
 DELETE FROM {settle} WHERE id IN (SELECT s.id FROM {settle} s WHERE s.id {any:rows}
@@ -164,14 +165,14 @@ def _open_edges(session: Session, parents: Sequence[UUID], limit: int) -> list[_
     return session.executor.fetch(OPEN, {"parents": list(parents), "limit": limit})
 
 
-def _locked(session: Session, edges: Sequence[_Edge]) -> dict[UUID, _Child]:
+def _lock_children(session: Session, edges: Sequence[_Edge]) -> dict[UUID, _Child]:
     children = sorted({edge.child for edge in edges if edge.child is not None})
     if not children:
         return {}
     return {row.id: row for row in session.executor.fetch(_CHILDREN, {"children": children})}
 
 
-def _marked(session: Session, edges: Sequence[_Edge]) -> list[_Edge]:
+def _mark_settled(session: Session, edges: Sequence[_Edge]) -> list[_Edge]:
     """Mark edges as settled; return those that we were the first to mark, and that lead on."""
     if not edges:
         return []
@@ -186,22 +187,22 @@ def _move_children(
     """Count the marked edges off their children; return the children that were cancelled."""
     settled = Counter(edge.child_id for edge in edges)
     doomed = {edge.child_id for edge in edges if is_dead(edge.mode, edge.parent_state)}
-    session.executor.execute_many(_COUNT, _grouped("settled", settled))
+    session.executor.execute_many(_COUNT, _group_by_value("settled", settled))
     awaiting = [locked[child] for child in settled if locked[child].state is JobState.AWAITING]
     free = [
         child
         for child in awaiting
         if child.id not in doomed and child.pending_parents == settled[child.id]
     ]
-    due = {child.id: released_due(child.due_at, now=now) for child in free}
-    session.executor.execute_many(_RELEASE, _grouped("due", due))
+    due = {child.id: due_after_release(child.due_at, now=now) for child in free}
+    session.executor.execute_many(_RELEASE, _group_by_value("due", due))
     announce(session, [(child.queue, -child.priority) for child in free if due[child.id] <= now])
     cancelled = [child.id for child in awaiting if child.id in doomed]
     cancel_rows(session, cancelled, cause=Cause.PARENT, now=now)
     return cancelled
 
 
-def _grouped(name: str, values: Mapping[UUID, object]) -> list[dict[str, object]]:
+def _group_by_value(name: str, values: Mapping[UUID, object]) -> list[dict[str, object]]:
     """Return one line of parameters for each value, with the jobs that it is for."""
     jobs: dict[object, list[UUID]] = {}
     for job, value in values.items():
@@ -220,7 +221,7 @@ def cancel_rows(session: Session, jobs: Sequence[UUID], *, cause: Cause, now: da
 def append_cancelled(
     session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime
 ) -> None:
-    """Write down that jobs were cancelled without a lease, and react to it."""
+    """Record that jobs were cancelled without a lease, and enqueue their observers."""
     if jobs:
         observe_ends(session, jobs, among=(JobState.CANCELLED,), now=now)
         parameters = {"jobs": list(jobs), "cause": cause.value, "now": now}

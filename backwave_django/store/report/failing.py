@@ -1,11 +1,16 @@
-"""What is remembered of each way to fail, written before the jobs that fail like that."""
+"""The record of each kind of failure, written before the jobs that fail that way."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.core.failing import Known, fingerprint_of, is_worth_noting, may_be_back
-from backwave_django.core.texts import cleaned
+from backwave_django.core.jobs.failure_groups import (
+    KnownFailure,
+    fingerprint_of,
+    is_worth_noting,
+    may_be_back,
+)
+from backwave_django.core.texts import make_storable
 from backwave_django.store.database.statements import Id, Statement
 
 if TYPE_CHECKING:
@@ -13,7 +18,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.outcomes import Outcome
+    from backwave_django.core.jobs.outcomes import Outcome
     from backwave_django.store.database.session import Session
 
 
@@ -37,7 +42,7 @@ WHERE j.id {any:jobs}
 """,
     _Failing,
 )
-# Looks at the newest jobs only: who asks wants to know whether the type works again. Two
+# Looks at the newest jobs only, because the question is whether the type works again. Two
 # comparisons stand for one "=": with that, the primary key looks as good, and leads through all
 # other types.
 _WORKED: Final = Statement(
@@ -64,7 +69,7 @@ ON CONFLICT (wire_name, fingerprint) DO UPDATE SET last_at = %(now)s,
 def remember_failures(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> None:
     """Note how jobs are about to fail. A batch of successes costs nothing."""
     failed = {
-        outcome.job_id: (cleaned(fingerprint), outcome.failure)
+        outcome.job_id: (make_storable(fingerprint), outcome.failure)
         for outcome in outcomes
         if (fingerprint := fingerprint_of(outcome)) is not None
     }
@@ -73,7 +78,7 @@ def remember_failures(session: Session, outcomes: Sequence[Outcome], *, now: dat
     fingerprints = sorted({fingerprint for fingerprint, _failure in failed.values()})
     found = session.executor.fetch(_FAILING, {"jobs": list(failed), "fingerprints": fingerprints})
     known = {
-        (row.wire_name, row.fingerprint): Known(row.last_at, row.acknowledged_at is not None)
+        (row.wire_name, row.fingerprint): KnownFailure(row.last_at, row.acknowledged_at is not None)
         for row in found
         if row.last_at is not None
     }
@@ -86,7 +91,7 @@ def remember_failures(session: Session, outcomes: Sequence[Outcome], *, now: dat
         notes[key] = {
             "wire_name": row.wire_name,
             "fingerprint": fingerprint,
-            "error_class": cleaned(failure.error_class) if failure else "",
+            "error_class": make_storable(failure.error_class) if failure else "",
             "is_back": _is_back(session, row, known.get(key), now=now),
             "now": now,
         }
@@ -95,8 +100,8 @@ def remember_failures(session: Session, outcomes: Sequence[Outcome], *, now: dat
             session.executor.execute_many(_NOTE, [notes[key] for key in sorted(notes)])
 
 
-def _is_back(session: Session, job: _Failing, known: Known | None, *, now: datetime) -> bool:
-    """Tell whether somebody had dealt with this failure, or jobs of the type worked since."""
+def _is_back(session: Session, job: _Failing, known: KnownFailure | None, *, now: datetime) -> bool:
+    """Return whether an operator acknowledged this failure, or jobs of the type worked since."""
     if known is None or not may_be_back(known, spent=job.spent, now=now):
         return False
     about = {"wire_name": job.wire_name, "last_at": known.last_at}

@@ -1,4 +1,4 @@
-"""The rows that say how a job, or an attempt, ended: shared by all that ends one."""
+"""The rows that record how a job or an attempt ended, shared by all code that ends one."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.outcomes import Failure, OutcomeKind
-    from backwave_django.core.states import Cause, JobState
+    from backwave_django.core.jobs.outcomes import Failure, OutcomeKind
+    from backwave_django.core.jobs.states import Cause, JobState
 
 APPEND: Final = Statement(
     """

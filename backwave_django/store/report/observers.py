@@ -1,12 +1,12 @@
-"""Reactions: the jobs of those who observe an end, inserted in the transaction that records it."""
+"""The jobs of observers, inserted in the transaction that records the observed end."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.observing import Ended, may_concern
-from backwave_django.core.outcomes import SPENDING
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.observers import Ended, may_concern
+from backwave_django.core.jobs.outcomes import SPENDING
+from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.hints import announce
 from backwave_django.store.insert import insert_plain
@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.outcomes import Outcome
+    from backwave_django.core.jobs.outcomes import Outcome
+    from backwave_django.store.database.rows import Applied
     from backwave_django.store.database.session import Session
-    from backwave_django.store.report.applied import Applied
 
 
 class _Ended(NamedTuple):
@@ -45,7 +45,7 @@ FROM {job} j WHERE j.id {any:jobs}
 
 
 def is_watched(session: Session, outcomes: Iterable[Outcome]) -> bool:
-    """Tell whether any of ``outcomes`` may end a job in a state that somebody observes."""
+    """Return whether any of ``outcomes`` may end a job in a state that has an observer."""
     states = session.settings.observers.states
     return bool(states) and any(may_concern(outcome, states) for outcome in outcomes)
 
@@ -53,7 +53,7 @@ def is_watched(session: Session, outcomes: Iterable[Outcome]) -> bool:
 def observe_applied(
     session: Session, outcomes: Sequence[Outcome], answers: Sequence[Applied], *, now: datetime
 ) -> None:
-    """React to reported ends; to be called in the transaction that applied them."""
+    """Enqueue the observers of reported ends, in the transaction that applied them."""
     states = session.settings.observers.states
     by_job = {
         answer.job_id: outcome
@@ -61,14 +61,16 @@ def observe_applied(
         if answer.reported.state in states
     }
     if by_job:
-        ends = [_reported(row, by_job[row.job_id]) for row in _read(session, list(by_job), now)]
+        ends = [
+            _merge_outcome(row, by_job[row.job_id]) for row in _read(session, list(by_job), now)
+        ]
         _insert(session, ends)
 
 
 def observe_ends(
     session: Session, jobs: Iterable[UUID], *, among: Collection[JobState], now: datetime
 ) -> None:
-    """React to the ends of jobs that no lease was held on, in the transaction that ended them.
+    """Enqueue the observers of jobs that ended without a lease, in the same transaction.
 
     They ended in one of the states ``among``.
     """
@@ -82,7 +84,7 @@ def observe_ends(
 
 
 def _read(session: Session, jobs: Sequence[UUID], at: datetime) -> list[Ended]:
-    """Read jobs that have ended. The attempt is what was spent so far."""
+    """Read jobs that have ended. The attempt is the number of attempts used so far."""
     return [
         Ended(
             job_id=row.id,
@@ -101,7 +103,7 @@ def _read(session: Session, jobs: Sequence[UUID], at: datetime) -> list[Ended]:
     ]
 
 
-def _reported(end: Ended, outcome: Outcome) -> Ended:
+def _merge_outcome(end: Ended, outcome: Outcome) -> Ended:
     failure = outcome.failure
     return end._replace(
         attempt=end.attempt if outcome.kind in SPENDING else end.attempt + 1,

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.outcomes import Reported, Verdict, after_request, unroutable_since
-from backwave_django.core.shapes import object_in
-from backwave_django.core.states import TERMINAL, JobState
+from backwave_django.core.jobs.outcomes import Reported, Verdict, after_request, unroutable_since
+from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.core.texts import object_in
+from backwave_django.store.database.rows import Applied
 from backwave_django.store.database.statements import Id, Statement
-from backwave_django.store.report.applied import Applied
 from backwave_django.store.report.history import APPEND, line
 
 if TYPE_CHECKING:
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.outcomes import Outcome
+    from backwave_django.core.jobs.outcomes import Outcome
+    from backwave_django.store.database.rows import Fence
     from backwave_django.store.database.session import Session
-    from backwave_django.store.report.applied import Fence
 
 
 class Held(NamedTuple):
@@ -80,7 +80,7 @@ _QUEUE: Final = Statement("INSERT INTO {settle} (parent_id) VALUES (%(parent)s) 
 def apply(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
-    """Apply what the fences let through; answer every row in order, with the clock."""
+    """Apply the outcomes that pass their fences. Return each answer in order, and the clock."""
     executor = session.executor
     with executor.transaction():
         found = executor.fetch(HELD, {"leases": [outcome.lease_id for outcome in outcomes]})
@@ -106,7 +106,7 @@ def apply(
     return [
         Applied(
             outcome.job_id,
-            _reported(outcome.lease_id, changes, there),
+            _to_reported(outcome.lease_id, changes, there),
             queued.get(outcome.lease_id),
         )
         for outcome in outcomes
@@ -114,7 +114,7 @@ def apply(
 
 
 def _change(outcome: Outcome, held: Held, *, fence: Fence, now: datetime) -> dict[str, object]:
-    """Return what is written to the job, and to its history."""
+    """Return the values to write to the job, and to its history."""
     state, cause = after_request(
         outcome.state, outcome.cause, cancel_requested=held.cancel_requested
     )
@@ -140,26 +140,26 @@ def _change(outcome: Outcome, held: Held, *, fence: Fence, now: datetime) -> dic
         "terminal_at": now if over else None,
         "output": outcome.output,
         "progress": outcome.progress,
-        "tags": _united(held.tags, outcome.tags),
+        "tags": _merge_tags(held.tags, outcome.tags),
         "unroutable_since": (
             since if fence.keeps_clock else unroutable_since(outcome.kind, since, now=now)
         ),
     }
 
 
-def _united(tags: str, more: str | None) -> str:
-    """Merge a JSON object into stored tags; what comes later wins."""
+def _merge_tags(tags: str, more: str | None) -> str:
+    """Merge a JSON object into stored tags; new values win."""
     return tags if more is None else json.dumps({**object_in(json.loads(tags)), **json.loads(more)})
 
 
 def _still_there(session: Session, leases: Sequence[UUID]) -> set[UUID]:
-    """Return those of the leases that somebody else holds, or that do not meet their fence."""
+    """Return the leases that another transaction holds, or that do not meet their fence."""
     if not leases:
         return set()
     return {row.id for row in session.executor.fetch(_THERE, {"leases": list(leases)})}
 
 
-def _reported(
+def _to_reported(
     lease_id: UUID, changes: Mapping[UUID, Mapping[str, object]], there: Collection[UUID]
 ) -> Reported:
     if lease_id in changes:
@@ -167,6 +167,6 @@ def _reported(
     return Reported(lease_id, Verdict.BUSY if lease_id in there else Verdict.STALE)
 
 
-def lock_lease(session: Session, lease_id: UUID, *, patience: timedelta | None) -> None:  # noqa: ARG001 - not to be had in plain SQL
-    """Lock a lease and its job, waiting for whoever holds them as long as the database lets us."""
+def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:  # noqa: ARG001 - not to be had in plain SQL
+    """Lock a lease and its job, waiting for other transactions as long as the database allows."""
     session.executor.fetch(_LOCK, {"lease": lease_id})

@@ -8,28 +8,28 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.outcomes import Reported, Verdict
-from backwave_django.core.states import JobState
+from backwave_django.core.jobs.outcomes import Reported, Verdict
+from backwave_django.core.jobs.states import JobState
+from backwave_django.store.database.rows import Applied
 from backwave_django.store.database.statements import Statement
-from backwave_django.store.report.applied import Applied
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.outcomes import Outcome
+    from backwave_django.core.jobs.outcomes import Outcome
     from backwave_django.store.database.executor import Query
+    from backwave_django.store.database.rows import Fence
     from backwave_django.store.database.session import Session
-    from backwave_django.store.report.applied import Fence
 
 
-class Answer(NamedTuple):
-    """What became of one outcome, in the order of the batch.
+class ReportRow(NamedTuple):
+    """The result for one outcome, in the order of the batch.
 
-    ``final`` is the state that its job is in, if it was applied; else ``busy`` says that its lease
-    and its job are still there. ``queued`` is the row of the settle queue that was made for its
-    dependents.
+    ``final`` is the state that its job is in, if it was applied; otherwise ``busy`` means that its
+    lease and its job are still there. ``queued`` is the row of the settle queue that was made for
+    its dependents.
     """
 
     final: JobState | None
@@ -117,11 +117,11 @@ SELECT v.final, v.final IS NULL AND (SELECT true FROM {lease} l WHERE l.id = i.l
 FROM input i LEFT JOIN verdict v ON v.lease_id = i.lease_id
 LEFT JOIN queued q ON q.parent_id = v.job_id ORDER BY i.ord
 """,
-    Answer,
+    ReportRow,
 )
 _NO_FAILURE: Final = (None,) * 4
-# The server ends a session that stays silent from here on, because a frozen process would keep the
-# locks, and nobody could recover the job.
+# The server ends a session that stays idle from here on, because a frozen process would keep the
+# locks, and no pump could recover the job.
 _LOCK: Final = Statement(
     """
 SELECT l.job_id FROM (
@@ -141,9 +141,9 @@ CROSS JOIN LATERAL (SELECT j.id FROM {job} j WHERE j.id = l.job_id FOR UPDATE) j
 def apply(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
-    """Apply what the fences let through; answer every row in order, with the clock."""
+    """Apply the outcomes that pass their fences. Return each answer in order, and the clock."""
     rows = session.fetch_alone(*report_query(outcomes, fence=fence, now=now))
-    return applied(outcomes, rows), session.clock_of(rows[-1].clock)
+    return read_applied(outcomes, rows), session.clock_of(rows[-1].clock)
 
 
 def report_query(outcomes: Sequence[Outcome], *, fence: Fence, now: datetime) -> Query:
@@ -177,24 +177,24 @@ def _column(values: Sequence[object]) -> list[object] | None:
     return None if values.count(None) == len(values) else list(values)
 
 
-def applied(outcomes: Sequence[Outcome], answers: Sequence[Answer]) -> list[Applied]:
-    """Return what the statement says of each outcome."""
+def read_applied(outcomes: Sequence[Outcome], answers: Sequence[ReportRow]) -> list[Applied]:
+    """Return the statement's result for each outcome."""
     return [
-        Applied(outcome.job_id, _reported(outcome.lease_id, answer), answer.queued)
+        Applied(outcome.job_id, _to_reported(outcome.lease_id, answer), answer.queued)
         for outcome, answer in zip(outcomes, answers, strict=True)
     ]
 
 
-def _reported(lease_id: UUID, answer: Answer) -> Reported:
+def _to_reported(lease_id: UUID, answer: ReportRow) -> Reported:
     if answer.final is not None:
         return Reported(lease_id, Verdict.APPLIED, answer.final)
     return Reported(lease_id, Verdict.BUSY if answer.busy else Verdict.STALE)
 
 
-def lock_lease(session: Session, lease_id: UUID, *, patience: timedelta | None) -> None:
-    """Lock a lease and its job, for ``patience`` at most, here and in the rest of the transaction.
+def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
+    """Lock a lease and its job, for ``max_wait`` at most, here and in the rest of the transaction.
 
-    For who cannot come again when the report finds them busy.
+    This is for callers that cannot retry when the report finds these rows busy.
     """
-    milliseconds = None if patience is None else f"{int(patience.total_seconds() * 1000)}ms"
+    milliseconds = None if max_wait is None else f"{int(max_wait.total_seconds() * 1000)}ms"
     session.executor.fetch(_LOCK, {"lease": lease_id, "patience": milliseconds})

@@ -5,24 +5,24 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from backwave_django.core.contract import ReportAnswer
-from backwave_django.core.outcomes import Failure, Outcome, OutcomeKind, Reported, Verdict
-from backwave_django.core.states import Cause, JobState
-from backwave_django.core.texts import cleaned
+from backwave_django.core.jobs.outcomes import Failure, Outcome, OutcomeKind, Reported, Verdict
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.texts import make_storable
 from backwave_django.logs import SafeLogger
 from backwave_django.store.database.faults import database_errors, is_refused_data
-from backwave_django.store.edits import repairing
-from backwave_django.store.report.applied import ANY_LEASE, Fence
+from backwave_django.store.database.rows import ANY_LEASE, Fence
+from backwave_django.store.edits import repair_and_retry
 from backwave_django.store.report.dependents import leave_queue, settle_dependents
 from backwave_django.store.report.failing import remember_failures
-from backwave_django.store.report.hand_backs import judged, tell_others
 from backwave_django.store.report.observers import is_watched, observe_applied
+from backwave_django.store.report.unroutable import notify_other_pumps, resolve_unroutable
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime
 
+    from backwave_django.store.database.rows import Applied
     from backwave_django.store.database.session import Session
-    from backwave_django.store.report.applied import Applied
 
 logger = SafeLogger("backwave.store")
 
@@ -39,13 +39,13 @@ def apply(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Reported], datetime]:
     """Apply outcomes in one transaction; rows refused as data are isolated in further ones."""
-    outcomes = judged(session, outcomes, now=now)
+    outcomes = resolve_unroutable(session, outcomes, now=now)
     remember_failures(session, outcomes, now=now)
     first = {outcome.lease_id: outcome for outcome in reversed(outcomes)}
-    # A lease that is reported twice ends once: what comes second is stale.
+    # A lease that is reported twice ends once: the second outcome is stale.
     kept = [outcome for outcome in outcomes if first[outcome.lease_id] is outcome]
     rows, clock = _apply_or_split(session, kept, fence=fence, now=now)
-    tell_others(session, kept, now=now)
+    notify_other_pumps(session, kept, now=now)
     if len(kept) == len(outcomes):
         return rows, clock
     answers = iter(rows)
@@ -57,7 +57,7 @@ def apply(
     ], clock
 
 
-@repairing
+@repair_and_retry
 def _apply_or_split(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Reported], datetime]:
@@ -99,9 +99,9 @@ def _apply_and_observe(
 
 
 def settle_applied(session: Session, answers: Sequence[Applied], *, now: datetime) -> None:
-    """Settle what waits for jobs that ended, in a transaction that follows their own.
+    """Settle the dependents of jobs that ended, in a transaction that follows their own.
 
-    What fails here is left to the sweep: the parents are in the settle queue.
+    If this fails, the sweep does it, because the parents are in the settle queue.
     """
     ended = {answer.job_id: answer.queued for answer in answers if answer.queued is not None}
     if not ended:
@@ -117,13 +117,13 @@ def settle_applied(session: Session, answers: Sequence[Applied], *, now: datetim
 def _apply_refused(
     session: Session, outcome: Outcome, problem: str, *, fence: Fence, now: datetime
 ) -> tuple[list[Reported], datetime]:
-    """Apply what is left of an outcome when the database refuses a value in it."""
+    """Apply the rest of an outcome when the database refuses a value in it."""
     if outcome.state is JobState.SUCCEEDED:
         milder = outcome._replace(
             kind=OutcomeKind.OUTPUT_REFUSED,
             state=JobState.DEAD_LETTERED,
             cause=Cause.OUTPUT_REFUSED,
-            failure=Failure(_REFUSED, cleaned(problem)),
+            failure=Failure(_REFUSED, make_storable(problem)),
         )
     else:
         milder = outcome
@@ -133,4 +133,4 @@ def _apply_refused(
 
 
 def _clean_failure(failure: Failure | None) -> Failure | None:
-    return None if failure is None else Failure(*map(cleaned, failure))
+    return None if failure is None else Failure(*map(make_storable, failure))

@@ -1,1 +1,1 @@
-"""Schedules: their rows, the jobs they enqueue, and what code declares."""
+"""Schedules: their rows, the jobs they enqueue, and the declarations in code."""

@@ -1,28 +1,27 @@
-"""What code declares of schedules, and what people do to them."""
+"""Declarations of schedules in code, and operator actions on schedules."""
 
 from __future__ import annotations
 
 from functools import partial
 from typing import TYPE_CHECKING
 
-from backwave_django.core import schedule_changes
-from backwave_django.core.contract import ActionResult, ScheduleAnswer
+from backwave_django.core.actions import ActionResult, ScheduleAnswer
+from backwave_django.core.schedules import transitions
 from backwave_django.store.operators.audit import Audit
-from backwave_django.store.schedules.mint import add_jobs, overlapping_schedules
 from backwave_django.store.schedules.rows import (
     insert_schedule,
     lock_schedules,
     remove_schedule,
     update_schedules,
 )
+from backwave_django.store.schedules.runs import add_jobs, overlapping_schedules
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from datetime import datetime
 
-    from backwave_django.core.contract import Actor
-    from backwave_django.core.schedule_answers import DeclareRow
-    from backwave_django.core.schedules import ScheduleRow, ScheduleSpec
+    from backwave_django.core.actions import Actor
+    from backwave_django.core.schedules.schedule import DeclareRow, ScheduleRow, ScheduleSpec
     from backwave_django.store.database.session import Session
 
 _GONE = (ActionResult.GONE, "")
@@ -39,7 +38,7 @@ def declare_schedules(
     """Bring schedules in line with their declarations; see ``Store.declare_schedules``."""
     with session.executor.transaction():
         rows = lock_schedules(session, [spec.name for spec in specs], owner=owner)
-        changed, answers = schedule_changes.declare(
+        changed, answers = transitions.declare(
             rows, specs, owner=owner, only_missing=only_missing, now=now
         )
         update_schedules(session, [row for name, row in sorted(changed.items()) if name in rows])
@@ -55,20 +54,20 @@ def save_schedule(
 ) -> ScheduleAnswer:
     """Create or change a schedule; see ``Store.save_schedule``."""
     with session.executor.transaction():
-        row = _locked(session, spec.name)
-        moved, result, detail = schedule_changes.saved(row, spec, now=now)
+        row = _lock_one(session, spec.name)
+        moved, result, detail = transitions.apply_edit(row, spec, now=now)
         if moved is not None and row is not None:
             update_schedules(session, [moved])
         elif moved is not None and not insert_schedule(session, moved):
             moved, result, detail = None, ActionResult.CONFLICT, "the name was just taken"
         action = "create" if row is None else "change"
-        return _audited(
+        return _audit(
             Audit(session, actor, now),
             action,
             spec.name,
             (result, detail),
-            before=schedule_changes.view(row),
-            after=schedule_changes.view(moved or row),
+            before=transitions.view(row),
+            after=transitions.view(moved or row),
         )
 
 
@@ -76,42 +75,42 @@ def delete_schedule(session: Session, name: str, *, actor: Actor, now: datetime)
     """Delete a schedule; see ``Store.delete_schedule``."""
     audit = Audit(session, actor, now)
     with session.executor.transaction():
-        row = _locked(session, name)
+        row = _lock_one(session, name)
         if row is None:
-            return _audited(audit, "delete", name, _GONE)
-        result, detail = schedule_changes.deletable(row)
-        before = after = schedule_changes.view(row)
+            return _audit(audit, "delete", name, _GONE)
+        result, detail = transitions.deletable(row)
+        before = after = transitions.view(row)
         if result is ActionResult.DONE:
             remove_schedule(session, name)
             after = {}
-        return _audited(audit, "delete", name, (result, detail), before=before, after=after)
+        return _audit(audit, "delete", name, (result, detail), before=before, after=after)
 
 
 def trigger_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Enqueue one job of a schedule now; see ``Store.trigger_schedule``."""
     audit = Audit(session, actor, now)
     with session.executor.transaction():
-        row = _locked(session, name)
+        row = _lock_one(session, name)
         if row is None:
-            return _audited(audit, "trigger", name, _GONE)
+            return _audit(audit, "trigger", name, _GONE)
         overlaps = bool(overlapping_schedules(session, [name]))
-        outcome = schedule_changes.triggerable(row, overlaps=overlaps)
+        outcome = transitions.triggerable(row, overlaps=overlaps)
         if outcome[0] is not ActionResult.DONE:
-            return _audited(audit, "trigger", name, outcome)
+            return _audit(audit, "trigger", name, outcome)
         job = row.job(session.new_id(), tick=None, now=now)
         add_jobs(session, [job])
-        _audited(audit, "trigger", name, outcome, after={"job": str(job.id)})
+        _audit(audit, "trigger", name, outcome, after={"job": str(job.id)})
         return ScheduleAnswer(name=name, result=outcome[0], job_id=job.id)
 
 
 def pause_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Stop a schedule from enqueueing jobs; see ``Store.pause_schedule``."""
-    return _switch(Audit(session, actor, now), "pause", name, schedule_changes.paused)
+    return _switch(Audit(session, actor, now), "pause", name, transitions.pause)
 
 
 def resume_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Let a schedule enqueue jobs again; see ``Store.resume_schedule``."""
-    resumed = partial(schedule_changes.resumed, now=now)
+    resumed = partial(transitions.resume, now=now)
     return _switch(Audit(session, actor, now), "resume", name, resumed)
 
 
@@ -123,21 +122,21 @@ def _switch(
 ) -> ScheduleAnswer:
     session = audit.session
     with session.executor.transaction():
-        row = _locked(session, name)
+        row = _lock_one(session, name)
         if row is None:
-            return _audited(audit, action, name, _GONE)
+            return _audit(audit, action, name, _GONE)
         moved, result, detail = change(row)
         if moved is not None:
             update_schedules(session, [moved])
         before, after = {"enabled": row.enabled}, {"enabled": (moved or row).enabled}
-        return _audited(audit, action, name, (result, detail), before=before, after=after)
+        return _audit(audit, action, name, (result, detail), before=before, after=after)
 
 
-def _locked(session: Session, name: str) -> ScheduleRow | None:
+def _lock_one(session: Session, name: str) -> ScheduleRow | None:
     return lock_schedules(session, [name]).get(name)
 
 
-def _audited(
+def _audit(
     audit: Audit,
     action: str,
     name: str,

@@ -1,12 +1,12 @@
-"""Rows of schedules: read under a lock, written whole. What becomes of one, the core decides."""
+"""Rows of schedules: read under a lock, written whole. The core decides how they change."""
 
 from __future__ import annotations
 
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.core.schedules import ScheduleRow, ScheduleSpec
-from backwave_django.core.timetables import Rule
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
 from backwave_django.store.database.statements import Statement
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ class _Stored(NamedTuple):
 
 
 _VALUES: Final = {name: f"%({name})s" for name in _Stored._fields} | {"tags": "{json:tags}"}
-# Tags are read as text: what does not read as JSON is the schedule's own problem.
+# Tags are read as text: invalid JSON must affect only its own schedule.
 _SELECT: Final = "SELECT " + ", ".join(
     "{text:s.tags} AS tags" if name == "tags" else f's."{name}"' for name in _Stored._fields
 )
@@ -59,7 +59,7 @@ _LOCKED: Final = Statement(
 _FREE: Final = Statement(
     _SELECT + " FROM {schedule} s WHERE s.name {any:names} ORDER BY s.name {skip_locked:s}", _Stored
 )
-_MINTING: Final = Statement(
+_ACTIVE: Final = Statement(
     _SELECT
     + """
 FROM {schedule} s
@@ -81,16 +81,16 @@ _UPDATE: Final = Statement(
 _DELETE: Final = Statement("DELETE FROM {schedule} WHERE name = %(name)s")
 
 
-def minting_schedules(session: Session, *, after: str, limit: int) -> list[ScheduleRow]:
-    """Return the next schedules after the name ``after`` that may mint."""
-    found = session.executor.fetch(_MINTING, {"after": after, "limit": limit})
+def read_active_schedules(session: Session, *, after: str, limit: int) -> list[ScheduleRow]:
+    """Return the next active schedules after the name ``after``."""
+    found = session.executor.fetch(_ACTIVE, {"after": after, "limit": limit})
     return [_row_of(stored) for stored in found]
 
 
 def lock_schedules(
     session: Session, names: Iterable[str], *, owner: str | None = None
 ) -> dict[str, ScheduleRow]:
-    """Lock schedules of these names, and all of ``owner``, waiting for whoever holds them."""
+    """Lock schedules of these names, and all of ``owner``, waiting for other transactions."""
     found = session.executor.fetch(_LOCKED, {"names": sorted(set(names)), "owner": owner})
     return {stored.name: _row_of(stored) for stored in found}
 
@@ -102,7 +102,7 @@ def lock_free_schedules(session: Session, names: Iterable[str]) -> dict[str, Sch
 
 
 def insert_schedule(session: Session, row: ScheduleRow) -> bool:
-    """Insert a schedule; false when somebody else has just taken its name."""
+    """Insert a schedule; false when another transaction has just taken its name."""
     return session.executor.execute(_INSERT, _parameters(row)) > 0
 
 

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.contract import SweepAnswer
-from backwave_django.core.outcomes import OutcomeKind
-from backwave_django.core.states import Cause, JobState
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.store.database.pauses import give_way
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.report.dependents import leave_queue, queue_parents, settle_dependents
 from backwave_django.store.report.history import APPEND, END, line
 from backwave_django.store.report.observers import observe_ends
-from backwave_django.store.upkeep.due import Sweep, look_for
+from backwave_django.store.upkeep.due import Sweep, find_due_sweep
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -58,7 +58,7 @@ FROM {dependency} d WHERE {open:d} AND d.parent_id > %(after)s ORDER BY d.parent
 
 @dataclass(slots=True)
 class _Walk:
-    """Up to which parent the last sweep has looked. Each looks at some, however many there are."""
+    """The last parent that a sweep checked. Each sweep looks at some, however many there are."""
 
     after: UUID = _FIRST
 
@@ -81,7 +81,7 @@ ORDER BY j.deadline, j.id LIMIT %(limit)s {skip_locked:j}
 
 def settle(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
     """Drain the settle queue and end passed deadlines; see ``Store.settle``."""
-    seen = look_for(session, Sweep.SETTLE, now=now)
+    seen = find_due_sweep(session, Sweep.SETTLE, now=now)
     gone = _deleted_parents(session, limit=limit) if seen.linked else []
     if not (seen.left_over or seen.late or gone):
         return SweepAnswer(count=0, full=False, clock=seen.clock)
@@ -109,7 +109,7 @@ def _deleted_parents(session: Session, *, limit: int) -> list[UUID]:
 def _settle_left_over(session: Session, *, limit: int, now: datetime) -> int:
     rows = session.executor.fetch(LEFT_OVER, {"limit": limit})
     if rows:
-        # What cannot be settled now goes back into the queue as a new row.
+        # A parent that cannot be settled now goes back into the queue as a new row.
         leave_queue(session, [row.id for row in rows])
         settle_dependents(session, list(dict.fromkeys(row.parent_id for row in rows)), now=now)
     return len(rows)

@@ -1,6 +1,6 @@
-"""What there is to sweep: one look tells all sweeps that follow at once.
+"""The check for pending sweeps: one query serves all sweeps that follow immediately.
 
-Those of a pump come round together, and mostly there is nothing to do for any of them.
+A pump's sweeps run together, and mostly none of them has anything to do.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ _FRESH: Final = timedelta(seconds=1)
 
 
 class Sweep(Enum):
-    """Who may go by a look that another took."""
+    """The sweeps that may reuse the result of another's check."""
 
     EXPIRE = auto()
     SETTLE = auto()
 
 
 class PendingSweeps(NamedTuple):
-    """What there is to do. ``clock`` is the database's when that was looked up.
+    """The pending work. ``clock`` is the database's time at the check.
 
     ``jobless``: a lease whose job somebody has deleted. ``linked``: jobs that wait for others.
     """
@@ -65,31 +65,33 @@ SELECT EXISTS (SELECT 1 FROM {lease} l WHERE l.expires_at <= COALESCE({instant:n
 
 
 @dataclass(slots=True)
-class Look:
-    """What was seen last. Each sweep may go by it once: asked again, it looks again."""
+class DueSweeps:
+    """The result of the last check. Each sweep may use it once, and then checks again."""
 
     pending: PendingSweeps | None = None
     at: datetime | None = None
     unused: set[Sweep] = field(default_factory=set)
 
     def use(self, sweep: Sweep, *, now: datetime) -> PendingSweeps | None:
-        """Return what was seen, if it is good for ``sweep`` at ``now``."""
+        """Return the last result, if it is still valid for ``sweep`` at ``now``."""
         if self.at is None or sweep not in self.unused or abs(now - self.at) >= _FRESH:
             return None
         self.unused.remove(sweep)
         return self.pending
 
 
-def look(session: Session, *, by: Sweep | None = None, now: datetime | None) -> PendingSweeps:
-    """Return what there is to do at ``now``, or without it at the database's present."""
+def find_due_sweeps(
+    session: Session, *, by: Sweep | None = None, now: datetime | None
+) -> PendingSweeps:
+    """Return the pending work at ``now``, or without it at the database's current time."""
     (seen,) = session.executor.fetch(_LOOK, {"now": session.present() if now is None else now})
     seen = seen._replace(clock=session.clock_of(seen.clock))
-    last = session.memory(Look)
+    last = session.memory(DueSweeps)
     last.pending, last.at, last.unused = seen, now or seen.clock, set(Sweep) - {by}
     return seen
 
 
-def look_for(session: Session, sweep: Sweep, *, now: datetime) -> PendingSweeps:
-    """Return what there is to do at ``now`` for ``sweep``, as seen a moment ago at most."""
-    seen = None if session.exact else session.memory(Look).use(sweep, now=now)
-    return seen or look(session, by=sweep, now=now)
+def find_due_sweep(session: Session, sweep: Sweep, *, now: datetime) -> PendingSweeps:
+    """Return the pending work for ``sweep`` at ``now``, checked a moment ago at most."""
+    seen = None if session.exact else session.memory(DueSweeps).use(sweep, now=now)
+    return seen or find_due_sweeps(session, by=sweep, now=now)

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.attempt_counts import Counts
 from backwave_django.core.contract import SweepAnswer
-from backwave_django.core.outcomes import LOST, Outcome, OutcomeKind, Verdict
-from backwave_django.core.states import Cause, JobState
-from backwave_django.core.suspicion import Loss, after_loss
+from backwave_django.core.jobs.attempt_counts import Counts
+from backwave_django.core.jobs.crashes import Loss, after_loss
+from backwave_django.core.jobs.outcomes import LOST, Outcome, OutcomeKind, Verdict
+from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.store.attempt_counts import add_attempts
+from backwave_django.store.database.rows import ANY_LEASE, Fence
 from backwave_django.store.database.statements import Id, Statement
 from backwave_django.store.hints import announce_any
 from backwave_django.store.pumps import running_pumps
-from backwave_django.store.report.applied import ANY_LEASE, Fence
 from backwave_django.store.report.dependents import settle_dependents
 from backwave_django.store.report.history import APPEND, line
 from backwave_django.store.report.observers import observe_ends
 from backwave_django.store.report.report import apply
-from backwave_django.store.upkeep.due import Sweep, look_for
+from backwave_django.store.upkeep.due import Sweep, find_due_sweep
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -57,7 +57,7 @@ ORDER BY l.expires_at, l.job_id LIMIT %(limit)s
 
 
 class _Lost(NamedTuple):
-    """A job whose lease ends without a word from its pump."""
+    """A job whose lease ends without a report from its pump."""
 
     id: UUID
     due_at: datetime
@@ -125,25 +125,25 @@ def recover(session: Session, *, pump_id: UUID, held: Sequence[UUID], now: datet
     kept = set(held)
     found = session.executor.fetch(_OF_PUMPS, {"pumps": [pump_id]})
     ends = [
-        _released(lease, now=now)
+        _build_release(lease, now=now)
         for lease in found
         if lease.id not in kept and lease.acquired_at <= now
     ]
-    # Nothing ran here: how long nobody could run it is still counted.
+    # No job function ran here, so ``unroutable_since`` stays unchanged.
     ended, clock = _end(session, ends, fence=Fence(keeps_clock=True), now=now)
     return SweepAnswer(count=len(ended), full=False, clock=clock)
 
 
 def dispose(session: Session, *, pumps: Sequence[UUID], now: datetime) -> SweepAnswer:
-    """End the leases of dead pumps as lapsed; see ``Store.dispose``."""
+    """End the leases of dead pumps as expired; see ``Store.dispose``."""
     found = session.executor.fetch(_OF_PUMPS, {"pumps": list(pumps)})
     count, clock = _end_lapsed(session, found, fence=ANY_LEASE, now=now)
     return SweepAnswer(count=count, full=False, clock=clock)
 
 
 def expire_leases(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
-    """End lapsed leases, and put back leased jobs without one; see ``Store.expire_leases``."""
-    seen = look_for(session, Sweep.EXPIRE, now=now)
+    """End expired leases, and reschedule leased jobs without one; see ``Store.expire_leases``."""
+    seen = find_due_sweep(session, Sweep.EXPIRE, now=now)
     deleted = _delete_jobless(session, limit=limit) if seen.jobless else 0
     if not (seen.lapsed or seen.orphaned):
         return SweepAnswer(count=deleted, full=deleted >= limit, clock=seen.clock)
@@ -159,7 +159,7 @@ def expire_leases(session: Session, *, limit: int, now: datetime) -> SweepAnswer
 
 
 def _delete_jobless(session: Session, *, limit: int) -> int:
-    """Delete the leases of jobs that are gone, and with them what they took of limits."""
+    """Delete the leases of deleted jobs, which frees their places under limits."""
     count = len(session.executor.fetch(JOBLESS, {"limit": limit}))
     if count:
         announce_any(session)
@@ -173,19 +173,21 @@ def _end(
     rows, clock = apply(session, ends, fence=fence, now=now)
     ended = {row.lease_id for row in rows if row.verdict is Verdict.APPLIED}
     if ended and any(end.due_at is not None and end.due_at <= now for end in ends):
-        announce_any(session)  # whoever freed them may serve other queues, or be full
+        announce_any(session)  # the sweeping pump may serve other queues, or be full
     return ended, clock
 
 
 def _end_lapsed(
     session: Session, leases: Sequence[_Lease], *, fence: Fence, now: datetime
 ) -> tuple[int, datetime]:
-    """End leases of jobs as lapsed, and count their attempts: nobody else can."""
+    """End leases as expired, and count their attempts, because their pumps cannot."""
     about = {"jobs": [lease.job_id for lease in leases]}
     found = session.executor.fetch(_LOST, about) if leases else []
     jobs = {job.id: job for job in found}  # a lease whose job is gone has nothing to end
     lost = [(lease, jobs[lease.job_id]) for lease in leases if lease.job_id in jobs]
-    ended, clock = _end(session, [_lapsed(*each, now=now) for each in lost], fence=fence, now=now)
+    ended, clock = _end(
+        session, [_build_loss(*each, now=now) for each in lost], fence=fence, now=now
+    )
     counts = Counts()
     for lease, job in lost:
         if lease.id in ended:
@@ -201,7 +203,7 @@ def _end_lapsed(
     return len(ended), clock
 
 
-def _lapsed(lease: _Lease, job: _Lost, *, now: datetime) -> Outcome:
+def _build_loss(lease: _Lease, job: _Lost, *, now: datetime) -> Outcome:
     loss = Loss(job.id, job.due_at, job.lost, job.at_most_once, retry=lease.retry)
     ending = after_loss(loss, now=now)
     return Outcome(
@@ -217,7 +219,7 @@ def _lapsed(lease: _Lease, job: _Lost, *, now: datetime) -> Outcome:
     )
 
 
-def _released(lease: _Lease, *, now: datetime) -> Outcome:
+def _build_release(lease: _Lease, *, now: datetime) -> Outcome:
     return Outcome(
         lease_id=lease.id,
         job_id=lease.job_id,
@@ -230,7 +232,7 @@ def _released(lease: _Lease, *, now: datetime) -> Outcome:
 
 
 def _put_back(session: Session, *, limit: int, now: datetime) -> int:
-    """Re-schedule leased jobs that have no lease, unspent."""
+    """Re-schedule leased jobs that have no lease, without using an attempt."""
     with session.executor.transaction():
         spent = dict(session.executor.fetch(ORPHANS, {"limit": limit}))
         if not spent:

@@ -1,15 +1,15 @@
-"""Heartbeats: leases are renewed, and news goes back and forth.
+"""Heartbeats: renew leases, store status and progress, and read stop requests.
 
-Nobody is waited for. Leases that another transaction holds are busy, and the registry row, which an
-operator may hold, is written by the next beat.
+A heartbeat never waits for a lock. Leases that another transaction holds are busy, and the registry
+row, which an operator may hold, is written by the next beat.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.core.leases import BeatAnswer, LeaseHealth, Renewal
-from backwave_django.core.texts import cleaned
+from backwave_django.core.jobs.leases import BeatAnswer, LeaseHealth, Renewal
+from backwave_django.core.texts import make_storable
 from backwave_django.store.database.statements import Id, Statement
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.leases import Beat, Progress
+    from backwave_django.core.jobs.leases import Beat, Progress
     from backwave_django.store.database.session import Session
 
 
@@ -29,7 +29,7 @@ class _Owned(NamedTuple):
 
 
 class _News(NamedTuple):
-    """What the registry says; ``drain_requested`` is ``None`` when the pump has no row in it."""
+    """The registry's answer. ``drain_requested`` is ``None`` when the pump has no row in it."""
 
     drain_requested: bool | None
     clock: datetime
@@ -87,7 +87,7 @@ _MESSAGE_CHARS: Final = 200
 
 
 def heartbeat(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
-    """Renew the listed leases and exchange news; see ``Store.heartbeat``."""
+    """Renew the listed leases and exchange status; see ``Store.heartbeat``."""
     if not beat.renews:
         return _exchange_news(session, beat)
     parameters = _parameters(beat, now=now)
@@ -132,7 +132,7 @@ def _reports(
     yield _PROGRESS, [_line(each, beat) for each in beat.progress if each.lease_id in among]
     yield (
         _LOG,
-        [{"lease": lease, "log": cleaned(log)} for lease, log in beat.logs if lease in among],
+        [{"lease": lease, "log": make_storable(log)} for lease, log in beat.logs if lease in among],
     )
 
 
@@ -149,7 +149,7 @@ def _line(progress: Progress, beat: Beat) -> dict[str, object]:
         "pump": beat.pump_id,
         "done": progress.done,
         "total": progress.total,
-        "message": cleaned(progress.message)[:_MESSAGE_CHARS],
+        "message": make_storable(progress.message)[:_MESSAGE_CHARS],
     }
 
 
@@ -161,7 +161,7 @@ def _parameters(beat: Beat, *, now: datetime) -> dict[str, Any]:
         "expires": now + beat.lease_duration,
         "now": now,
         "health": status.health.value,
-        "problem": cleaned(status.problem),
+        "problem": make_storable(status.problem),
         "executing": status.executing,
         "abandoned": status.abandoned,
         "succeeded": status.succeeded,

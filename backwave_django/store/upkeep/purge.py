@@ -1,4 +1,4 @@
-"""The purge: terminal jobs past their retention, with all that hangs on them."""
+"""The purge: terminal jobs past their retention, with all their related rows."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.retention import Retention
+    from backwave_django.core.jobs.retention import Retention
     from backwave_django.store.database.executor import Executor
     from backwave_django.store.database.session import Session
 
@@ -30,9 +30,10 @@ class _Oldest(NamedTuple):
     clock: datetime
 
 
-# The oldest of each state and queue: mostly nothing is past its retention, and this tells, without
-# a transaction. It steps from queue to queue, over however many jobs there are. Two comparisons
-# stand for one "=": with that, another index looks as good as long as there are few queues.
+# The oldest of each state and queue: mostly nothing is past its retention, and this shows it,
+# without a transaction. It steps from queue to queue, over however many jobs there are. Two
+# comparisons stand for one "=": with that, another index looks as good as long as there are few
+# queues.
 OLDEST: Final = Statement(
     f"""
 WITH RECURSIVE ended(state, queue) AS (
@@ -79,20 +80,20 @@ ORDER BY j.terminal_at, j.id LIMIT %(limit)s
 )
 
 
-class Ended(NamedTuple):
+class EndedJob(NamedTuple):
     """An ended job and its workflow, if it has one."""
 
     id: UUID
     workflow: UUID | None
 
 
-# Locked and looked at once more: an operator may have brought one back meanwhile.
+# Locked and looked at once more: an operator may have requeued one meanwhile.
 _LOCK: Final = Statement(
     "SELECT j.id, j.workflow FROM {job} j WHERE j.id {any:jobs} AND j.state IN {terminal}"
     " ORDER BY j.id {skip_locked:j}",
-    Ended,
+    EndedJob,
 )
-_HANGING_ON: Final = tuple(
+_DELETE_WITH_RELATED: Final = tuple(
     Statement(text)
     for text in (
         "DELETE FROM {outcome} WHERE job_id {any:jobs}",
@@ -107,7 +108,7 @@ _WORKFLOWS: Final = Statement(
     "DELETE FROM {workflow} WHERE id {any:flows} AND NOT EXISTS"
     " (SELECT 1 FROM {job} j WHERE j.workflow = {workflow}.id)"
 )
-#: What is deleted along with jobs, by the setting that says when.
+#: The records that are deleted along with jobs, by the setting that says when.
 _RECORDS: Final = {
     "operator_actions": Statement(
         f"""
@@ -129,7 +130,7 @@ ORDER BY p.id ON CONFLICT (id) DO NOTHING
 """
 )
 _FORGET_NAMES: Final = Statement("DELETE FROM {former_pump} WHERE seen_at < %(horizon)s")
-# A pump may wait for this when it takes tokens, so it is no part of the larger transaction.
+# A pump may wait for this when it takes tokens, so it is not part of the larger transaction.
 _BUCKETS: Final = Statement(
     """
 DELETE FROM {bucket} WHERE full_at < %(horizon)s AND key IN (
@@ -147,7 +148,7 @@ DELETE FROM {failure} WHERE last_at < %(horizon)s AND NOT EXISTS (
 
 
 class _Old(NamedTuple):
-    """Of what something is from before its ``horizon``: ``kind`` is a setting of the retention."""
+    """A ``kind`` with rows from before its ``horizon``. ``kind`` is a setting of the retention."""
 
     kind: str
     queue: str
@@ -157,7 +158,7 @@ class _Old(NamedTuple):
 def past_retention(
     executor: Executor, retention: Retention, *, now: datetime
 ) -> tuple[list[_Old], datetime]:
-    """Return of what something is past its retention, and the clock as the database says."""
+    """Return the kinds and queues with rows past their retention, and the database's clock."""
     rows = executor.fetch(OLDEST, {})
     old = []
     for kind, queue, oldest, _clock in rows:
@@ -168,7 +169,7 @@ def past_retention(
 
 
 def purge(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
-    """Delete what is past its retention; see ``Store.purge``."""
+    """Delete rows past their retention; see ``Store.purge``."""
     session.executor.execute(_BUCKETS, {"horizon": now - PURGE_INTERVAL, "most": PURGE_BATCH})
     counted_until = session.settings.retention.horizon("attempt_counts", now=now)
     if counted_until is not None:
@@ -200,7 +201,7 @@ def _keep_names(session: Session, *, before: datetime, now: datetime) -> None:
 
 
 def _forget_failures(session: Session, *, now: datetime) -> None:
-    """Delete what is remembered of failures for as long as what operators did."""
+    """Delete records of failures that are older than the operator log's retention."""
     horizon = session.settings.retention.horizon("operator_actions", now=now)
     if horizon is not None:
         # A failure is remembered just before its first job is written.
@@ -221,9 +222,9 @@ def _purge_jobs(session: Session, old: Sequence[_Old], *, limit: int) -> int:
     return len(locked)
 
 
-def delete_jobs(session: Session, jobs: Sequence[Ended]) -> None:
-    """Delete jobs with what belongs to them, and their workflows that are empty by then."""
-    for statement in _HANGING_ON:
+def delete_jobs(session: Session, jobs: Sequence[EndedJob]) -> None:
+    """Delete jobs with their related rows, and their workflows that are empty by then."""
+    for statement in _DELETE_WITH_RELATED:
         session.executor.execute(statement, {"jobs": [job.id for job in jobs]})
     workflows = {job.workflow for job in jobs if job.workflow is not None}
     if workflows:

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import backwave_django as backwave
-from backwave_django.core import events as e
-from backwave_django.pumps.sessions.stacks import Sessions
+from backwave_django.core.driver import events as e
+from backwave_django.pumps.sessions.pool import Sessions
 from tests.pumps.attempting import Bench
 
 Body = Callable[[], object]

@@ -5,8 +5,8 @@ from django.contrib.auth.models import Group
 from django.db import connection, transaction
 
 import backwave_django as backwave
+from tests.pumps.pump.test_pump import note
 from tests.pumps.running import RunningNode
-from tests.pumps.test_pump import note
 from tests.pumps.waiting import until
 
 pytestmark = [pytest.mark.vendor("sqlite"), pytest.mark.django_db(transaction=True)]

@@ -20,9 +20,9 @@ from django.db.utils import ConnectionHandler
 from django.utils import autoreload
 
 from backwave_django.jobs.framework import TaskResultStatus
-from backwave_django.jobs.task_results import _result, keep_return_value
+from backwave_django.jobs.tasks.results import _result, keep_return_value
+from backwave_django.pumps.sessions import backoff, postgresql
 from backwave_django.pumps.sessions import connections as attempt_connections
-from backwave_django.pumps.sessions import crowding, postgresql
 from backwave_django.store.database import postgresql as pump_connection
 from backwave_django.store.database.connecting import log_fallback
 from tests.pumps.sessions.conftest import Slot
@@ -39,7 +39,7 @@ def _nothing_logged_yet():
 
 @pytest.fixture
 def raw(db):
-    with closing(pump_connection.connect("default", {}, patience_seconds=0.2)) as raw:
+    with closing(pump_connection.connect("default", {}, max_wait_seconds=0.2)) as raw:
         yield raw
 
 
@@ -83,7 +83,7 @@ def test_psycopg_vars_show_all_and_use_changes_only_autocommit_and_begin_stateme
 def test_psycopg_passes_on_the_words_of_a_full_server(raw):
     raw.execute("CREATE ROLE crowded LOGIN PASSWORD 'crowded' CONNECTION LIMIT 0")
     try:
-        with pytest.raises(psycopg.OperationalError, match="|".join(crowding._FULL)):
+        with pytest.raises(psycopg.OperationalError, match="|".join(backoff._FULL)):
             psycopg.connect(raw.info.dsn, user="crowded", password="crowded")  # noqa: S106
     finally:
         raw.execute("DROP ROLE crowded")
@@ -141,7 +141,7 @@ def test_django_autoreload_get_child_arguments_repeats_the_command(monkeypatch):
 
 
 def test_django_autoreload_iter_all_python_module_files_lists_paths():
-    assert Path(crowding.__file__).resolve() in autoreload.iter_all_python_module_files()
+    assert Path(backoff.__file__).resolve() in autoreload.iter_all_python_module_files()
 
 
 def test_django_task_result_reads_return_value():

@@ -16,8 +16,8 @@ from django.contrib.auth.models import Group
 from django.db import connection, connections
 from django.db.backends.signals import connection_created
 
-from backwave_django.core import events as e
-from backwave_django.pumps.sessions import stacks
+from backwave_django.core.driver import events as e
+from backwave_django.pumps.sessions import pool
 from tests.field.poolers import PgBouncer
 from tests.pumps.sessions.dirty_postgresql import pid, sql
 
@@ -72,7 +72,7 @@ def test_first_attempt_after_a_restart_succeeds(own_server, slot):
     assert slot.output(pid) not in before
 
 
-def test_what_a_receiver_sets_is_there_in_each_attempt(slot, settings):
+def test_settings_of_a_receiver_apply_in_each_attempt(slot, settings):
     told = []
 
     def choose_schema(sender: type, connection: object, **_: object) -> None:
@@ -114,13 +114,13 @@ def test_child_of_a_job_function_has_sessions_of_its_own(slot):
 def test_session_ends_with_its_age_and_without_work(slot, sessions, set_up, monkeypatch):
     slot.output(pid)
     kept = slot.output(pid)
-    sessions.close_resting()
+    sessions.close_idle()
     assert slot.output(pid) == kept
-    monkeypatch.setattr(stacks, "REST_SECONDS", 0)
-    sessions.close_resting()
+    monkeypatch.setattr(pool, "REST_SECONDS", 0)
+    sessions.close_idle()
     assert slot.output(pid) != kept
     set_up(CONN_MAX_AGE=1e-9)
-    sessions.close_resting()
+    sessions.close_idle()
     assert len({slot.output(pid) for _ in range(3)}) == 3
 
 

@@ -36,8 +36,8 @@ RECEIVED = {"JobContext", "JobType", "BoundOptions", "Signature", "Workflow", "G
 #: Members that only Backwave's own modules call, and that no page documents.
 INTERNAL = re.compile(
     r"\.(invoke|ainvoke|decode|encode|new_job|parameters|signals|leased|close_services|key_of"
-    r"|collected_tags|position_from|listener|answered_with|standing_for|by_key|values|numbers|task_class"
-    r"|caller|check_schedulable|schedule_spec|one_off_option|place|calls|read_as|is_by_job_type)$"
+    r"|collected_tags|position_from|listener|set_enqueued|standing_for|by_key|values|numbers|task_class"
+    r"|caller|check_schedulable|schedule_spec|one_off_option|place|calls|set_record|is_by_job_type)$"
 )
 
 

@@ -1,0 +1,1 @@
+"""The base classes of all admin pages. Start with ``pages``."""

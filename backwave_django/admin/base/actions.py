@@ -1,0 +1,388 @@
+"""Operator actions: how one is declared, confirmed, run and reported.
+
+``ActingAdmin`` checks the permission, shows a confirmation page, acts only on a confirmed POST, and
+reports the result. It rolls the action back if another user acted on the same row after the
+confirmation page was shown.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
+from urllib.parse import urlencode
+
+from django import forms
+from django.contrib import messages
+from django.contrib.admin.utils import unquote
+from django.core.exceptions import PermissionDenied
+from django.db import transaction
+from django.http import HttpResponseRedirect
+from django.urls import path
+from django.utils.text import capfirst
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from backwave_django import monitor, operations
+from backwave_django.admin.base.pages import ReadOnlyAdmin
+from backwave_django.admin.base.permissions import APP, has_perm
+from backwave_django.conf import get_config
+from backwave_django.core import bounds
+from backwave_django.core.actions import ActionResult
+from backwave_django.core.errors import InvalidOption, UsageError
+from backwave_django.models import OperatorAction
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+    from datetime import datetime
+
+    from django.db.models import Model, QuerySet
+    from django.http import HttpRequest, HttpResponse
+    from django.urls import URLPattern
+    from django_stubs_ext import StrPromise
+
+    from backwave_django.core.actions import Actor
+
+Target = TypeVar("Target")
+
+
+class ActionMessage(NamedTuple):
+    """The result of an action as a sentence. ``key`` names another row to show next, if any."""
+
+    text: str
+    changed: bool = True
+    key: str = ""
+
+
+def unchanged(why: object) -> ActionMessage:
+    """Return the result of an action that changed nothing."""
+    return ActionMessage(_("Nothing was changed: %(why)s.") % {"why": why}, changed=False)
+
+
+class About(NamedTuple):
+    """The description of a target on the confirmation page.
+
+    ``row`` is the target's row, or ``None`` for several rows, of which ``samples`` lists some.
+    ``hidden`` holds the form's hidden fields. ``back`` is the URL where the action began, unless
+    that is the row's page.
+    """
+
+    row: Model | None = None
+    facts: Sequence[object] = ()
+    samples: Sequence[object] = ()
+    hidden: Sequence[tuple[str, object]] = ()
+    back: str = ""
+
+
+class ActionForm(forms.Form):
+    """The reason for an action. Actions that need more input extend this form."""
+
+    required_css_class = "required"
+    reason = forms.CharField(
+        label=gettext_lazy("Reason"),
+        required=False,
+        max_length=bounds.MAX_REASON_CHARS,
+        widget=forms.Textarea(attrs={"rows": 3, "class": "vLargeTextField"}),
+        help_text=gettext_lazy("The operator log keeps the reason, with your name."),
+    )
+
+    def __init__(self, data: Any, *, target: Any, request: HttpRequest) -> None:
+        super().__init__(data, initial=self.values_of(target))
+        self.order_fields([name for name in self.fields if name != "reason"])  # the reason is last
+
+    def values_of(self, target: Any) -> dict[str, Any]:
+        """Return the initial values of the fields."""
+        return {}
+
+    def field_of(self, error: UsageError) -> str:
+        """Return the name of the field that an error is about, or an empty string."""
+        return error.option if isinstance(error, InvalidOption) else ""
+
+    def refuse(self, error: UsageError) -> None:
+        """Add the error to the field that it is about."""
+        field = self.field_of(error)
+        text = error.hint if isinstance(error, InvalidOption) else str(error)
+        self.add_error(field if field in self.fields else None, f"{capfirst(text)}.")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Action(Generic[Target]):
+    """An action that users can take on targets of one kind.
+
+    ``run(target, values, actor=..., now=...)`` acts with the values of the form and returns an
+    ``ActionMessage``. If it raises a ``UsageError``, the form shows that. ``applies_to`` decides
+    whether the action is offered. ``run`` must detect a target that has changed since then.
+    """
+
+    name: str
+    permission: str
+    #: A verb and a noun, for buttons and titles; ``plural`` is for several targets.
+    label: StrPromise
+    plural: StrPromise | None = None
+    effect: StrPromise
+    run: Callable[..., ActionMessage]
+    applies_to: Callable[[Target], bool] = lambda _target: True
+    warnings: Callable[[Target], Iterable[object]] = lambda _target: ()
+    #: The command that does the same, without ``manage.py``.
+    command: Callable[[Target], str] = lambda _target: ""
+    form: type[ActionForm] = ActionForm
+    reason_required: bool = False
+    destructive: bool = False
+
+
+class Button(NamedTuple):
+    """An action that a user may take on one row, and the URL of its confirmation page."""
+
+    label: StrPromise
+    url: str
+    name: str
+    destructive: bool
+
+
+#: The form field with the newest entry of the operator log when the confirmation page was shown. A
+#: POST without it only shows that page.
+SEEN: Final = "seen"
+_CHANGED: Final = [result for result in ActionResult if result.changed]
+
+
+@dataclass(frozen=True, slots=True)
+class Confirmation:
+    """The actor and time of a confirmation, and the newest log entry that the actor had seen."""
+
+    actor: Actor
+    now: datetime
+    seen: int
+
+    def overtaken_by(self, kind: str, key: str) -> OperatorAction | None:
+        """Return the log entry of another user's later change to the same row, if there is one."""
+        entries = _log(target_kind=kind, target=key, pk__gt=self.seen, result__in=_CHANGED)
+        return entries.exclude(at=self.now, actor_name=self.actor.name).first()
+
+
+def _log(**conditions: Any) -> QuerySet[OperatorAction]:
+    log = OperatorAction.objects.using(get_config().database)
+    return log.filter(**conditions).order_by("-pk")
+
+
+def newest_entry(**about: str) -> int:
+    """Return the id of the newest operator log entry that matches ``about``, or 0."""
+    return _log(**about).values_list("pk", flat=True).first() or 0
+
+
+class ActingAdmin(ReadOnlyAdmin):
+    """An admin for rows that users can act on."""
+
+    #: The actions on one row, in the order of its buttons.
+    row_actions: tuple[Action[Any], ...] = ()
+    #: The action that adds a row, if users can add one.
+    adds: Action[None] | None = None
+    #: The ``target_kind`` of these rows in the operator log.
+    kind: str
+
+    def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> Any:
+        """Return the target that a key names, or ``None``."""
+        raise NotImplementedError("Subclasses must implement get_target().")
+
+    def about(self, target: Any, *, clock: datetime) -> About:
+        """Return the description of a target for the confirmation page."""
+        raise NotImplementedError("Subclasses must implement about().")
+
+    def details(self, request: HttpRequest, target: Any, *, clock: datetime) -> dict[str, Any]:
+        """Return the template context of the target's own page."""
+        raise NotImplementedError("Subclasses must implement details().")
+
+    def get_urls(self) -> list[URLPattern]:
+        """Return a URL pattern for each action, followed by Django's own."""
+        view = self.admin_site.admin_view(self.act_view)
+        action_urls = [
+            path(
+                f"<path:object_id>/{action.name}/",
+                view,
+                {"action": action},
+                name=f"{APP}_{self.opts.model_name}_{action.name}",
+            )
+            for action in self.row_actions
+        ]
+        return [*action_urls, *super().get_urls()]
+
+    def has_action_permission(self, request: HttpRequest, action: Action[Any]) -> bool:
+        """Return whether the user has the permission for an action."""
+        return self.has_view_permission(request) and has_perm(request, action.permission)
+
+    def has_add_permission(self, request: HttpRequest) -> bool:
+        """Return whether the user may add a row."""
+        return self.adds is not None and self.has_action_permission(request, self.adds)
+
+    def buttons(self, request: HttpRequest, target: Any, row: Model) -> list[Button]:
+        """Return the actions that the user may take and that apply to the target."""
+        return [
+            Button(action.label, self.url(action.name, row.pk), str(row), action.destructive)
+            for action in self.row_actions
+            if action.applies_to(target) and self.has_action_permission(request, action)
+        ]
+
+    def act_view(self, request: HttpRequest, object_id: str, action: Action[Any]) -> HttpResponse:
+        """Show the confirmation page of an action on one row, or run the confirmed action."""
+        if not self.has_action_permission(request, action):
+            raise PermissionDenied
+        key = unquote(object_id)
+        newest, clock = newest_entry(target_kind=self.kind, target=key), monitor.database_clock()
+        target = self.get_target(request, key, clock=clock)
+        if target is None:
+            return self.missing(request, key)
+        return self.ask(request, action, target, newest=newest, now=clock)
+
+    def change_view(
+        self,
+        request: HttpRequest,
+        object_id: str,
+        form_url: str = "",
+        extra_context: dict[str, Any] | None = None,
+    ) -> HttpResponse:
+        """Show one row. Only GET and HEAD are allowed."""
+        if not self.has_view_permission(request) or request.method not in {"GET", "HEAD"}:
+            raise PermissionDenied
+        clock = monitor.database_clock()
+        target = self.get_target(request, unquote(object_id), clock=clock)
+        if target is None:
+            return self.missing(request, unquote(object_id))
+        history = self.url("history", unquote(object_id))
+        context = {
+            "history_url": history if has_perm(request, "view_operatoraction") else "",
+            **self.details(request, target, clock=clock),
+            **(extra_context or {}),
+        }
+        return self.page(request, f"{self.opts.model_name}/detail", context)
+
+    def add_view(
+        self,
+        request: HttpRequest,
+        form_url: str = "",
+        extra_context: dict[str, Any] | None = None,
+    ) -> HttpResponse:
+        """Show the form for a new row, or add the row after the confirmation."""
+        if self.adds is None or not self.has_action_permission(request, self.adds):
+            raise PermissionDenied
+        newest = newest_entry()
+        return self.ask(request, self.adds, None, newest=newest, now=monitor.database_clock())
+
+    def history_view(
+        self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
+    ) -> HttpResponse:
+        """Redirect to the operator log, which also has the actions from outside the admin."""
+        if not self.has_view_permission(request):
+            raise PermissionDenied
+        log = self.url("changelist", model="operatoraction")
+        return HttpResponseRedirect(f"{log}?{urlencode({'q': unquote(object_id)})}")
+
+    def missing(self, request: HttpRequest, key: str) -> HttpResponse:
+        """Report that the row does not exist, and redirect to the list."""
+        text = _("The %(name)s %(key)s does not exist: deleted, rolled back or never saved.")
+        words = {"name": self.opts.verbose_name, "key": key}
+        self.message_user(request, text % words, messages.WARNING)
+        return HttpResponseRedirect(self.url("changelist"))
+
+    def ask(
+        self,
+        request: HttpRequest,
+        action: Action[Any],
+        target: Any,
+        *,
+        newest: int,
+        now: datetime,
+    ) -> HttpResponse:
+        """Show the confirmation page, or run the confirmed action and report the result.
+
+        An action without a target adds a row. ``newest`` is the newest entry of the operator log
+        from before the target was read.
+        """
+        about = About() if target is None else self.about(target, clock=now)
+        seen = request.POST.get(SEEN, "")
+        form = action.form(
+            request.POST if seen.isdecimal() else None, target=target, request=request
+        )
+        form.fields["reason"].required = action.reason_required
+        if form.is_valid():
+            actor = operations.actor_for(request.user, reason=form.cleaned_data["reason"])
+            run = partial(action.run, target, form.cleaned_data, actor=actor, now=now)
+            try:
+                if target is not None and about.row is None:
+                    message = run()  # many rows: the operation skips those that have changed
+                else:
+                    confirmation = Confirmation(actor, now, int(seen))
+                    message = self._run_on_row(request, run, about.row, confirmation)
+            except UsageError as error:
+                form.refuse(error)
+            else:
+                return self._report(request, action, message, about)
+        return self._question(request, action, target, form=form, about=about, newest=newest)
+
+    def _run_on_row(
+        self,
+        request: HttpRequest,
+        run: Callable[[], ActionMessage],
+        row: Model | None,
+        confirmation: Confirmation,
+    ) -> ActionMessage:
+        """Act on one row, unless another user changed it after the confirmation page was shown."""
+        alias = get_config().database
+        with transaction.atomic(using=alias):
+            message = run()
+            key = message.key if row is None else str(row.pk)
+            # The row is locked by now, so an earlier action has committed and is in the log.
+            other = confirmation.overtaken_by(self.kind, key) if message.changed else None
+            if other is None:
+                return message
+            transaction.set_rollback(True, using=alias)
+        words = {
+            "who": other.actor_name if has_perm(request, "view_operatoraction") else _("Somebody"),
+            "action": other.action,
+            "span": monitor.format_duration(abs(confirmation.now - other.at)),
+        }
+        text = _("%(who)s was faster (%(action)s, %(span)s ago). You changed nothing.")
+        return ActionMessage(text % words, changed=False)
+
+    def _report(
+        self, request: HttpRequest, action: Action[Any], message: ActionMessage, about: About
+    ) -> HttpResponse:
+        """Report the result to the user, and redirect to the page that shows it."""
+        level = messages.SUCCESS if message.changed else messages.WARNING
+        self.message_user(request, message.text, level)
+        key = message.key if about.row is None else str(about.row.pk)
+        if message.changed and key:
+            self.log_change(request, about.row or self.model(pk=key), str(action.label))
+        return HttpResponseRedirect(about.back or self.url_after(request, message.key or key))
+
+    def url_after(self, request: HttpRequest, key: str) -> str:
+        """Return the URL of a row, or of the list if the row no longer exists."""
+        exists = key and self.get_target(request, key, clock=monitor.database_clock()) is not None
+        return self.row_url(key) if exists else self.url("changelist")
+
+    def _question(
+        self,
+        request: HttpRequest,
+        action: Action[Any],
+        target: Any,
+        *,
+        form: ActionForm,
+        about: About,
+        newest: int,
+    ) -> HttpResponse:
+        row = about.row
+        several = target is not None and row is None
+        label = action.plural if several else action.label
+        context = {
+            "title": label if row is None else f"{label}: {row}",
+            "label": label,
+            "action": action,
+            "about": about,
+            "applies": action.applies_to(target),
+            "warnings": tuple(action.warnings(target)),
+            "command": action.command(target),
+            "form": form,
+            "media": self.media + form.media,
+            "seen": newest,
+            "list_url": self.url("changelist"),
+            "back": about.back or (self.url("changelist") if row is None else self.row_url(row.pk)),
+        }
+        return self.page(request, "ask", context)

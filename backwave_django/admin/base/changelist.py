@@ -1,0 +1,122 @@
+"""A ChangeList that reads pages by key: no COUNT, no OFFSET, no DISTINCT."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any, Final
+
+from django.contrib.admin.templatetags import admin_list
+from django.contrib.admin.views.main import ChangeList
+from django.core.paginator import Paginator
+from django.utils.safestring import mark_safe
+
+from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.pagination import Cursor, Page, Segment, read_page
+from backwave_django.store.database.time_limits import StatementTimeout
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from django.db.models import QuerySet
+    from django.db.models.expressions import Combinable
+    from django.http import HttpRequest
+    from django.utils.safestring import SafeString
+
+AFTER: Final = "after"
+BEFORE: Final = "before"
+SIZE: Final = "per"
+_HEAD: Final = re.compile("^<th")
+SIZES: Final = (50, 100, 200)
+NEWEST_FIRST: Final = (Segment(columns=("id",), descending=True),)
+
+
+def _mark_row_header(cell: str) -> SafeString:
+    """Mark the cell that names its row for screen readers, and empty cells for phones."""
+    cell = _HEAD.sub('<th scope="row"', cell, count=1)
+    return mark_safe(cell.replace('">-</td>', ' bw-nothing">-</td>'))  # noqa: S308 - Django escaped it
+
+
+class KeysetChangeList(ChangeList):
+    """A list with newer and older pages instead of numbered ones, ordered by ``segments``."""
+
+    #: The query parameters that this list handles itself. They are not lookups.
+    own_params: tuple[str, ...] = (AFTER, BEFORE, SIZE)
+    timed_out = False
+    page: Page
+
+    def segments(self) -> Sequence[Segment]:
+        """Return the order of the list. The default is newest first."""
+        return NEWEST_FIRST
+
+    def read(self, **place: Cursor | None) -> Page:
+        """Return the page ``after`` one cursor, or ``before`` another."""
+        return read_page(self.queryset, self.segments(), size=self.page_size, **place)
+
+    def get_filters_params(self, params: Any = None) -> dict[str, Any]:
+        """Return the query parameters without ``own_params``."""
+        found: dict[str, Any] = super().get_filters_params(params)
+        return {key: value for key, value in found.items() if key not in self.own_params}
+
+    def get_ordering(self, request: HttpRequest, queryset: QuerySet[Any]) -> list[str | Combinable]:
+        """Return no ordering, because each segment has its own."""
+        return []
+
+    def get_results(self, request: HttpRequest) -> None:
+        """Read one page and set the attributes that Django's templates use."""
+        self.page_size = self._page_size()
+        try:
+            with statement_timeout():
+                self.page = self.read(after=self._cursor(AFTER), before=self._cursor(BEFORE))
+        except StatementTimeout:
+            self.timed_out = True
+            self.page = Page([], None, None)
+        self.result_list = self.page.rows
+        self.result_count = len(self.page.rows)
+        self.full_result_count = self.result_count
+        self.show_full_result_count = False
+        self.show_admin_actions = True
+        self.can_show_all = False
+        self.multi_page = False
+        self.paginator = Paginator(self.page.rows, self.page_size)
+
+    def get_query_string(self, new_params: Any = None, remove: Iterable[str] | None = None) -> str:
+        """Return this list's URL with changes. Without a new cursor, it shows the first page."""
+        text: str = super().get_query_string(new_params, [*(remove or ()), AFTER, BEFORE])
+        return text
+
+    @property
+    def headers(self) -> list[Any]:
+        """Return the column headers in the form that Django's template takes."""
+        return list(admin_list.result_headers(self))
+
+    @property
+    def rows(self) -> list[list[SafeString]]:
+        """Return the cells of each row."""
+        return [[_mark_row_header(cell) for cell in row] for row in admin_list.results(self)]
+
+    @property
+    def newer_link(self) -> str | None:
+        """The URL of the previous page, if there is one."""
+        return self.page.newer and self.get_query_string({BEFORE: self.page.newer})
+
+    @property
+    def older_link(self) -> str | None:
+        """The URL of the next page, if there is one."""
+        return self.page.older and self.get_query_string({AFTER: self.page.older})
+
+    @property
+    def size_links(self) -> list[tuple[int, str, bool]]:
+        """The page sizes to choose from, with the one that is chosen."""
+        return [
+            (size, self.get_query_string({SIZE: size}), size == self.page_size) for size in SIZES
+        ]
+
+    def _page_size(self) -> int:
+        asked = self.params.get(SIZE, "")
+        return int(asked) if asked in map(str, SIZES) else self.list_per_page
+
+    def _cursor(self, parameter: str) -> Cursor | None:
+        text = self.params.get(parameter)
+        if not text:
+            return None
+        return Cursor.decode(text, model=self.model, segments=self.segments())

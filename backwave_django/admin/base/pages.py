@@ -1,0 +1,166 @@
+"""The base classes of the admin pages. No user can edit rows here, not even a superuser."""
+
+from __future__ import annotations
+
+from functools import wraps
+from typing import TYPE_CHECKING, Any
+from urllib.parse import unquote as url_decoded
+
+from django.contrib import admin
+from django.contrib.admin.utils import quote, unquote
+from django.core.exceptions import PermissionDenied
+from django.http import Http404, HttpResponseRedirect
+from django.template.response import TemplateResponse
+from django.urls import reverse
+from django.utils.text import capfirst
+
+from backwave_django import monitor
+from backwave_django.admin.base.permissions import APP
+from backwave_django.conf import get_config
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from datetime import datetime
+
+    from django.db.models import Model, QuerySet
+    from django.http import HttpRequest, HttpResponse
+    from django.urls import URLPattern
+
+
+def _without_nul(view: Callable[..., HttpResponse]) -> Callable[..., HttpResponse]:
+    """Respond with 404 to a URL that contains NUL, because no stored text does.
+
+    PostgreSQL refuses such a value wherever it is looked up: as a key, a filter or a search.
+    """
+
+    @wraps(view)
+    def checked(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
+        if "\0" in url_decoded(request.get_full_path()):
+            raise Http404
+        return view(request, *args, **kwargs)
+
+    return checked
+
+
+class ReadOnlyAdmin(admin.ModelAdmin):
+    """An admin for read-only rows. Users change them only through actions: see ``actions``."""
+
+    show_full_result_count = False
+    show_facets = admin.ShowFacets.NEVER
+    sortable_by = ()
+    list_per_page = 100
+    actions = None
+
+    @property
+    def urls(self) -> list[URLPattern]:
+        """The URL patterns of these pages, including those that Django adds."""
+        patterns: list[URLPattern] = self.get_urls()
+        for pattern in patterns:
+            pattern.callback = _without_nul(pattern.callback)
+        return patterns
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
+        """Read from the database that stores the jobs, regardless of database routers."""
+        model: type[Model] = self.model
+        return model._default_manager.using(get_config().database).order_by("-pk")  # noqa: SLF001 - documented
+
+    def has_add_permission(self, request: HttpRequest) -> bool:
+        """Return false."""
+        return False
+
+    def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
+        """Return false."""
+        return False
+
+    def has_delete_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
+        """Return false."""
+        return False
+
+    def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:
+        """Refuse lookups in the URL, because users could probe columns that they may not see.
+
+        The parameters of the list's own filters are not lookups.
+        """
+        return lookup in {getattr(each, "parameter_name", None) for each in self.list_filter}
+
+    def changelist_view(
+        self, request: HttpRequest, extra_context: dict[str, Any] | None = None
+    ) -> HttpResponse:
+        """Show the list. POST is not allowed."""
+        if request.method == "POST":
+            raise PermissionDenied
+        context = {"title": capfirst(self.opts.verbose_name_plural), **(extra_context or {})}
+        return super().changelist_view(request, context)
+
+    def history_view(
+        self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
+    ) -> HttpResponse:
+        """Check the permission first, because Django's response reveals whether the row exists."""
+        if not self.has_view_permission(request):
+            raise PermissionDenied
+        return super().history_view(request, object_id, extra_context)
+
+    def page(self, request: HttpRequest, template: str, context: dict[str, Any]) -> HttpResponse:
+        """Render one of Backwave's templates with the context of the admin site."""
+        shown = {
+            **self.admin_site.each_context(request),
+            "opts": self.opts,
+            "media": self.media,
+            **context,
+        }
+        request.current_app = self.admin_site.name
+        return TemplateResponse(request, f"admin/backwave/{template}.html", shown)
+
+    def url(self, page: str, *keys: object, model: str = "") -> str:
+        """Return the URL of a page on this site, for this model unless ``model`` names another."""
+        name = f"admin:{APP}_{model or self.opts.model_name}_{page}"
+        # No URL pattern accepts an empty key. With a space instead, the page reports "not found".
+        args = [quote(str(key)) or " " for key in keys]
+        return reverse(name, args=args, current_app=self.admin_site.name)
+
+    def row_url(self, key: object) -> str:
+        """Return the URL of the page that shows one row."""
+        return self.url("change", key)
+
+
+class OnePageAdmin(ReadOnlyAdmin):
+    """An admin for a few rows, which one page shows with all their details."""
+
+    def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
+        """Return the template context of the page."""
+        raise NotImplementedError("Subclasses must implement get_list_context().")
+
+    def changelist_view(
+        self, request: HttpRequest, extra_context: dict[str, Any] | None = None
+    ) -> HttpResponse:
+        """Show every row. Only GET and HEAD are allowed."""
+        if not self.has_view_permission(request) or request.method not in {"GET", "HEAD"}:
+            raise PermissionDenied
+        clock = monitor.database_clock()
+        context = {
+            "title": capfirst(self.opts.verbose_name_plural),
+            "clock": clock,
+            **self.get_list_context(request, clock=clock),
+            **(extra_context or {}),
+        }
+        return self.page(request, f"{self.opts.model_name}/list", context)
+
+
+class RowlessAdmin(ReadOnlyAdmin):
+    """A list whose rows have no pages of their own."""
+
+    def row_url(self, key: object) -> str:
+        """Return the URL of the list."""
+        return self.url("changelist")
+
+    def change_view(
+        self,
+        request: HttpRequest,
+        object_id: str,
+        form_url: str = "",
+        extra_context: dict[str, Any] | None = None,
+    ) -> HttpResponse:
+        """Redirect to the list."""
+        if not self.has_view_permission(request):
+            raise PermissionDenied
+        return HttpResponseRedirect(self.row_url(unquote(object_id)))

@@ -1,0 +1,1 @@
+"""Cells, charts and pictures. Start with ``cells``."""

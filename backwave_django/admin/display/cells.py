@@ -1,0 +1,127 @@
+"""Pieces of HTML that several pages show. Data is always escaped."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final
+
+from django.utils import timezone
+from django.utils.formats import date_format
+from django.utils.html import format_html
+from django.utils.translation import gettext as _
+
+from backwave_django import monitor
+from backwave_django.core.jobs.states import JobState
+from backwave_django.monitor.formats import format_duration
+from backwave_django.monitor.pumps import PumpLiveness
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from django.utils.safestring import SafeString
+
+    from backwave_django.models import Job
+    from backwave_django.monitor import PumpView
+
+_RETRYING: Final = "retrying"
+#: An icon for each state, so that colour is not the only cue.
+STATE_ICONS: Final[dict[str, str]] = {
+    JobState.SCHEDULED: "◷",
+    _RETRYING: "↻",
+    JobState.AWAITING: "◌",
+    JobState.LEASED: "▶",
+    JobState.SUCCEEDED: "✔",
+    JobState.DEAD_LETTERED: "✖",
+    JobState.QUARANTINED: "⚠",
+    JobState.EXPIRED: "⧖",
+    JobState.CANCELLED: "⊘",
+}
+PULSE_ICONS: Final[dict[str, str]] = {
+    PumpLiveness.LIVE: "●",
+    PumpLiveness.LATE: "◐",
+    PumpLiveness.DEGRADED: "◑",
+    PumpLiveness.DRAINING: "▽",
+    PumpLiveness.HALTED: "✖",
+    PumpLiveness.STOPPED: "■",
+    PumpLiveness.GONE: "○",
+}
+NOTHING: Final = "-"
+
+
+def state_badge(state: str, label: str) -> SafeString:
+    """Return a state as a word with its icon."""
+    return format_html(
+        '<span class="bw-badge bw-{}"><span aria-hidden="true">{}</span> {}</span>',
+        state.replace("_", "-"),
+        STATE_ICONS.get(state, ""),
+        label,
+    )
+
+
+def job_badge(job: Job) -> SafeString:
+    """Return the badge of a job's state. A job that waits after a failure shows as retrying."""
+    if job.state == JobState.SCHEDULED and job.fingerprint is not None and job.spent:
+        return state_badge(_RETRYING, _("retrying"))
+    return state_badge(job.state, job.get_state_display())
+
+
+def pulse_badge(view: PumpView) -> SafeString:
+    """Return a pump's liveness as a word with its icon."""
+    return format_html(
+        '<span class="bw-badge bw-pulse-{}"><span aria-hidden="true">{}</span> {}</span>',
+        view.pulse,
+        PULSE_ICONS[view.pulse],
+        view.label,
+    )
+
+
+def instant(at: datetime | None, *, now: datetime | None = None) -> SafeString | str:
+    """Return how far an instant is from now, with the instant itself as the title."""
+    if at is None:
+        return NOTHING
+    present = now or timezone.now()
+    distance = format_duration(abs(at - present))
+    text = _("in %(span)s") if at > present else _("%(span)s ago")
+    return format_html(
+        '<time datetime="{}" title="{}">{}</time>',
+        at.isoformat(),
+        exact(at),
+        text % {"span": distance},
+    )
+
+
+def duration(length: timedelta | None) -> str:
+    """Return a duration, rounded for display."""
+    if length is None:
+        return NOTHING
+    if length >= timedelta(seconds=1):
+        return format_duration(length)
+    return _("%(count)s ms") % {"count": _round_figure(length / timedelta(milliseconds=1))}
+
+
+def share(part: int, whole: int) -> str:
+    """Return how much of a whole a part is, in percent."""
+    return f"{_round_figure(100 * part / whole)} %" if whole else NOTHING
+
+
+def _round_figure(number: float) -> str:
+    """Return a number with two significant digits."""
+    return f"{float(f'{number:.2g}'):g}"
+
+
+def exact(at: datetime) -> str:
+    """Return an instant to the second, in the user's zone, and in UTC if that differs."""
+    local = monitor.local(at)
+    text = date_format(local, "Y-m-d H:i:s T")
+    if not local.utcoffset():
+        return text
+    return f"{text}, {at:%Y-%m-%d %H:%M:%S} UTC"
+
+
+def attempt(job: Job) -> str:
+    """Return which attempt a job is at, and of how many."""
+    if not job.run:
+        return NOTHING
+    ended_without_success = job.terminal_at is not None and job.state != JobState.SUCCEEDED
+    number = job.spent if ended_without_success else job.spent + 1
+    return f"{number}/{job.max_attempts}" if job.max_attempts else str(number)

@@ -1,0 +1,230 @@
+"""The picture of a workflow of any size, with parents to the left of their children.
+
+Each column holds a few boxes. Where it has more jobs than that, jobs of one type and state share a
+box; failures keep their own.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from statistics import fmean
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from backwave_django.admin.display.cells import STATE_ICONS
+from backwave_django.core.jobs.workflows import FAILURES
+from backwave_django.monitor.jobs.graph import MAX_NODES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from uuid import UUID
+
+    from backwave_django.core.jobs.states import JobState
+    from backwave_django.monitor import GraphNode, WorkflowGraph
+
+#: The maximum number of boxes in a column, and of columns in a picture.
+MAX_ROWS: Final = 12
+MAX_COLUMNS: Final = 24
+#: The maximum number of failures in a crowded column that get their own box.
+MAX_ALONE: Final = 3
+LONGEST: Final = 24
+
+ROW: Final = 36
+BOX: Final = 26
+BETWEEN: Final = 20
+#: The approximate width of a letter, and of the icon with the margins.
+LETTER: Final = 6.6
+MARGINS: Final = 34
+
+
+class NodeGroup(NamedTuple):
+    """Jobs that share a box."""
+
+    nodes: tuple[GraphNode, ...]
+
+    @property
+    def state(self) -> JobState:
+        """The state of all of them."""
+        return self.nodes[0].state
+
+    @property
+    def label(self) -> str:
+        """The name of the job, or of the type with the number of jobs."""
+        if len(self.nodes) == 1:
+            name = self.nodes[0].name
+            return name if len(name) <= LONGEST else f"{name[: LONGEST - 1]}…"
+        name = self.nodes[0].wire_name
+        number = f" \N{MULTIPLICATION SIGN} {len(self.nodes):,}"
+        room = LONGEST - len(number)
+        return (name if len(name) <= room else f"{name[: room - 1]}…") + number
+
+
+class Box(NamedTuple):
+    """A box with its text. Coordinates are strings: see ``charts``."""
+
+    x: str
+    y: str
+    width: str
+    text_x: str
+    text_y: str
+    kind: str
+    icon: str
+    label: str
+    title: str
+    url: str
+
+
+class Picture(NamedTuple):
+    """Boxes and the lines between them: a path and whether its end was reached.
+
+    ``texts`` are labels with their positions. ``cut`` is true if something was left out.
+    """
+
+    width: str
+    height: str
+    boxes: tuple[Box, ...]
+    lines: tuple[tuple[str, str], ...]
+    texts: tuple[tuple[str, str, str], ...] = ()
+    cut: bool = False
+
+
+def draw(
+    graph: WorkflowGraph, *, url: Callable[[NodeGroup], str], state: Callable[[str], str]
+) -> Picture:
+    """Return the picture of a graph. ``url`` links a box to its jobs; ``state`` labels a state."""
+    depths = _depths(graph)
+    columns: defaultdict[int, list[GraphNode]] = defaultdict(list)
+    for node in graph.nodes:
+        columns[depths[node.id]].append(node)
+    shown = _window([columns[depth] for depth in sorted(columns)])
+    parents: defaultdict[UUID, list[UUID]] = defaultdict(list)
+    for parent, child in graph.edges:
+        parents[child].append(parent)
+    grouped = _sort_by_parents([_group_nodes(column) for column in shown], parents)
+    rows = max((len(column) for column in grouped), default=0)
+    boxes, places, x = [], {}, 1.0
+    for column in grouped:
+        width = max(len(each.label) for each in column) * LETTER + MARGINS
+        top = (rows - len(column)) * ROW / 2 + (ROW - BOX) / 2
+        for number, node_group in enumerate(column):
+            y = top + number * ROW
+            boxes.append(
+                _box(node_group, (x, y, width), url=url(node_group), state=state(node_group.state))
+            )
+            for node in node_group.nodes:
+                places[node.id] = (x, y + BOX / 2, width, node_group.state)
+        x += width + BETWEEN
+    return Picture(
+        width=f"{x - BETWEEN + 1:g}",
+        height=f"{rows * ROW:g}",
+        boxes=tuple(boxes),
+        lines=tuple(_lines(graph.edges, places)),
+        cut=len(shown) < len(columns) or len(graph.nodes) == MAX_NODES,
+    )
+
+
+def _depths(graph: WorkflowGraph) -> Mapping[UUID, int]:
+    """Return the depth of each job: the length of the longest path from a root."""
+    children: defaultdict[UUID, list[UUID]] = defaultdict(list)
+    waiting = {node.id: 0 for node in graph.nodes}
+    for parent, child in graph.edges:
+        children[parent].append(child)
+        waiting[child] += 1
+    depths = dict.fromkeys(waiting, 0)
+    ready = [job_id for job_id, number in waiting.items() if not number]
+    for job_id in ready:  # grows while it is read
+        for child in children[job_id]:
+            depths[child] = max(depths[child], depths[job_id] + 1)
+            waiting[child] -= 1
+            if not waiting[child]:
+                ready.append(child)
+    return depths
+
+
+def _window(columns: Sequence[Sequence[GraphNode]]) -> Sequence[Sequence[GraphNode]]:
+    """Return the columns to show: all, or those around the first failure or unfinished job."""
+    if len(columns) <= MAX_COLUMNS:
+        return columns
+    failed = (place for place, column in enumerate(columns) if _has(column, FAILURES))
+    unfinished = (
+        place
+        for place, column in enumerate(columns)
+        if any(node.state != "succeeded" for node in column)
+    )
+    middle = next(failed, next(unfinished, 0))
+    start = min(max(middle - MAX_COLUMNS // 2, 0), len(columns) - MAX_COLUMNS)
+    return columns[start : start + MAX_COLUMNS]
+
+
+def _has(column: Iterable[GraphNode], states: Iterable[JobState]) -> bool:
+    wanted = set(states)
+    return any(node.state in wanted for node in column)
+
+
+def _group_nodes(column: Sequence[GraphNode]) -> list[NodeGroup]:
+    """Put the jobs of a column into no more boxes than it has rows."""
+    if len(column) <= MAX_ROWS:
+        return [NodeGroup((node,)) for node in column]
+    alone = [node for node in column if node.state in FAILURES][:MAX_ALONE]
+    groups: defaultdict[tuple[str, JobState], list[GraphNode]] = defaultdict(list)
+    for node in column:
+        if node not in alone:
+            groups[node.wire_name, node.state].append(node)
+    largest = sorted(groups.values(), key=len, reverse=True)[: MAX_ROWS - len(alone)]
+    return [NodeGroup((node,)) for node in alone] + [NodeGroup(tuple(group)) for group in largest]
+
+
+def _sort_by_parents(
+    columns: Sequence[list[NodeGroup]], parents: Mapping[UUID, Sequence[UUID]]
+) -> list[list[NodeGroup]]:
+    """Put each box beside its parents, so that few lines cross."""
+    heights: dict[UUID, float] = {}
+    ordered = []
+    for column in columns:
+
+        def parent_height(node_group: NodeGroup) -> float:
+            above = [
+                heights[parent]
+                for node in node_group.nodes
+                for parent in parents.get(node.id, ())
+                if parent in heights
+            ]
+            return fmean(above) if above else 0.0
+
+        ordered.append(sorted(column, key=parent_height))
+        for place, node_group in enumerate(ordered[-1]):
+            for node in node_group.nodes:
+                heights[node.id] = place - len(column) / 2
+    return ordered
+
+
+def _box(node_group: NodeGroup, place: tuple[float, float, float], *, url: str, state: str) -> Box:
+    names = ", ".join(node.name for node in node_group.nodes[:MAX_ROWS])
+    kind = node_group.state.replace("_", "-")
+    words = (STATE_ICONS[node_group.state], node_group.label, f"{names}: {state}")
+    return box(place, kind, words, url=url)
+
+
+def box(
+    place: tuple[float, float, float], kind: str, words: tuple[str, str, str], *, url: str = ""
+) -> Box:
+    """Return a box by its left end, its top and its width, with an icon, a label and a title."""
+    x, y, width = place
+    return Box(f"{x:g}", f"{y:g}", f"{width:g}", f"{x + 9:g}", f"{y + 17:g}", kind, *words, url)
+
+
+def _lines(
+    edges: Iterable[tuple[UUID, UUID]],
+    places: Mapping[UUID, tuple[float, float, float, JobState]],
+) -> Iterable[tuple[str, str]]:
+    """Return each line once, as a path and whether its child has run."""
+    found: dict[str, str] = {}
+    for parent, child in edges:
+        if parent not in places or child not in places:
+            continue
+        left, from_y, width, _state = places[parent]
+        to_x, to_y, _width, state = places[child]
+        from_x = left + width
+        middle = (from_x + to_x) / 2
+        path = f"M{from_x:g} {from_y:g}C{middle:g} {from_y:g} {middle:g} {to_y:g} {to_x:g} {to_y:g}"
+        found[path] = "open" if state in {"awaiting", "cancelled"} else "done"
+    return found.items()

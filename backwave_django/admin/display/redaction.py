@@ -1,0 +1,128 @@
+"""Redaction of a job's values: users see their shape, or the values with secrets masked.
+
+Nothing in here is HTML: templates escape what these functions return.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from datetime import date, time, timedelta
+from decimal import Decimal
+from io import StringIO
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+from django.utils.translation import gettext as _
+from django.views.debug import SafeExceptionReporterFilter
+
+from backwave_django.core.errors import UndecodablePayload
+from backwave_django.jobs.payload.codec import decode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+MASK: Final = "********"
+#: How much of a value one page shows.
+MAX_CHARS: Final = 16_000
+PREVIEW_CHARS: Final = 80
+#: Shapes of larger collections are summed up.
+MAX_ITEMS: Final = 50
+
+_ENCODER: Final = json.JSONEncoder(indent=2, ensure_ascii=False, default=str)
+_SECRET: Final = re.compile(
+    SafeExceptionReporterFilter.hidden_settings.pattern + "|COOKIE|CREDENTIAL|PRIVATE", re.I
+)
+
+
+def is_secret(name: object) -> bool:
+    """Return whether a value under this name is likely to be a secret."""
+    return isinstance(name, str) and _SECRET.search(name) is not None
+
+
+def shape_of(text: str | None) -> str:
+    """Return the keys, types and sizes of an encoded value, and none of its values."""
+    return _render(text, _shape)
+
+
+def values_of(text: str | None) -> str:
+    """Return an encoded value for display, with secrets masked and cut to ``MAX_CHARS``."""
+    return _render(text, _mask_secrets)
+
+
+def preview_of(payload: str | None) -> str:
+    """Return the start of a call's arguments in one line. ``None`` stands for a long payload.
+
+    Arguments without a name are left out, because only a name can show that a value is a secret.
+    """
+    try:
+        call = None if payload is None else decode(payload)
+    except UndecodablePayload:
+        call = None
+    if not (
+        isinstance(call, dict) and isinstance(named := _mask_secrets(call.get("kwargs")), dict)
+    ):
+        return "…"
+    parts = [
+        f"{name}={json.dumps(value, ensure_ascii=False, default=_kind)}"
+        for name, value in named.items()
+    ]
+    line = ", ".join(["…", *parts] if call.get("args") else parts)
+    return line if len(line) <= PREVIEW_CHARS else f"{line[: PREVIEW_CHARS - 1]}…"
+
+
+def _kind(value: object) -> str:
+    """Return a value that JSON lacks as text, unless it may have fields that are not masked."""
+    simple = isinstance(value, UUID | Decimal | date | time | timedelta)
+    return str(value) if simple else f"<{type(value).__name__}>"
+
+
+def size_of(text: str | None) -> int:
+    """Return how many bytes the encoded value takes."""
+    return len((text or "").encode())
+
+
+def _render(text: str | None, view: Callable[[object], object]) -> str:
+    if text is None:
+        return ""
+    try:
+        value = decode(text)
+    except UndecodablePayload as error:
+        return _("This value cannot be decoded: %(problem)s") % {"problem": error.problem}
+    # Indentation multiplies the size of a deep value, so only what is shown gets written.
+    shown = StringIO()
+    for piece in _ENCODER.iterencode(view(_plain(value))):
+        shown.write(piece[: MAX_CHARS + 1])
+        if shown.tell() > MAX_CHARS:
+            return f"{shown.getvalue()[:MAX_CHARS]}\n{_('… more characters are not shown')}"
+    return shown.getvalue()
+
+
+def _plain(value: object) -> object:
+    """Return a call whose arguments all have names as the dict of them."""
+    if isinstance(value, dict) and value.keys() - {"positional"} == {"args", "kwargs"}:
+        args, kwargs = value["args"], value["kwargs"]
+        return {"args": args, "kwargs": kwargs} if args else kwargs
+    return value
+
+
+def _mask_secrets(value: object) -> object:
+    if isinstance(value, dict):
+        return {key: MASK if is_secret(key) else _mask_secrets(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_mask_secrets(item) for item in value]
+    return value
+
+
+def _shape(value: object) -> object:
+    if isinstance(value, dict):
+        shown = {key: _shape(item) for key, item in list(value.items())[:MAX_ITEMS]}
+        if len(value) > MAX_ITEMS:
+            shown["…"] = f"{len(value) - MAX_ITEMS} more"
+        return shown
+    if isinstance(value, list | tuple):
+        kinds = sorted({type(item).__name__ for item in value})
+        return f"{type(value).__name__}({len(value)}) of {', '.join(kinds) or 'nothing'}"
+    if isinstance(value, str | bytes):
+        return f"{type(value).__name__}({len(value)})"
+    return type(value).__name__

@@ -1,0 +1,92 @@
+"""The picture of one job: how long it waited and ran, attempt by attempt."""
+
+from __future__ import annotations
+
+from math import log10
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from django.utils.translation import gettext as _
+
+from backwave_django import monitor
+from backwave_django.admin.display.cells import STATE_ICONS
+from backwave_django.admin.display.graph import BOX, LETTER, MARGINS, Picture, box
+from backwave_django.core.jobs.outcomes import SPENDING, OutcomeKind
+from backwave_django.core.jobs.states import JobState
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from datetime import datetime, timedelta
+
+    from backwave_django.models import Outcome
+
+#: Attempts that fit into a picture.
+MOST: Final = 8
+#: Lines grow with the length of a wait: by this much for a wait ten times as long.
+GROWTH: Final = 16
+#: The vertical positions of the labels above a line, and of the boxes below them.
+WORDS: Final = 12
+TOP: Final = 6
+
+
+class Stretch(NamedTuple):
+    """One attempt, with the time since the one before. Running ones have no end yet."""
+
+    waited: timedelta
+    ran: timedelta
+    state: JobState
+    title: str
+
+
+def timeline(found: monitor.JobDetail, *, clock: datetime) -> Picture | None:
+    """Return the picture of a job's last attempts; ``None`` before the first one."""
+    stretches = list(_stretches(found, clock))
+    if not stretches:
+        return None
+    boxes, lines, texts, x = [], [], [], 1.0
+    for stretch in stretches[-MOST:]:
+        waited, ran = monitor.format_duration(stretch.waited), monitor.format_duration(stretch.ran)
+        length = max(len(waited) * LETTER, GROWTH * log10(1 + stretch.waited.total_seconds())) + 16
+        width = len(ran) * LETTER + MARGINS
+        middle = TOP + WORDS + BOX / 2
+        lines.append((f"M{x:g} {middle:g}H{x + length:g}", "done"))
+        texts.append((f"{x + length / 2:g}", f"{middle - 6:g}", waited))
+        words = (STATE_ICONS[stretch.state], ran, stretch.title)
+        kind = stretch.state.replace("_", "-")
+        boxes.append(box((x + length, TOP + WORDS, width), kind, words))
+        x += length + width
+    return Picture(
+        width=f"{x + 2:g}",
+        height=f"{TOP + WORDS + BOX + 2}",
+        boxes=tuple(boxes),
+        lines=tuple(lines),
+        texts=tuple(texts),
+        cut=len(stretches) > MOST,
+    )
+
+
+def _stretches(found: monitor.JobDetail, clock: datetime) -> Iterator[Stretch]:
+    since = found.job.created_at
+    for attempt in reversed(found.attempts):
+        outcome, ran = attempt.outcome, attempt.ran_for
+        if ran is None or outcome.started_at is None:
+            continue  # the job ended without running
+        yield Stretch(
+            waited=max(outcome.started_at - since, ran * 0),
+            ran=ran,
+            state=_state(outcome),
+            title=_("Attempt %(number)d: %(result)s")
+            % {"number": outcome.attempt, "result": monitor.outcome_label(outcome)},
+        )
+        since = outcome.finished_at
+    if found.lease is not None:
+        begun = found.lease.acquired_at
+        title = monitor.state_label(JobState.LEASED)
+        yield Stretch(max(begun - since, clock - clock), clock - begun, JobState.LEASED, title)
+
+
+def _state(outcome: Outcome) -> JobState:
+    """Return the state whose colour and icon an attempt has."""
+    if outcome.kind == OutcomeKind.SUCCEEDED:
+        return JobState.SUCCEEDED
+    failed = outcome.kind in SPENDING or outcome.state == JobState.DEAD_LETTERED
+    return JobState.DEAD_LETTERED if failed else JobState.SCHEDULED

@@ -1,0 +1,1 @@
+"""The list and the page of jobs. Start with ``admin``."""

@@ -1,0 +1,317 @@
+"""The admin's actions on jobs."""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final
+
+from django import forms
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy, ngettext, ngettext_lazy
+
+from backwave_django import monitor, operations, trials
+from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, unchanged
+from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH, JobSelection
+from backwave_django.core.actions import ActionResult
+from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.core.texts import shell_word
+from backwave_django.monitor.database import statement_timeout
+from backwave_django.store.database.time_limits import StatementTimeout
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping, Sequence
+
+    from django_stubs_ext import StrPromise
+
+    from backwave_django.core.actions import ActionAnswer
+
+#: The form fields that are passed to the operation.
+_OPTIONS: Final = frozenset({"queue", "priority", "from_beginning"})
+_WAITING: Final = ngettext_lazy(
+    "If they succeed, %(count)s more job follows.",
+    "If they succeed, %(count)s more jobs follow.",
+    "number",
+)
+_DEPENDENTS: Final[dict[ActionResult, StrPromise]] = {
+    ActionResult.DONE: ngettext_lazy(
+        "%(count)s dependent job is waiting again.",
+        "%(count)s dependent jobs are waiting again.",
+        "number",
+    ),
+    ActionResult.CONFLICT: ngettext_lazy(
+        "%(count)s dependent job stays cancelled, because another job has its unique key.",
+        "%(count)s dependent jobs stay cancelled, because other jobs have their unique keys.",
+        "number",
+    ),
+}
+_OTHER_RESULTS: Final[dict[ActionResult, StrPromise]] = {
+    ActionResult.REQUESTED: ngettext_lazy(
+        "Asked %(count)s running job to stop.", "Asked %(count)s running jobs to stop.", "number"
+    ),
+    ActionResult.REFUSED: ngettext_lazy(
+        "%(count)s job could not be changed.", "%(count)s jobs could not be changed.", "number"
+    ),
+    ActionResult.CONFLICT: ngettext_lazy(
+        "Skipped %(count)s job, because another job has its unique key.",
+        "Skipped %(count)s jobs, because other jobs have their unique keys.",
+        "number",
+    ),
+    ActionResult.GONE: ngettext_lazy(
+        "%(count)s job no longer exists.", "%(count)s jobs no longer exist.", "number"
+    ),
+}
+
+
+class MoveForm(ActionForm):
+    """The queue and the priority that jobs get."""
+
+    queue = forms.ChoiceField(label=gettext_lazy("Queue"), required=False)
+    priority = forms.IntegerField(
+        label=gettext_lazy("Priority"),
+        required=False,
+        help_text=gettext_lazy("-100 to 100, high first. An empty field changes nothing."),
+    )
+
+    def __init__(self, data: Any, **about: Any) -> None:
+        super().__init__(data, **about)
+        pumps = monitor.pump_views(clock=monitor.database_clock(), gone=False)
+        names = [(name, name) for name in sorted(monitor.known_queues(pumps))]
+        queue = self.fields["queue"]
+        assert isinstance(queue, forms.ChoiceField)
+        queue.choices = [("", _("unchanged")), *names]
+
+
+class RequeueForm(ActionForm):
+    """How many jobs to requeue, and whether jobs with a checkpoint start from the beginning."""
+
+    number = forms.ChoiceField(label=gettext_lazy("Jobs"), required=False)
+    from_beginning = forms.BooleanField(
+        label=gettext_lazy("Start from the beginning"),
+        required=False,
+        help_text=gettext_lazy(
+            "Deletes the saved position and the stored answers. Otherwise, the jobs continue."
+        ),
+    )
+
+    def __init__(self, data: Any, *, target: JobSelection, **about: Any) -> None:
+        super().__init__(data, target=target, **about)
+        field = self.fields["number"]
+        assert isinstance(field, forms.ChoiceField)
+        few = _("%(count)d first, continue if they succeed") % {"count": monitor.TRIAL}
+        field.choices = [("", _("all that match")), (str(monitor.TRIAL), few)]
+        if target.selection is None or target.total <= monitor.TRIAL:
+            del self.fields["number"]
+        if target.selection is None and not monitor.have_saved(job.pk for job in target.jobs):
+            del self.fields["from_beginning"]
+
+
+class DeleteForm(ActionForm):
+    """A form where users type the number of jobs, so that they delete no more than they expect."""
+
+    number = forms.IntegerField(label=gettext_lazy("Number of jobs"))
+
+    def __init__(self, data: Any, *, target: JobSelection, **about: Any) -> None:
+        super().__init__(data, target=target, **about)
+        self._number = min(target.among(TERMINAL), MAX_AT_ONCE)
+        text = _("Type %(number)d to confirm how many jobs you delete.")
+        self.fields["number"].help_text = text % {"number": self._number}
+        if self._number == 1:
+            del self.fields["number"]
+
+    def clean_number(self) -> None:
+        """Refuse any other number. Raises ``ValidationError``."""
+        if self.cleaned_data["number"] != self._number:
+            text = _("The action would delete %(number)d jobs.")
+            raise forms.ValidationError(text % {"number": self._number})
+
+
+def _format_count(text: StrPromise | str, number: int) -> str:
+    return text % {"number": number, "count": f"{number:,}"}
+
+
+def _describe_results(
+    done: StrPromise, answers: Sequence[ActionAnswer], *, chosen: JobSelection, waiting: int = 0
+) -> ActionMessage:
+    """Return each result of an action with its count. ``waiting`` jobs follow a trial."""
+    if len(answers) == 1 and answers[0].detail and not answers[0].result.changed:
+        return unchanged(answers[0].detail)
+    if not answers:
+        return unchanged(_("no job matches any more"))
+    counts = operations.tally(answers)
+    texts = (
+        [_format_count(done, counts.pop(ActionResult.DONE))] if ActionResult.DONE in counts else []
+    )
+    texts += [_format_count(_OTHER_RESULTS[result], number) for result, number in counts.items()]
+    dependents = operations.tally(operations.dependents_of(answers))
+    texts += [_format_count(_DEPENDENTS[result], number) for result, number in dependents.items()]
+    if waiting:
+        texts.append(_format_count(_WAITING, waiting))
+    if len(answers) + waiting < chosen.total:
+        texts.append(_("More jobs match: repeat the action to continue."))
+    return ActionMessage(" ".join(texts), changed=any(answer.result.changed for answer in answers))
+
+
+def _explain_blocked(chosen: JobSelection) -> Iterator[str]:
+    """Yield the reasons why the jobs would keep waiting in their queues."""
+    for view in monitor.queue_views(clock=monitor.database_clock(), names=chosen.queues()):
+        if view.paused and view.switches is not None:
+            yield monitor.paused_text(view.switches, clock=view.clock)
+        elif not view.pumps:
+            yield _("No running pump serves queue %(queue)s.") % {"queue": view.name}
+
+
+def _explain_skipped(chosen: JobSelection) -> Iterator[str]:
+    """Yield a note on the jobs that a requeue skips. See ``operations.target_states``."""
+    # A cancelled job counts as dealt with, so no failure has one.
+    if chosen.selection is not None and not {"state", "fingerprint"} & {*chosen.by}:
+        yield _("Cancelled jobs are not included. To requeue them, choose their tab first.")
+
+
+def _explain_dependents(chosen: JobSelection) -> Iterator[str]:
+    """Yield how many dependent jobs are requeued too."""
+    if chosen.selection is not None and not any(kind.is_parent for kind in chosen.kinds):
+        return
+    try:
+        with statement_timeout():
+            number = operations.count_dependents(chosen.ids())
+    except StatementTimeout:
+        yield _("Dependent jobs that were cancelled as a result are requeued too.")
+        return
+    if number:
+        text = ngettext(
+            "%(count)s dependent job was cancelled as a result. It is requeued too.",
+            "%(count)s dependent jobs were cancelled as a result. They are requeued too.",
+            number,
+        )
+        yield _format_count(text, number)
+
+
+def _explain_unfinished(chosen: JobSelection) -> Iterator[str]:
+    """Yield a note that jobs which have not ended are not deleted."""
+    if chosen.selection is not None and "state" not in chosen.by:
+        yield _("Jobs that have not ended are not included. To delete them, cancel them first.")
+
+
+def _explain_running(chosen: JobSelection) -> Iterator[str]:
+    """Yield how many of the jobs an action can only ask to stop."""
+    running = chosen.among(frozenset({JobState.LEASED}))
+    if running:
+        text = ngettext("%(count)d job is running.", "%(count)d jobs are running.", running)
+        yield text % {"count": running}
+
+
+def _command(name: str, chosen: JobSelection, *more: str) -> str:
+    """Return the equivalent management command, if it fits on one line."""
+    ids = [str(job.pk) for job in chosen.jobs] if chosen.selection is None else []
+    if len(ids) > MAX_LISTED or SEARCH in chosen.by or not (ids or chosen.by):
+        return ""
+    options = (
+        f"--{option.replace('_', '-')}={shell_word(text)}" for option, text in chosen.by.items()
+    )
+    return " ".join([name, *ids, *options, *more])
+
+
+def _make_action(
+    name: str,
+    done: StrPromise,
+    *warnings: Callable[[JobSelection], Iterator[str]],
+    **declared: Any,
+) -> Action[JobSelection]:
+    """Return the action that runs the operation ``name`` on jobs."""
+    states = operations.STATES[name]
+
+    def run(chosen: JobSelection, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+        options: Any = {
+            key: None if values[key] == "" else values[key] for key in _OPTIONS & {*values}
+        }
+        selected = None if chosen.selection is None else chosen.by
+        if name == "requeue" and values.get("number"):
+            first, waiting = trials.begin(list(chosen.ids()), chosen=chosen.by, **options, **by)
+            return _describe_results(done, first, chosen=chosen, waiting=waiting)
+        answers = operations.on_jobs(name, chosen.ids(), chosen=selected, **options, **by)
+        return _describe_results(done, tuple(answers), chosen=chosen)
+
+    def all_warnings(chosen: JobSelection) -> Iterator[str]:
+        rest = chosen.total - chosen.among(states)
+        if 0 < rest < chosen.total:
+            text = ngettext(
+                "The action does not apply to %(count)d of the jobs.",
+                "The action does not apply to %(count)d of the jobs.",
+                rest,
+            )
+            yield text % {"count": rest}
+        yield from chain.from_iterable(warning(chosen) for warning in warnings)
+
+    return Action(
+        name=name,
+        run=run,
+        applies_to=lambda chosen: bool(chosen.among(states)),
+        warnings=all_warnings,
+        **declared,
+    )
+
+
+ACTIONS: Final = (
+    _make_action(
+        "requeue",
+        ngettext_lazy("Requeued %(count)s job.", "Requeued %(count)s jobs.", "number"),
+        _explain_dependents,
+        _explain_skipped,
+        _explain_blocked,
+        permission="requeue_job",
+        label=gettext_lazy("Requeue job"),
+        plural=gettext_lazy("Requeue jobs"),
+        effect=gettext_lazy("Requeued jobs run again with all attempts available."),
+        command=lambda chosen: _command("backwave_requeue", chosen),
+        form=RequeueForm,
+    ),
+    _make_action(
+        "cancel",
+        ngettext_lazy("Cancelled %(count)s job.", "Cancelled %(count)s jobs.", "number"),
+        _explain_running,
+        permission="cancel_job",
+        label=gettext_lazy("Cancel job"),
+        plural=gettext_lazy("Cancel jobs"),
+        effect=gettext_lazy(
+            "Waiting jobs never start. Running jobs get a stop request but may still finish."
+        ),
+        command=lambda chosen: _command("backwave_cancel", chosen),
+        destructive=True,
+    ),
+    _make_action(
+        "run_now",
+        ngettext_lazy("%(count)s job is due now.", "%(count)s jobs are due now.", "number"),
+        _explain_blocked,
+        permission="run_job_now",
+        label=gettext_lazy("Run job now"),
+        plural=gettext_lazy("Run jobs now"),
+        effect=gettext_lazy("The jobs are due now, and wait their turn in their queue."),
+    ),
+    _make_action(
+        "move",
+        ngettext_lazy("Changed %(count)s job.", "Changed %(count)s jobs.", "number"),
+        permission="move_job",
+        label=gettext_lazy("Change queue or priority"),
+        plural=gettext_lazy("Change queue or priority"),
+        effect=gettext_lazy("Waiting jobs get the queue and the priority that you choose."),
+        form=MoveForm,
+    ),
+    _make_action(
+        "delete",
+        ngettext_lazy("Deleted %(count)s job.", "Deleted %(count)s jobs.", "number"),
+        _explain_unfinished,
+        permission="delete_job",
+        label=gettext_lazy("Delete job"),
+        plural=gettext_lazy("Delete jobs"),
+        effect=gettext_lazy(
+            "You cannot undo this. The jobs are deleted with their arguments, outputs, attempts "
+            "and log lines. The operator log keeps who deleted them, when and why."
+        ),
+        command=lambda chosen: _command(
+            "backwave_delete", chosen, *([f"--number={chosen.total}"] if chosen.selection else [])
+        ),
+        form=DeleteForm,
+        reason_required=True,
+        destructive=True,
+    ),
+)

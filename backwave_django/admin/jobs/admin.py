@@ -1,0 +1,277 @@
+"""The admin of jobs: a list whose cost does not grow with the table, and a page for each job."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from django.contrib import admin, messages
+from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
+from django.core.exceptions import PermissionDenied
+from django.http import Http404, HttpResponseRedirect
+from django.utils.html import format_html
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from backwave_django import monitor, operations
+from backwave_django.admin.base.actions import About, ActingAdmin, newest_entry, unchanged
+from backwave_django.admin.base.permissions import has_perm, sees_sensitive
+from backwave_django.admin.base.search import condition_in, search
+from backwave_django.admin.display import cells
+from backwave_django.admin.jobs.actions import ACTIONS
+from backwave_django.admin.jobs.changelist import JobChangeList, job_filter
+from backwave_django.admin.jobs.detail import JobPage
+from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH, JobSelection
+from backwave_django.conf import get_config
+from backwave_django.core import bounds
+from backwave_django.core.errors import UsageError
+from backwave_django.core.jobs.states import JobState
+from backwave_django.jobs.ids import as_id
+from backwave_django.models import Job
+from backwave_django.monitor.database import statement_timeout
+from backwave_django.store.database.time_limits import StatementTimeout
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from django.db.models import QuerySet
+    from django.http import HttpRequest, HttpResponse
+    from django.utils.safestring import SafeString
+
+    from backwave_django.admin.base.changelist import KeysetChangeList
+
+#: The columns that the list reads. Payloads and outputs stay in the database.
+LISTED: Final = (
+    "id",
+    "wire_name",
+    "queue",
+    "state",
+    "priority",
+    "due_at",
+    "limit_key",
+    "run",
+    "spent",
+    "max_attempts",
+    "cause",
+    "fingerprint",
+    "terminal_at",
+)
+#: Fields of the list's form: act on all that it shows, as of an instant.
+EVERYTHING: Final = "everything"
+AS_OF: Final = "as_of"
+#: The page of failures sends this field, so that the action redirects back there.
+FROM_FAILURES: Final = "from_failures"
+
+
+class JobAdmin(ActingAdmin):
+    """The admin of jobs."""
+
+    row_actions = ACTIONS
+    kind = "job"
+    change_list_template = "admin/backwave/job/change_list.html"
+    list_display = (
+        "short_id",
+        "wire_name",
+        "queue",
+        "state_badge",
+        "attempt",
+        "due",
+        "ended",
+        "why",
+    )
+    list_display_links = ("short_id",)
+    list_per_page = 50
+    search_fields = ("id",)
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Job]:
+        """Read only the listed columns, and nothing that may be large or secret."""
+        return super().get_queryset(request).only(*LISTED)
+
+    def get_list_display(self, request: HttpRequest) -> list[Any]:
+        """Put the arguments below the type, for users who may see them."""
+        replacements: dict[Any, str] = {"wire_name": "call"} if sees_sensitive(request) else {}
+        return [replacements.get(column, column) for column in super().get_list_display(request)]
+
+    def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
+        """Read pages by key."""
+        return JobChangeList
+
+    def get_search_results(
+        self, request: HttpRequest, queryset: QuerySet[Job], search_term: str
+    ) -> tuple[QuerySet[Job], bool]:
+        """Search by the beginning of an id, or by type."""
+        return (queryset.filter(search(search_term)) if search_term.strip() else queryset), False
+
+    def get_actions(self, request: HttpRequest, action_location: Any = None) -> dict[str, Any]:
+        """Return the actions that the user may take on selected jobs, in Django's format.
+
+        Django 6.1 and later also ask for those of one job's page, which has buttons of its own.
+        """
+        if getattr(action_location, "name", "CHANGE_LIST") != "CHANGE_LIST":
+            return {}
+        allowed = (
+            action for action in self.row_actions if self.has_action_permission(request, action)
+        )
+        return {action.name: (None, action.name, f"{action.plural}…") for action in allowed}
+
+    def changelist_view(
+        self, request: HttpRequest, extra_context: dict[str, Any] | None = None
+    ) -> HttpResponse:
+        """Show the list; a POST is an action on chosen jobs."""
+        if request.method == "POST":
+            return self._act_on_selection(request)
+        job_id = as_id(request.GET.get("q", ""))
+        if not self.has_view_permission(request):
+            raise PermissionDenied
+        if job_id is not None and self.get_queryset(request).filter(pk=job_id).exists():
+            return HttpResponseRedirect(self.row_url(job_id))
+        if (name := condition_in(request.GET.get("q", ""))) and not request.GET.get(name):
+            query = request.GET.copy()
+            query[name] = request.GET.get("q", "")
+            del query["q"]
+            return HttpResponseRedirect(f"{request.path}?{query.urlencode()}")
+        return super().changelist_view(
+            request, {"horizon": _retention_note(), **(extra_context or {})}
+        )
+
+    def _act_on_selection(self, request: HttpRequest) -> HttpResponse:
+        """Confirm or run the posted action, if it is known and allowed."""
+        name = request.POST.get("action", "")
+        action = next((each for each in self.row_actions if each.name == name), None)
+        if not self.has_view_permission(request) or (
+            action and not self.has_action_permission(request, action)
+        ):
+            raise PermissionDenied
+        problem = _("choose an action")
+        if action is not None:
+            newest, now = newest_entry(), monitor.database_clock()
+            try:
+                everything = EVERYTHING in request.POST
+                chosen = (
+                    self._select_all(request, name, now)
+                    if everything
+                    else self._read_selection(request)
+                )
+            except (UsageError, StatementTimeout) as error:
+                problem = str(error)
+            else:
+                return self.ask(request, action, chosen, newest=newest, now=now)
+        self.message_user(request, unchanged(problem).text, messages.WARNING)
+        return HttpResponseRedirect(request.get_full_path())
+
+    def _read_selection(self, request: HttpRequest) -> JobSelection:
+        """Return the jobs that were selected. Raises ``UsageError`` for none and for too many."""
+        ids = {as_id(text) for text in request.POST.getlist(ACTION_CHECKBOX_NAME)}
+        rows = self.get_queryset(request).filter(pk__in=[each for each in ids if each is not None])
+        jobs = list(rows[: bounds.MAX_BATCH + 1])
+        if not 1 <= len(jobs) <= bounds.MAX_BATCH:
+            raise UsageError(_("choose 1 to %(most)d jobs") % {"most": bounds.MAX_BATCH})
+        hidden = tuple((ACTION_CHECKBOX_NAME, str(job.pk)) for job in jobs)
+        return JobSelection.of(jobs, back=request.get_full_path(), hidden=hidden)
+
+    def _select_all(self, request: HttpRequest, name: str, now: datetime) -> JobSelection:
+        """Return all jobs that the list shows and the action applies to.
+
+        The selection is as of the time when the action was chosen, which the form carries. Raises
+        ``UsageError`` for a condition that cannot be read, and ``StatementTimeout``.
+        """
+        text = request.POST.get(AS_OF, "")
+        as_of = min(now, monitor.read_instant(text, option=AS_OF, now=now)) if text else now
+        wanted = job_filter(request, now=as_of)
+        by = dict(wanted.texts)
+        rows = self.get_queryset(request)
+        if term := request.GET.get("q", "").strip():
+            rows, by[SEARCH] = rows.filter(search(term)), term
+        states = operations.target_states(name, wanted.state)
+        found = monitor.Selection(wanted, states=states, jobs=rows)
+        with statement_timeout():
+            kinds, jobs = found.survey(count=MAX_AT_ONCE + 1, samples=MAX_LISTED)
+        hidden = [(EVERYTHING, "1"), (AS_OF, as_of.isoformat())]
+        back = request.get_full_path()
+        if FROM_FAILURES in request.POST and has_perm(request, "view_failuregroup"):
+            hidden.append((FROM_FAILURES, "1"))
+            back = self.url("changelist", model="failuregroup")
+        return JobSelection(jobs, kinds, back, hidden, selection=found, by=by)
+
+    def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> JobSelection | None:
+        """Return one job."""
+        job_id = as_id(key)
+        jobs = [] if job_id is None else list(self.get_queryset(request).filter(pk=job_id))
+        return JobSelection.of(jobs) if jobs else None
+
+    def about(self, target: JobSelection, *, clock: datetime) -> About:
+        """Return how many jobs there are, and the first of them by name."""
+        row = target.jobs[0] if target.total == 1 else None
+        samples = [] if row is not None else target.samples()
+        return About(row, list(target.facts()), samples, target.hidden, target.back)
+
+    def details(
+        self, request: HttpRequest, target: JobSelection, *, clock: datetime
+    ) -> dict[str, Any]:
+        """Return everything about a job that the user may see."""
+        found = monitor.read_job(
+            target.jobs[0].pk,
+            clock=clock,
+            failures=sees_sensitive(request),
+            values=True,
+        )
+        if found is None:
+            raise Http404
+        return JobPage(self, request, found).context(clock=clock)
+
+    @admin.display(description=gettext_lazy("job"))
+    def short_id(self, job: Job) -> SafeString:
+        """Return both ends of the id: the beginning is the same for jobs of one minute."""
+        text = str(job.pk)
+        return format_html('<span class="bw-id" title="{}">{}…{}</span>', text, text[:8], text[-4:])
+
+    @admin.display(description=gettext_lazy("type and arguments"))
+    def call(self, job: Job) -> SafeString:
+        """Return the job's type, and the start of its arguments."""
+        preview = getattr(job, "preview", "")
+        return format_html('{}<div class="bw-note">{}</div>', job.wire_name, preview)
+
+    @admin.display(description=gettext_lazy("state"))
+    def state_badge(self, job: Job) -> SafeString:
+        """Return the state as a word with its icon."""
+        return cells.job_badge(job)
+
+    @admin.display(description=gettext_lazy("attempt"))
+    def attempt(self, job: Job) -> str:
+        """Return which attempt the job is at."""
+        return cells.attempt(job)
+
+    @admin.display(description=gettext_lazy("due"))
+    def due(self, job: Job) -> SafeString | str:
+        """Return when the job is due, while that matters."""
+        return cells.instant(job.due_at if job.state == JobState.SCHEDULED else None)
+
+    @admin.display(description=gettext_lazy("ended"))
+    def ended(self, job: Job) -> SafeString | str:
+        """Return when the job ended."""
+        return cells.instant(job.terminal_at)
+
+    @admin.display(description=gettext_lazy("cause"))
+    def why(self, job: Job) -> str:
+        """Return the last attempt's error, or the reason why the job ended without success."""
+        error: str = getattr(job, "error", "")
+        if error:
+            return error.rpartition(".")[2]
+        if job.cause is None or job.state == JobState.SUCCEEDED:
+            return cells.NOTHING
+        return monitor.cause_label(job.cause)
+
+
+def _retention_note() -> str:
+    """Return a note on how long succeeded jobs are kept."""
+    retention = get_config().retention
+    kept = retention.succeeded
+    if kept is None:
+        text = _("Succeeded jobs are never deleted.")
+    else:
+        text = _("Succeeded jobs are deleted after %(span)s.") % {
+            "span": monitor.format_duration(kept)
+        }
+    if not retention.by_queue:
+        return text
+    queues = ", ".join(queue for queue, _ages in retention.by_queue)
+    return f"{text} {_('Queues with their own retention: %(queues)s.') % {'queues': queues}}"

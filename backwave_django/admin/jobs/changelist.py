@@ -1,0 +1,210 @@
+"""The list of jobs: exactly the matching jobs, at a cost that does not grow with the table."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from django.utils import timezone
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from backwave_django import monitor
+from backwave_django.admin.base.changelist import KeysetChangeList
+from backwave_django.admin.base.search import MAX_CHOICES, start_of_id
+from backwave_django.admin.display.redaction import preview_of
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.models.choices import STATE_CHOICES
+from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.jobs import selection
+from backwave_django.monitor.jobs.details import short_payloads
+from backwave_django.monitor.pagination import search_page
+from backwave_django.monitor.stats.counts import timing_counts
+from backwave_django.store.database.time_limits import StatementTimeout
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from datetime import datetime
+
+    from django.db.models import QuerySet
+    from django.http import HttpRequest
+    from django_stubs_ext import StrPromise
+
+    from backwave_django.models import Job
+    from backwave_django.monitor.pagination import Cursor, Page, Segment
+
+_TABS: Final = (selection.STATE, selection.TIMING)
+FILTERED_BY: Final = tuple(name for name in selection.CONDITIONS if name not in _TABS)
+_TIMINGS: Final = {
+    "due": gettext_lazy("due"),
+    "delayed": gettext_lazy("delayed"),
+    "retrying": gettext_lazy("retrying"),
+}
+#: Conditions that users type, each with its label and an example.
+_TYPED: Final = (
+    ("error", gettext_lazy("Error"), "TimeoutError"),
+    ("since", gettext_lazy("Since"), "2h"),
+    ("until", gettext_lazy("Until"), "2027-03-01T14:30"),
+    ("about", gettext_lazy("About"), "shop.order:42"),
+    ("tag", gettext_lazy("Tag"), "tenant=acme"),
+    ("pump", gettext_lazy("Pump"), "web-1:310"),
+    ("schedule", gettext_lazy("Schedule"), ""),
+    ("workflow", gettext_lazy("Workflow ID"), ""),
+    ("limit_key", gettext_lazy("Limit key"), ""),
+    ("fingerprint", gettext_lazy("Fingerprint"), ""),
+)
+
+
+class Tab(NamedTuple):
+    """One state to show, with how many jobs are in it."""
+
+    label: str
+    link: str
+    number: monitor.Capped | None
+    chosen: bool
+
+
+class JobChangeList(KeysetChangeList):
+    """Jobs that meet some conditions, each state in the order of an index."""
+
+    own_params = (*KeysetChangeList.own_params, *selection.CONDITIONS)
+    wanted: monitor.JobConditions
+    #: The error in a condition. The list is then empty, because it must not show other jobs.
+    problem = ""
+
+    def get_queryset(
+        self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
+    ) -> QuerySet[Job]:
+        """Return the jobs that the conditions name."""
+        rows: QuerySet[Job] = super().get_queryset(request, exclude_parameters)
+        now = monitor.database_clock()
+        try:
+            self.wanted = job_filter(request, now=now)
+        except InvalidOption as error:
+            self.problem = f"{error.option}={error.value}: {error.hint}"
+            self.wanted = monitor.JobConditions({}, now)
+            return rows.none()
+        return rows.filter(self.wanted.narrow_to(self.state))
+
+    @property
+    def state(self) -> JobState | None:
+        """The state that was asked for; none for all."""
+        return self.wanted.state
+
+    def segments(self) -> Sequence[Segment]:
+        """Scheduled jobs in claim order, ended ones by when they ended, others newest first."""
+        return selection.segments_of(self.state)
+
+    def get_results(self, request: HttpRequest) -> None:
+        """Read one page, the errors of its failing jobs, and the arguments if they are shown."""
+        super().get_results(request)
+        errors = monitor.errors_of(self.page.rows)
+        for job in self.page.rows:
+            job.error = errors.get(job.pk, "")
+        if "call" in self.list_display:
+            payloads = short_payloads([job.pk for job in self.page.rows])
+            for job in self.page.rows:
+                job.preview = preview_of(payloads.get(job.pk))
+
+    def read(self, **place: Cursor | None) -> Page:
+        """Scan a bounded number of jobs if no index finds those that match."""
+        searched = self.wanted.searched(by_name=bool(self.query.strip()))
+        if searched is None or self.problem or start_of_id(self.query):
+            return super().read(**place)
+        return search_page(
+            self.queryset.filter(searched),
+            self.segments(),
+            among=self.root_queryset.filter(searched),
+            reach=selection.REACH,
+            size=self.page_size,
+            **place,
+        )
+
+    @property
+    def stopped_note(self) -> str:
+        """Return why the page may not have all jobs that match."""
+        text = _("The search stopped after %(count)s jobs. More jobs may match.")
+        return text % {"count": f"{selection.REACH:,}"}
+
+    @property
+    def tabs(self) -> list[Tab]:
+        """A tab for all jobs, one for each timing of scheduled jobs, and one for each state."""
+        counts = monitor.job_counts()
+        timings: Mapping[str, monitor.Capped] = {}
+        with suppress(StatementTimeout), statement_timeout():
+            timings = timing_counts(now=self.wanted.now)
+        return [
+            self._tab(_("All"), None),
+            *(
+                self._tab(label, timings.get(timing), JobState.SCHEDULED.value, timing)
+                for timing, label in _TIMINGS.items()
+            ),
+            *(self._tab(label, counts[JobState(state)], state) for state, label in STATE_CHOICES),
+        ]
+
+    @property
+    def timing(self) -> str | None:
+        """Which of the scheduled jobs were asked for, if not all."""
+        return self.wanted.texts.get(selection.TIMING)
+
+    @property
+    def choices(self) -> list[tuple[str, StrPromise, str, list[str]]]:
+        """The conditions with known names: parameter, label, chosen name and all names."""
+        pumps = monitor.pump_views(clock=self.wanted.now, gone=False)
+        known = (
+            ("queue", gettext_lazy("Queue"), monitor.known_queues(pumps)),
+            ("type", gettext_lazy("Type"), monitor.known_wire_names(pumps)),
+        )
+        return [
+            (name, label, chosen, sorted({*names, chosen} - {""})[:MAX_CHOICES])
+            for name, label, names in known
+            for chosen in [self.params.get(name, "")]
+        ]
+
+    @property
+    def texts(self) -> list[tuple[str, StrPromise, str, str]]:
+        """The other conditions: parameter, label, example and text."""
+        return [(*each, self.params.get(each[0], "")) for each in _TYPED]
+
+    @property
+    def narrowed(self) -> bool:
+        """Whether the list is narrowed by more than a state."""
+        return bool(self.query) or any(map(self.params.get, FILTERED_BY))
+
+    @property
+    def cleared_link(self) -> str:
+        """Return the URL of the same tab without conditions."""
+        return self.get_query_string(remove=["q", *FILTERED_BY])
+
+    @property
+    def order_note(self) -> str:
+        """Return in which order the list is."""
+        if self.state is JobState.SCHEDULED:
+            return _("Next to run first.")
+        if self.state in TERMINAL:
+            return _("Last ended first.")
+        return _("Newest first.")
+
+    def _tab(
+        self,
+        label: object,
+        number: monitor.Capped | None,
+        state: str | None = None,
+        timing: str | None = None,
+    ) -> Tab:
+        link = self.get_query_string({selection.STATE: state, selection.TIMING: timing})
+        return Tab(str(label), link, number, (self.state, self.timing) == (state, timing))
+
+
+def job_filter(request: HttpRequest, *, now: datetime) -> monitor.JobConditions:
+    """Return the conditions in a URL, with times in the zone that the admin shows.
+
+    The list's form also sends its empty fields, which are not conditions. Raises ``InvalidOption``.
+    """
+    texts: dict[str, str] = {}
+    for name in selection.CONDITIONS:
+        for text in filter(None, request.GET.getlist(name)):
+            if texts.setdefault(name, text) != text:
+                raise InvalidOption(name, text, _("use each condition once"))
+    return monitor.JobConditions(texts, now, timezone.get_current_timezone())

@@ -1,0 +1,216 @@
+"""The page of one job: its facts, the reasons for its state, and its attempts."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+
+from django.utils.html import format_html
+from django.utils.http import urlencode
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from backwave_django import monitor
+from backwave_django.admin.base.permissions import has_perm, sees_sensitive
+from backwave_django.admin.display import cells, redaction
+from backwave_django.admin.display.timeline import timeline
+from backwave_django.admin.jobs.selection import JobSelection
+from backwave_django.admin.mixins import subject_url
+from backwave_django.conf import get_config
+from backwave_django.core.limits.keys import own_key
+from backwave_django.jobs.ids import as_id
+from backwave_django.jobs.observers import MARK
+from backwave_django.monitor.jobs.records import progress_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from datetime import datetime
+    from uuid import UUID
+
+    from django.http import HttpRequest
+
+    from backwave_django.admin.base.actions import ActingAdmin
+    from backwave_django.models import Job
+
+Fact: TypeAlias = "tuple[str, object]"
+
+
+class Value(NamedTuple):
+    """A payload or an output as the user may see it."""
+
+    text: str
+    size: int
+    hidden: bool
+
+
+class AttemptRow(NamedTuple):
+    """One outcome. Fields that the user may not see are empty, and were not read."""
+
+    number: int
+    what: str
+    at: object
+    ran: str
+    pump: object
+    error_class: str
+    next_due: object
+    message: str
+    traceback: str
+    log: str
+
+
+class RelativeRow(NamedTuple):
+    """A parent or a child, with a link as long as it exists."""
+
+    name: str
+    url: str | None
+    badge: object
+    open: bool
+
+
+class JobPage:
+    """The builder of the context that one job's page shows to one user."""
+
+    def __init__(
+        self, model_admin: ActingAdmin, request: HttpRequest, found: monitor.JobDetail
+    ) -> None:
+        self._admin = model_admin
+        self._request = request
+        self._found = found
+        self._open = sees_sensitive(request)
+
+    def context(self, *, clock: datetime) -> dict[str, Any]:
+        """Return the variables of the template."""
+        found, job = self._found, self._found.job
+        return {
+            "title": f"{job.wire_name} {job.pk}",
+            "detail": found,
+            "job": job,
+            "badge": cells.job_badge(job),
+            "facts": tuple(self._facts(job, clock)),
+            "lease_facts": tuple(self._lease_facts(clock)),
+            "progress": progress_of(job, lease=found.lease),
+            "is_moving": job.state in {"leased", "scheduled"} and job.due_at <= clock,
+            "timeline": timeline(found, clock=clock),
+            "attempts": [self._attempt(each, clock) for each in found.attempts],
+            "created": cells.instant(job.created_at, now=clock),
+            "relations": self._relations(),
+            "log": self._log(clock),
+            "open": self._open,
+            "buttons": self._admin.buttons(self._request, JobSelection.of([job]), job),
+            **self._values(job),
+        }
+
+    def _facts(self, job: Job, clock: datetime) -> Iterator[Fact]:
+        yield _("ID"), format_html("<code>{}</code>", job.pk)
+        yield _("Queue"), self._queue_link(job.queue)
+        yield _("Priority"), -job.priority
+        yield _("Attempt"), cells.attempt(job)
+        yield (
+            _("Started"),
+            ngettext("%(count)d time", "%(count)d times", job.run) % {"count": job.run},
+        )
+        yield _("Enqueued"), cells.instant(job.created_at, now=clock)
+        yield _("Due"), cells.instant(job.due_at, now=clock)
+        if job.deadline is not None:
+            yield _("Deadline"), cells.instant(job.deadline, now=clock)
+        if job.terminal_at is not None:
+            yield _("Ended"), cells.instant(job.terminal_at, now=clock)
+            yield _("Cause"), monitor.cause_label(job.cause)
+        yield from monitor.own_policy(job)
+        if job.about is not None:
+            yield _("About"), self._subject_link(job.about)
+        yield from _drop_missing(
+            (_("Unique key"), job.unique_key),
+            (_("Limit key"), own_key(job.limit_key)),
+            (_("Share"), job.share or None),
+            (_("Schedule"), job.schedule),
+            (_("Workflow"), self._workflow_link(job.workflow)),
+        )
+        yield from self._saved_facts(clock)
+        yield from (self._tag(key, job.tags[key]) for key in sorted(job.tags))
+
+    def _tag(self, name: str, value: object) -> Fact:
+        if name == MARK and (job_id := as_id(str(value))):
+            url = self._admin.row_url(job_id)
+            return _("Observed job"), format_html('<a href="{}">{}</a>', url, job_id)
+        return _("Tag %(tag)s") % {"tag": name}, value
+
+    def _saved_facts(self, clock: datetime) -> Iterator[Fact]:
+        position, answers = self._found.saved
+        if position is not None:
+            view = redaction.values_of if self._open else redaction.shape_of
+            yield _("Saved position"), view(position.value)
+            yield _("Position saved"), cells.instant(position.saved_at, now=clock)
+        if answers:
+            yield _("Stored answers"), ", ".join(answers)
+
+    def _lease_facts(self, clock: datetime) -> Iterator[Fact]:
+        lease, pump = self._found.lease, self._found.pump
+        if lease is None:
+            return
+        yield _("Pump"), lease.pump_id if pump is None else f"{pump.pump} ({pump.label})"
+        yield _("Running since"), cells.instant(lease.acquired_at, now=clock)
+        yield _("Expires, unless renewed"), cells.instant(lease.expires_at, now=clock)
+
+    def _attempt(self, each: monitor.AttemptDetail, clock: datetime) -> AttemptRow:
+        outcome = each.outcome
+        ran = each.ran_for
+        return AttemptRow(
+            number=outcome.attempt,
+            what=monitor.outcome_label(outcome),
+            at=cells.instant(outcome.finished_at, now=clock),
+            ran=cells.NOTHING if ran is None else monitor.format_duration(ran),
+            pump=each.pump or outcome.pump_id or cells.NOTHING,
+            error_class=outcome.error_class or "",
+            next_due=outcome.next_due_at and cells.instant(outcome.next_due_at, now=clock),
+            message=(outcome.message or "") if self._open else "",
+            traceback=(outcome.traceback or "") if self._open else "",
+            log=(outcome.log or "") if self._open else "",
+        )
+
+    def _relations(self) -> list[tuple[str, list[RelativeRow]]]:
+        return [
+            (_("Waits for"), [self._relative(each) for each in self._found.parents]),
+            (_("Waited for by"), [self._relative(each) for each in self._found.children]),
+        ]
+
+    def _relative(self, each: monitor.Relative) -> RelativeRow:
+        if each.job is None:
+            return RelativeRow(f"{each.id} ({_('deleted')})", None, "", not each.settled)
+        return RelativeRow(
+            name=f"{each.job.wire_name} {each.id}",
+            url=self._admin.row_url(each.id),
+            badge=cells.state_badge(each.job.state, each.job.get_state_display()),
+            open=not each.settled,
+        )
+
+    def _log(self, clock: datetime) -> list[tuple[object, object]]:
+        if not has_perm(self._request, "view_operatoraction"):
+            return []
+        return [(cells.instant(entry.at, now=clock), entry) for entry in self._found.actions]
+
+    def _values(self, job: Job) -> dict[str, Value | None]:
+        view = redaction.values_of if self._open else redaction.shape_of
+        return {
+            name: None
+            if text is None or not get_config().expose_sensitive
+            else Value(view(text), redaction.size_of(text), hidden=not self._open)
+            for name, text in (("payload", job.payload), ("output", job.output))
+        }
+
+    def _queue_link(self, queue: str) -> object:
+        query = urlencode({"queue": queue})
+        return format_html('<a href="{}?{}">{}</a>', self._admin.url("changelist"), query, queue)
+
+    def _subject_link(self, text: str) -> object:
+        url = subject_url(self._admin.admin_site, self._request, text)
+        return format_html('<a href="{}">{}</a>', url, text) if url else text
+
+    def _workflow_link(self, workflow_id: UUID | None) -> object:
+        if workflow_id is None or not has_perm(self._request, "view_workflow"):
+            return workflow_id
+        url = self._admin.url("change", workflow_id, model="workflow")
+        return format_html('<a href="{}">{}</a>', url, workflow_id)
+
+
+def _drop_missing(*facts: Fact) -> Sequence[Fact]:
+    return [(label, value) for label, value in facts if value is not None]

@@ -1,0 +1,106 @@
+"""The jobs that an action is about: one, those selected in a list, or all that the list shows."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from datetime import timedelta
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+from django.utils.html import format_html
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from backwave_django import monitor
+from backwave_django.admin.display import cells
+from backwave_django.core import bounds
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+    from uuid import UUID
+
+    from backwave_django.core.jobs.states import JobState
+    from backwave_django.models import Job
+
+#: The limits of one request, because a web server aborts a request that takes much longer.
+MAX_AT_ONCE: Final = monitor.CAP
+LONGEST: Final = timedelta(seconds=15)
+#: The key of the search term, beside the conditions that commands also accept.
+SEARCH: Final = "search"
+#: The maximum number of jobs that a page lists, and of types and queues that it names.
+MAX_LISTED: Final = 20
+MAX_NAMED: Final = 5
+
+
+@dataclass(frozen=True, slots=True)
+class JobSelection:
+    """Jobs to act on: ``kinds`` counts all of them, ``jobs`` are those to list.
+
+    For all jobs of a list, ``selection`` is set, and the conditions ``by`` describe it. Its jobs
+    are counted up to one more than a request acts on. ``back`` is the URL of the list that the jobs
+    were chosen from, and ``hidden`` holds the form fields that select them again.
+    """
+
+    jobs: Sequence[Job]
+    kinds: Counter[monitor.Kind]
+    back: str = ""
+    hidden: Sequence[tuple[str, str]] = ()
+    selection: monitor.Selection | None = None
+    by: Mapping[str, str] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, jobs: Sequence[Job], **options: Any) -> JobSelection:
+        """Return a selection of these jobs."""
+        kinds = Counter(monitor.Kind(job.wire_name, job.queue, job.state) for job in jobs)
+        return cls(jobs, kinds, **options)
+
+    @property
+    def total(self) -> int:
+        """How many jobs there are, counted up to one more than a request acts on."""
+        return self.kinds.total()
+
+    def among(self, states: frozenset[JobState]) -> int:
+        """Return how many of the jobs are in one of ``states``."""
+        return sum(number for kind, number in self.kinds.items() if kind.state in states)
+
+    def ids(self) -> Iterator[UUID]:
+        """Yield the ids of the jobs, up to the limits of one request."""
+        if self.selection is None:
+            yield from (job.pk for job in self.jobs)
+            return
+        end = monitor.database_clock() + LONGEST
+        for number, job_id in enumerate(islice(self.selection.ids(), MAX_AT_ONCE)):
+            if number and not number % bounds.MAX_BATCH and monitor.database_clock() > end:
+                return
+            yield job_id
+
+    def facts(self) -> Iterator[object]:
+        """Yield how many jobs there are, and of which types; of one job its state."""
+        if self.total == 1:
+            yield cells.state_badge(self.jobs[0].state, self.jobs[0].get_state_display())
+        elif self.total > MAX_AT_ONCE:
+            text = _("More than %(most)s jobs match. The action takes the first %(most)s of them.")
+            yield text % {"most": f"{MAX_AT_ONCE:,}"}
+        elif self.total:
+            text = ngettext("%(count)s job", "%(count)s jobs", self.total)
+            yield text % {"count": f"{self.total:,}"}
+        if self.total > 1:
+            yield ", ".join(f"{name}: {number:,}" for name, number in self._most("wire_name"))
+
+    def samples(self) -> list[object]:
+        """Return the first jobs by name."""
+        return [
+            format_html("<code>{}</code> {} ({})", job.pk, job.wire_name, job.get_state_display())
+            for job in self.jobs[:MAX_LISTED]
+        ]
+
+    def queues(self) -> list[str]:
+        """Return the queues that most of the jobs are in."""
+        return [name for name, _number in self._most("queue")]
+
+    def _most(self, column: str) -> list[tuple[str, int]]:
+        found: Counter[str] = Counter()
+        for kind, number in self.kinds.items():
+            found[getattr(kind, column)] += number
+        return found.most_common(MAX_NAMED)

@@ -1,0 +1,115 @@
+"""Links from a project's own rows to the jobs about them, and back."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from django.apps import apps
+from django.contrib.admin.utils import quote
+from django.template.response import TemplateResponse
+from django.urls import reverse
+from django.utils.http import urlencode
+
+from backwave_django import monitor
+from backwave_django.admin.base.permissions import APP, has_perm
+from backwave_django.admin.display import cells
+from backwave_django.core.errors import InvalidOption
+from backwave_django.jobs.enqueue.about import about_text
+from backwave_django.models import Job
+from backwave_django.monitor.database import statement_timeout
+from backwave_django.store.database.time_limits import StatementTimeout
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from datetime import datetime
+
+    from django.contrib import admin
+    from django.http import HttpRequest, HttpResponse
+
+
+class Row(NamedTuple):
+    """One job as the page of its subject shows it."""
+
+    name: str
+    url: str
+    badge: object
+    when: object
+    reason: str
+
+
+class BackwaveJobsAdminMixin:
+    """Shows the jobs about a row on its page: ``class OrderAdmin(BackwaveJobsAdminMixin, ...)``.
+
+    Each job has its state, the reason why it is waiting or failed, and a link. Jobs are about a row
+    if their job type or their enqueue names it in ``about``. Users need the permission to view
+    jobs.
+    """
+
+    admin_site: admin.AdminSite
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
+    ) -> HttpResponse:
+        """Add the jobs to the page, whichever template it has."""
+        form = super().render_change_form  # type: ignore[misc]  # of the ModelAdmin beside this
+        response: HttpResponse = form(request, context, *args, **kwargs)
+        row = context.get("original")
+        sees = has_perm(request, "view_job") and self.admin_site.is_registered(Job)
+        if row is None or not sees or not isinstance(response, TemplateResponse):
+            return response
+        try:
+            text = about_text(row)
+        except InvalidOption:  # its key is too long for any job to be about it
+            return response
+        page = response.resolve_template(response.template_name)
+        section = _section(self.admin_site, text)
+        response.context_data = {
+            **(response.context_data or {}),
+            "backwave": {"page": page, **section},
+        }
+        response.template_name = "admin/backwave/with_jobs.html"
+        return response
+
+
+def _section(site: admin.AdminSite, text: str) -> dict[str, Any]:
+    """Return the template context for the jobs about one subject."""
+    clock = monitor.database_clock()
+    found: Sequence[monitor.JobAbout] | None = None
+    with suppress(StatementTimeout), statement_timeout():
+        found = monitor.jobs_about(text, clock=clock)
+    every = reverse(f"admin:{APP}_job_changelist", current_app=site.name)
+    return {
+        "timed_out": found is None,
+        "jobs": [_row(site, each, clock) for each in found or ()],
+        "every": f"{every}?{urlencode({'about': text})}",
+        "live": any(each.job.terminal_at is None for each in found or ()),
+    }
+
+
+def _row(site: admin.AdminSite, each: monitor.JobAbout, clock: datetime) -> Row:
+    job = each.job
+    return Row(
+        name=job.wire_name,
+        url=reverse(f"admin:{APP}_job_change", args=[job.pk], current_app=site.name),
+        badge=cells.job_badge(job),
+        when=cells.instant(job.terminal_at or job.created_at, now=clock),
+        reason=each.reason,
+    )
+
+
+def subject_url(site: admin.AdminSite, request: HttpRequest, text: str) -> str:
+    """Return the URL of the row that a job is about, if the user may see it there."""
+    label, _colon, key = text.partition(":")
+    if not key:
+        return ""
+    try:
+        model = apps.get_model(label)
+    except (LookupError, ValueError):  # any text may be a subject
+        return ""
+    if not site.is_registered(model) or not site.get_model_admin(model).has_view_permission(
+        request
+    ):
+        return ""
+    name = f"admin:{model._meta.app_label}_{model._meta.model_name}_change"  # noqa: SLF001 - documented
+    return reverse(name, args=[quote(key)], current_app=site.name)

@@ -1,0 +1,146 @@
+"""The admin's actions on a schedule."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from backwave_django import monitor, operations
+from backwave_django.admin.base.actions import Action, ActionMessage, unchanged
+from backwave_django.admin.schedules.forms import ScheduleForm, arguments_of, schedulable_types
+from backwave_django.core.actions import ActionResult
+from backwave_django.core.errors import InvalidOption
+from backwave_django.jobs.schedules import spec_for_user
+from backwave_django.monitor import ScheduleStatus
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from django_stubs_ext import StrPromise
+
+    from backwave_django.core.actions import ScheduleAnswer
+    from backwave_django.monitor import ScheduleView
+
+
+def _describe_result(answer: ScheduleAnswer, done: StrPromise | str) -> ActionMessage:
+    if answer.result is ActionResult.DONE:
+        return ActionMessage(done % {"schedule": answer.name}, key=answer.name)
+    return unchanged(answer.detail or answer.result)
+
+
+def _make_runner(
+    operation: Callable[..., ScheduleAnswer], done: StrPromise
+) -> Callable[..., ActionMessage]:
+    """Return the ``run`` function for an operation that needs only the schedule's name."""
+
+    def run(view: ScheduleView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
+        return _describe_result(operation(view.schedule.name, **by), done)
+
+    return run
+
+
+def _save(view: ScheduleView | None, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+    """Create a schedule, or change the one that the form is about."""
+    row = None if view is None else view.schedule
+    every = values["every"].strip()
+    spec = spec_for_user(
+        name=values["name"],
+        wire_name=values["wire_name"],
+        arguments=values["arguments"]
+        if row is None
+        else values.get("arguments", arguments_of(row)),
+        cron=values["cron"].strip() or None,
+        every=monitor.parse_duration(every, option="every") if every else None,
+        timezone=values["timezone"].strip(),
+        queue=values["queue"].strip() or None,
+        priority=values["priority"],
+        catch_up=values["catch_up"],
+        no_overlap=values["no_overlap"],
+    )
+    if row is None and monitor.schedule_view(spec.name, clock=by["now"]) is not None:
+        raise InvalidOption("name", spec.name, _("a schedule with this name exists"))
+    if row is not None and "arguments" not in values:
+        spec = replace(spec, payload=row.payload, payload_version=row.payload_version)
+    return _describe_result(operations.save_schedule(spec, **by), _("Saved schedule %(schedule)s."))
+
+
+def _warn_if_none_schedulable(_view: ScheduleView | None) -> list[str]:
+    if schedulable_types():
+        return []
+    return [_("No job type allows this. Declare one with @backwave.job(..., schedulable=True).")]
+
+
+ADD: Final[Action[None]] = Action(
+    name="add",
+    permission="add_schedule",
+    label=gettext_lazy("Add schedule"),
+    effect=gettext_lazy("The schedule enqueues its first job at its next scheduled time."),
+    warnings=_warn_if_none_schedulable,
+    form=ScheduleForm,
+    run=_save,
+)
+ACTIONS: Final[tuple[Action[ScheduleView], ...]] = (
+    Action(
+        name="pause",
+        permission="pause_schedule",
+        label=gettext_lazy("Pause schedule"),
+        effect=gettext_lazy(
+            "The schedule enqueues no jobs until you resume it. Jobs that it has already enqueued "
+            "are not affected."
+        ),
+        applies_to=lambda view: (
+            view.standing not in {ScheduleStatus.PAUSED, ScheduleStatus.RETIRED}
+        ),
+        reason_required=True,
+        run=_make_runner(operations.pause_schedule, gettext_lazy("Paused schedule %(schedule)s.")),
+    ),
+    Action(
+        name="resume",
+        permission="pause_schedule",
+        label=gettext_lazy("Resume schedule"),
+        effect=gettext_lazy(
+            "The schedule continues with its next run. Runs that were skipped during the pause do "
+            "not run later."
+        ),
+        applies_to=lambda view: view.standing is ScheduleStatus.PAUSED,
+        reason_required=True,
+        run=_make_runner(
+            operations.resume_schedule, gettext_lazy("Resumed schedule %(schedule)s.")
+        ),
+    ),
+    Action(
+        name="run",
+        permission="trigger_schedule",
+        label=gettext_lazy("Run schedule now"),
+        effect=gettext_lazy("The schedule enqueues one job now. Its next runs stay as planned."),
+        applies_to=lambda view: view.standing is not ScheduleStatus.RETIRED,
+        run=_make_runner(
+            operations.trigger_schedule,
+            gettext_lazy("Enqueued a job of schedule %(schedule)s."),
+        ),
+    ),
+    Action(
+        name="edit",
+        permission="change_schedule",
+        label=gettext_lazy("Change schedule"),
+        effect=gettext_lazy("The change applies to the next run."),
+        applies_to=lambda view: not view.of_code,
+        warnings=_warn_if_none_schedulable,
+        form=ScheduleForm,
+        run=_save,
+    ),
+    Action(
+        name="delete",
+        permission="delete_schedule",
+        label=gettext_lazy("Delete schedule"),
+        effect=gettext_lazy("You cannot undo this. Jobs that the schedule has enqueued remain."),
+        applies_to=lambda view: not view.of_code or view.standing is ScheduleStatus.RETIRED,
+        run=_make_runner(
+            operations.delete_schedule, gettext_lazy("Deleted schedule %(schedule)s.")
+        ),
+        destructive=True,
+    ),
+)

@@ -1,0 +1,77 @@
+"""Schedules: when each runs, and how its last runs ended."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from django.utils.html import format_html
+from django.utils.translation import gettext_lazy
+
+from backwave_django import monitor
+from backwave_django.admin.base.actions import About, ActingAdmin
+from backwave_django.admin.base.pages import OnePageAdmin
+from backwave_django.admin.base.permissions import has_perm, sees_sensitive
+from backwave_django.admin.display import cells
+from backwave_django.admin.display.charts import day_chart
+from backwave_django.admin.schedules.actions import ACTIONS, ADD
+from backwave_django.admin.schedules.pages import page_context, row_of
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from django.http import HttpRequest
+
+    from backwave_django.monitor import Run, ScheduleView
+
+IN_CODE: Final = gettext_lazy("This schedule is defined in code. Change it there.")
+
+
+class ScheduleAdmin(OnePageAdmin, ActingAdmin):
+    """One page with every schedule, and a page for each."""
+
+    row_actions = ACTIONS
+    adds = ADD
+    kind = "schedule"
+
+    def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> ScheduleView | None:
+        """Return a schedule, paused and retired ones included."""
+        return monitor.schedule_view(key, clock=clock)
+
+    def about(self, target: ScheduleView, *, clock: datetime) -> About:
+        """Return the state of the schedule, and when it runs."""
+        row = row_of(target, clock=clock)
+        owner = [IN_CODE] if target.of_code else []
+        return About(target.schedule, [row.badge, f"{row.rule or '-'} · {row.raw}", *owner])
+
+    def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
+        """Return every schedule."""
+        views = monitor.schedule_views(clock=clock)
+        return {
+            "rows": [(row_of(view, clock=clock), self.row_url(view.schedule.pk)) for view in views],
+            "chart": day_chart(views, clock=clock),
+            "may_add": self.has_add_permission(request),
+        }
+
+    def details(
+        self, request: HttpRequest, target: ScheduleView, *, clock: datetime
+    ) -> dict[str, Any]:
+        """Return a schedule with its next and its last runs."""
+        name = target.schedule.name
+        return {
+            **page_context(target, clock=clock, sees_arguments=sees_sensitive(request)),
+            "title": name,
+            "runs": [self._run(run, clock) for run in target.runs],
+            "in_code": IN_CODE if target.of_code else "",
+            "buttons": self.buttons(request, target, target.schedule),
+            "back": self.url("changelist"),
+            "sees_jobs": has_perm(request, "view_job"),
+        }
+
+    def _run(self, run: Run, clock: datetime) -> tuple[object, object, object]:
+        url = self.url("change", run.id, model="job")
+        link = format_html('<a href="{}">{}</a>', url, cells.exact(run.scheduled_for))
+        return (
+            link,
+            cells.state_badge(run.state, run.label),
+            cells.instant(run.terminal_at, now=clock),
+        )

@@ -1,0 +1,165 @@
+"""The form of a schedule that belongs to the database, not to code."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any, Final
+
+from django import forms
+from django.conf import settings
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from backwave_django import monitor
+from backwave_django.admin.base.actions import ActionForm
+from backwave_django.admin.base.permissions import sees_sensitive
+from backwave_django.admin.run_form import JsonField, typed_arguments
+from backwave_django.core import bounds
+from backwave_django.core.cron import MAX_EXPRESSION_CHARS
+from backwave_django.core.errors import UnknownJobType
+from backwave_django.core.texts import same_word
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.payload.codec import decode_call
+
+if TYPE_CHECKING:
+    from django.http import HttpRequest
+
+    from backwave_django.core.errors import UsageError
+    from backwave_django.models import Schedule
+    from backwave_django.monitor import ScheduleView
+
+#: Options of a declaration by the field of the form, where the names differ.
+_FIELDS: Final = {"": "arguments", "job": "arguments", "wire name": "wire_name"}
+
+
+class ScheduleForm(ActionForm):
+    """A job type that users may schedule, its arguments, and when it runs."""
+
+    name = forms.CharField(label=gettext_lazy("Name"), max_length=bounds.MAX_SCHEDULE_CHARS)
+    wire_name = forms.ChoiceField(
+        label=gettext_lazy("Job type"),
+        help_text=gettext_lazy("Your code declares these job types with schedulable=True."),
+    )
+    arguments = JsonField(
+        label=gettext_lazy("Arguments"),
+        widget=forms.Textarea(attrs={"rows": 4, "cols": 60}),
+        initial="{}",
+        help_text=gettext_lazy(
+            'JSON: an object with the names of the arguments, {"days": 30}, or a list.'
+        ),
+    )
+    cron = forms.CharField(
+        label=gettext_lazy("Cron expression"),
+        required=False,
+        max_length=MAX_EXPRESSION_CHARS,
+        help_text=gettext_lazy(
+            "Minute, hour, day of month, month, day of week. If you restrict both days, the "
+            "schedule runs when either matches; if one of them starts with *, both must match."
+        ),
+    )
+    every = forms.CharField(
+        label=gettext_lazy("Or an interval"),
+        required=False,
+        max_length=32,
+        help_text=gettext_lazy("One second or more: 90, 15m, 4h, 1d."),
+    )
+    timezone = forms.CharField(
+        label=gettext_lazy("Time zone"),
+        max_length=64,
+        help_text=gettext_lazy(
+            "The time zone of the cron expression, by its IANA name: Europe/Zurich."
+        ),
+    )
+    catch_up = forms.ChoiceField(
+        label=gettext_lazy("Missed runs"),
+        choices=[
+            ("skip", gettext_lazy("skip them")),
+            ("coalesce", gettext_lazy("make up for them with one job")),
+        ],
+    )
+    no_overlap = forms.BooleanField(
+        label=gettext_lazy("Skip if still running"),
+        required=False,
+        help_text=gettext_lazy("Skip a run while an earlier job of the schedule has not ended."),
+    )
+    queue = forms.CharField(
+        label=gettext_lazy("Queue"),
+        required=False,
+        max_length=bounds.MAX_QUEUE_CHARS,
+        help_text=gettext_lazy("Leave it empty to use the queue of the job type."),
+    )
+    priority = forms.IntegerField(
+        label=gettext_lazy("Priority"),
+        required=False,
+        help_text=gettext_lazy(
+            "-100 to 100, high first. Leave it empty to use the priority of the job type."
+        ),
+    )
+
+    def __init__(self, data: Any, *, target: ScheduleView | None, request: HttpRequest) -> None:
+        super().__init__(data, target=target, request=request)
+        choice = self.fields["wire_name"]
+        assert isinstance(choice, forms.ChoiceField)
+        choice.choices = [(name, name) for name in schedulable_types()]
+        if target is not None:
+            self.fields["name"].disabled = True
+            if not sees_sensitive(request):
+                # Users who may not see the arguments leave them as they are.
+                del self.fields["arguments"]
+
+    def values_of(self, target: ScheduleView | None) -> dict[str, Any]:
+        """Return the schedule's values in the form's notation."""
+        if target is None:
+            return {"timezone": settings.TIME_ZONE}
+        row = target.schedule
+        every = row.every_seconds
+        return {
+            "name": row.name,
+            "wire_name": row.wire_name,
+            "arguments": json.dumps(arguments_of(row), ensure_ascii=False, default=str),
+            "cron": row.cron or "",
+            "every": "" if every is None else f"{every:.6f}".rstrip("0").rstrip("."),
+            "timezone": row.timezone,
+            "catch_up": row.catch_up,
+            "no_overlap": row.no_overlap,
+            "queue": row.queue,
+            "priority": row.priority,
+        }
+
+    def field_of(self, error: UsageError) -> str:
+        """Return the field that an error is about. Unless it names one, it is the arguments."""
+        if isinstance(error, UnknownJobType):
+            return "wire_name"
+        option = super().field_of(error)
+        return _FIELDS.get(option, option)
+
+    def clean_arguments(self) -> object:
+        """Return the arguments with the types that the job function declares."""
+        job_type = registry.find(self.cleaned_data.get("wire_name", ""))
+        arguments = self.cleaned_data["arguments"]
+        return arguments if job_type is None else typed_arguments(job_type, arguments)
+
+    def clean_queue(self) -> str:
+        """Refuse a queue that nothing uses, unless the schedule has it already."""
+        text: str = self.cleaned_data["queue"]
+        if text in {"", self.initial.get("queue")}:
+            return text
+        in_use = monitor.queues_in_use()
+        if found := same_word(text, in_use):
+            return found
+        message = _("No group serves this queue. Use one of: %(queues)s.")
+        raise forms.ValidationError(message, params={"queues": ", ".join(sorted(in_use)[:20])})
+
+
+def schedulable_types() -> list[str]:
+    """Return the job types that users may schedule."""
+    return [one.wire_name for one in registry.all() if one.schedulable]
+
+
+def arguments_of(row: Schedule) -> object:
+    """Return the stored arguments in the form's notation."""
+    try:
+        args, kwargs = decode_call(row.payload)
+    except ValueError:
+        return {}
+    return list(args) if args else kwargs

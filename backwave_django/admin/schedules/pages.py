@@ -1,0 +1,169 @@
+"""The context of one schedule, for the list and for its own page."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from django.utils.html import format_html
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy, ngettext
+
+from backwave_django import monitor
+from backwave_django.admin.display import cells, redaction
+from backwave_django.admin.display.charts import runs_chart
+from backwave_django.core.cron import zone_of
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.limits.keys import own_key
+from backwave_django.core.schedules.schedule import SkipReason
+from backwave_django.monitor import ScheduleStatus
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from datetime import datetime
+
+    from django.utils.safestring import SafeString
+    from django_stubs_ext import StrPromise
+
+    from backwave_django.admin.display.charts import Chart
+    from backwave_django.monitor import ScheduleView
+
+_ICONS: Final = {
+    ScheduleStatus.ACTIVE: ("pulse-live", "▶"),
+    ScheduleStatus.PAUSED: ("paused", "‖"),
+    ScheduleStatus.RETIRED: ("retired", "■"),
+    ScheduleStatus.ERROR: ("pulse-halted", "✖"),
+    ScheduleStatus.OVERDUE: ("pulse-late", "◐"),
+    ScheduleStatus.FAILING: ("pulse-halted", "✖"),
+}
+_SKIPPED: Final[dict[str, StrPromise]] = {
+    SkipReason.MISSED: gettext_lazy("no pump was running"),
+    SkipReason.OVERLAP: gettext_lazy("an earlier job was still running"),
+}
+
+
+class ScheduleListRow(NamedTuple):
+    """One schedule in a table."""
+
+    name: str
+    wire_name: str
+    queue: str
+    rule: str
+    raw: str
+    badge: object
+    notes: tuple[str, ...]
+    next_at: object
+    runs: Chart | None
+    last: object
+    skipped: str
+
+
+def row_of(view: ScheduleView, *, clock: datetime) -> ScheduleListRow:
+    """Return the list row of a schedule."""
+    row = view.schedule
+    return ScheduleListRow(
+        name=row.name,
+        wire_name=row.wire_name,
+        queue=row.queue,
+        rule=view.rule,
+        raw=f"{view.raw} {row.timezone}" if row.cron else view.raw,
+        badge=_badge(view),
+        notes=tuple(_notes(view)),
+        next_at=_both_zones(view.next_at, row.timezone, clock=clock),
+        runs=runs_chart(view.runs),
+        last=_last(view),
+        skipped=_skipped(view),
+    )
+
+
+def page_context(view: ScheduleView, *, clock: datetime, sees_arguments: bool) -> dict[str, Any]:
+    """Return the template context of a schedule's page."""
+    row = view.schedule
+    show = redaction.values_of if sees_arguments else redaction.shape_of
+    return {
+        "row": row_of(view, clock=clock),
+        "view": view,
+        "badge": _badge(view),
+        "facts": tuple(_facts(view, clock)),
+        "next_runs": [
+            (cells.instant(run_at, now=clock), *_format_instant(run_at, row.timezone))
+            for run_at in monitor.next_runs(view, clock=clock)
+        ],
+        "arguments": show(row.payload),
+        "sees_arguments": sees_arguments,
+    }
+
+
+def _badge(view: ScheduleView) -> SafeString:
+    kind, icon = _ICONS[view.standing]
+    return format_html(
+        '<span class="bw-badge bw-{}"><span aria-hidden="true">{}</span> {}</span>',
+        kind,
+        icon,
+        view.label,
+    )
+
+
+def _notes(view: ScheduleView) -> Iterator[str]:
+    if view.problem:
+        yield view.problem
+    if view.standing is ScheduleStatus.OVERDUE:
+        yield _("The last run did not start. Start a pump that knows this job type.")
+    if view.standing is ScheduleStatus.FAILING:
+        yield _("The last runs failed.")
+    if view.drift:
+        text = _("Differs from the code (%(what)s). Run migrate to update the schedule.")
+        yield text % {"what": ", ".join(view.drift)}
+
+
+def _facts(view: ScheduleView, clock: datetime) -> Iterator[tuple[str, object]]:
+    row = view.schedule
+    yield _("Rule"), f"{view.rule or '-'} · {view.raw}"
+    yield _("Time zone"), row.timezone
+    yield _("Job type"), row.wire_name
+    yield _("Queue"), row.queue
+    yield _("Priority"), row.priority
+    yield _("Missed runs"), row.get_catch_up_display()
+    overlap = _("skip if still running")
+    yield _("Overlap"), overlap if row.no_overlap else _("allowed")
+    yield _("Skipped"), _skipped(view)
+    if view.of_code:
+        yield _("Declared in code by"), row.owner
+    yield _("Created"), cells.instant(row.created_at, now=clock)
+    if row.retired_at is not None:
+        yield _("Retired"), cells.instant(row.retired_at, now=clock)
+    if limit_key := own_key(row.limit_key):
+        yield _("Limit key"), limit_key
+    if row.share:
+        yield _("Share"), row.share
+    if row.about:
+        yield _("About"), row.about
+
+
+def _last(view: ScheduleView) -> object:
+    return cells.state_badge(view.runs[0].state, view.runs[0].label) if view.runs else cells.NOTHING
+
+
+def _skipped(view: ScheduleView) -> str:
+    row = view.schedule
+    if not row.skipped or row.last_skipped_at is None:
+        return cells.NOTHING
+    text = ngettext("%(count)s run", "%(count)s runs", row.skipped)
+    why = _SKIPPED.get(row.last_skip_reason or "", "")
+    words = {"count": f"{row.skipped:,}", "at": cells.exact(row.last_skipped_at), "why": why}
+    return (text + _(" (last: %(at)s, %(why)s)")) % words
+
+
+def _both_zones(at: datetime | None, zone: str, *, clock: datetime) -> object:
+    if at is None:
+        return cells.NOTHING
+    shown, _here = _format_instant(at, zone)
+    return format_html('{}<div class="bw-note">{}</div>', cells.instant(at, now=clock), shown)
+
+
+def _format_instant(at: datetime, zone: str) -> tuple[str, str]:
+    """Return an instant in the schedule's time zone, and in the user's."""
+    try:
+        there = at.astimezone(zone_of(zone))
+    except (InvalidOption, OverflowError):  # a zone, or a date in it, that this machine lacks
+        there = at
+    return f"{there:%Y-%m-%d %H:%M:%S %Z}", cells.exact(at)

@@ -1,0 +1,58 @@
+"""Atomic jobs: how the result of the job's transaction ends its attempt.
+
+The code that runs the transaction calls these functions after each answer. The fence alone decides
+whether an outcome counts. If the result of a commit is unknown, reporting "released" is always
+safe, because a release is refused once the lease is gone.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.verdicts import judge
+from backwave_django.core.jobs.outcomes import Outcome, Verdict
+
+if TYPE_CHECKING:
+    from datetime import datetime
+    from uuid import UUID
+
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.outcomes import Reported
+
+
+def after_function(
+    ended: e.AttemptReported, *, job: LeasedJob, counts: bool, now: datetime
+) -> Outcome | e.AttemptReported:
+    """Return the outcome to apply in the transaction, or the event to report after a rollback.
+
+    ``counts`` is false when the outcome was decided without the job function, or others have its
+    job.
+    """
+    if not isinstance(ended, e.AttemptSucceeded):
+        return ended
+    if not counts:
+        return e.AttemptReleased(lease_id=ended.lease_id, started_at=ended.started_at, ran=True)
+    return judge(ended, job=job, signalled=None, now=now)
+
+
+def after_fence(outcome: Outcome, row: Reported) -> e.AttemptReleased | None:
+    """Return ``None`` to commit, or the event to report after the rollback.
+
+    If the lease is gone, the store refuses the release, and the pump reports that.
+    """
+    return None if row.verdict is Verdict.APPLIED else after_fault(outcome)
+
+
+def after_fault(outcome: Outcome) -> e.AttemptReleased:
+    """Return the event to report when a transient error kept the outcome from being applied."""
+    return e.AttemptReleased(lease_id=outcome.lease_id, started_at=outcome.started_at, ran=True)
+
+
+def after_unanswered_commit(
+    lease_id: UUID, *, started_at: datetime, recorded: bool
+) -> e.AttemptCommitted | e.AttemptReleased:
+    """Return the event for an unanswered commit. ``recorded`` is the result of a later check."""
+    if recorded:
+        return e.AttemptCommitted(lease_id=lease_id)
+    return e.AttemptReleased(lease_id=lease_id, started_at=started_at, ran=True)

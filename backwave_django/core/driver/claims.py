@@ -1,0 +1,136 @@
+"""How a pump splits its claims between queues, and when it stops claiming.
+
+Weighted dispatch is smooth weighted round robin: every slot given adds each queue's weight to its
+credit, the queue with the most credit takes the slot and pays the sum of all weights. Over any run
+of slots the shares follow the weights, and no queue waits longer than one round.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.driver.commands import Claim
+from backwave_django.core.driver.events import LanesHinted
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import datetime
+
+    from backwave_django.core.contract import ClaimAnswer
+    from backwave_django.core.driver.events import DueHinted
+    from backwave_django.core.groups import DriverConfig
+
+
+class QueueQuota(NamedTuple):
+    """Claim at most ``limit`` jobs from ``queues``, the first of which comes first."""
+
+    queues: tuple[str, ...]
+    limit: int
+
+
+class Dispatcher:
+    """Splits free slots into claims. Credit moves when a claim is issued, not when it is met."""
+
+    def __init__(self, *, queues: tuple[str, ...], weights: Mapping[str, int] | None) -> None:
+        self._queues = queues
+        self._weights = weights
+        self._credit = dict.fromkeys(queues, 0)
+
+    def shares(self, free: int) -> tuple[QueueQuota, ...]:
+        """Return the claims that fill ``free`` slots, every one of them offered to some queue."""
+        if self._weights is None or len(self._queues) == 1:
+            return (QueueQuota(self._queues, free),)
+        slots = dict.fromkeys(self._queues, 0)
+        for _ in range(free):
+            slots[self._richest(self._weights)] += 1
+        return tuple(
+            QueueQuota((name, *(other for other in self._queues if other != name)), count)
+            for name, count in slots.items()
+            if count
+        )
+
+    def _richest(self, weights: Mapping[str, int]) -> str:
+        for name in self._queues:
+            self._credit[name] += weights[name]
+        # max() takes the first of equals, so ties go in the order the queues were given.
+        name = max(self._queues, key=self._credit.__getitem__)
+        self._credit[name] -= sum(weights.values())
+        return name
+
+
+#: The most hinted lanes that are kept between claims. With more, a claim looks everywhere anyway.
+MAX_HINTED_LANES = 64
+
+
+class Claiming:
+    """Builds claims, and applies the stop rule. ``open`` says whether more will be claimed."""
+
+    def __init__(self, config: DriverConfig) -> None:
+        self._config = config
+        self._dispatcher = Dispatcher(queues=tuple(config.queues), weights=config.weights)
+        self._hinted: dict[tuple[str, int], None] = {}
+        self._key_cursor = self._share_cursor = ""
+        self._begun = 0
+        self.open = True
+
+    def note_hint(self, event: DueHinted | LanesHinted) -> bool:
+        """Note lanes for the next claim to look at; false if none is in a queue that is served."""
+        hints = event.hints if isinstance(event, LanesHinted) else (event,)
+        served = [hint for hint in hints if hint.queue in self._config.queues]
+        for hint in served[: MAX_HINTED_LANES - len(self._hinted)]:
+            self._hinted[(hint.queue, hint.priority)] = None
+        return bool(served)
+
+    def take_back(self, config: DriverConfig, *, reopen: bool) -> None:
+        """Claim by ``config`` from now on. The job that was claimed without it does not count."""
+        self._config = config
+        self._begun -= 1
+        self.open = reopen
+
+    def size(self, free: int) -> int:
+        """Return how many of ``free`` slots the next claims may fill."""
+        size = min(free, self._config.max_claim_batch) if self.open else 0
+        if self._config.stop.max_jobs is not None:
+            size = min(size, self._config.stop.max_jobs - self._begun)
+        return max(0, size)
+
+    def claims(self, size: int) -> tuple[Claim, ...]:
+        """Return the claims that fill ``size`` slots."""
+        hinted, self._hinted = tuple(self._hinted), {}
+        return tuple(
+            Claim(
+                request=ClaimRequest(
+                    pump_id=self._config.pump_id,
+                    queues=share.queues,
+                    limit=share.limit,
+                    lease_duration=self._config.lease_duration,
+                    retries=self._config.retries,
+                    declared=self._config.declared,
+                    hinted=hinted,
+                    key_cursor=self._key_cursor,
+                    share_cursor=self._share_cursor,
+                )
+            )
+            for share in self._dispatcher.shares(size)
+        )
+
+    def move_cursors(self, asked: ClaimRequest, answer: ClaimAnswer) -> None:
+        """Follow the cursors that a claim has moved.
+
+        Queues with weights get a claim each. One that served nothing must not undo another's turn.
+        """
+        if answer.key_cursor != asked.key_cursor:
+            self._key_cursor = answer.key_cursor
+        if answer.share_cursor != asked.share_cursor:
+            self._share_cursor = answer.share_cursor
+
+    def note_answer(self, answer: ClaimAnswer, *, idle: bool, now: datetime) -> None:
+        """Record an answer. ``idle`` means that the pump holds no jobs."""
+        self._begun += len(answer.jobs)
+        stop = self._config.stop
+        nothing_due = answer.next_due is None or answer.next_due > now
+        done = idle and answer.short and not answer.jobs and nothing_due
+        spent = stop.max_jobs is not None and self._begun >= stop.max_jobs
+        if stop.once or spent or (stop.when_idle and done):
+            self.open = False

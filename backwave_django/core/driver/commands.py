@@ -1,0 +1,198 @@
+"""The commands of a driver. Their names are imperative, and the pump runs them in order.
+
+Store commands are answered by one event each, ``StoreFaulted`` included; while one is in flight
+the driver issues no other. If one faults, the store commands after it in the same tuple are not
+tried, and one ``StoreFaulted`` names them all: after a fault leases are renewed first. The rest
+are local and have no answer of their own. After ``Exit`` or ``Halt`` nothing more is executed.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import TYPE_CHECKING, TypeAlias
+
+if TYPE_CHECKING:
+    from datetime import timedelta
+    from uuid import UUID
+
+    from backwave_django.core.contract import ClaimRequest
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.outcomes import Outcome
+    from backwave_django.core.schedules.schedule import Decision
+
+
+class CancelReason(StrEnum):
+    """Why a running job function is asked to stop."""
+
+    OPERATOR = "operator"
+    DRAIN = "drain"
+    TIMEOUT = "timeout"
+    LEASE_LOST = "lease_lost"
+    HALT = "halt"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Claim:
+    """Lease due jobs. Answered by ``Claimed``."""
+
+    request: ClaimRequest
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    """Apply outcomes under their fences. Answered by ``ReportReturned``.
+
+    When a ``Claim`` follows in the same tuple the shell may merge the two.
+    """
+
+    outcomes: tuple[Outcome, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Release:
+    """Release leases of running jobs without using an attempt. Answered by ``ReportReturned``."""
+
+    outcomes: tuple[Outcome, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Heartbeat:
+    """Renew these leases. Answered by ``HeartbeatReturned``. The shell adds status and progress.
+
+    Unless it ``renews``, the heartbeat only stores progress and asks for cancellations.
+    """
+
+    leases: tuple[UUID, ...]
+    renews: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Recover:
+    """Release the leases that this pump owns but does not hold. Answered by ``Recovered``."""
+
+    held: tuple[UUID, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Dispose:
+    """End the leases of dead pumps. Answered by ``Disposed``."""
+
+    pumps: tuple[UUID, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExpireLeases:
+    """Sweep expired leases. Answered by ``Expired``."""
+
+    limit: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settle:
+    """Sweep the settle queue and passed deadlines. Answered by ``Settled``."""
+
+    limit: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Purge:
+    """Delete rows past their retention. Answered by ``Purged``."""
+
+    limit: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LoadSchedules:
+    """Read the enabled schedules whose names follow ``after``. Answered by ``SchedulesLoaded``."""
+
+    limit: int
+    after: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EnqueueRuns:
+    """Apply decisions about schedules. Answered by ``RunsEnqueued``."""
+
+    decisions: tuple[Decision, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Execute:
+    """Give each job to a free worker. Each is answered by one event that ends the attempt.
+
+    The leases in ``own_process`` get a process each, whose start ``AttemptBegan`` reports. A shell
+    that has no processes to give runs them like the others.
+    """
+
+    jobs: tuple[LeasedJob, ...]
+    own_process: frozenset[UUID] = frozenset()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SignalStopping:
+    """Notify every running job function that the pump is draining.
+
+    ``max_wait`` is how long job functions may continue before they are asked to stop.
+    """
+
+    max_wait: timedelta
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SignalCancel:
+    """Ask a running job function to stop, and let it see why."""
+
+    lease_id: UUID
+    reason: CancelReason
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Abandon:
+    """Abandon a running job function whose lease is lost. Its result will be discarded."""
+
+    lease_id: UUID
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplaceSlot:
+    """Give the slot of a job function that ignores its timeout to a new worker."""
+
+    lease_id: UUID
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Halt:
+    """Stop this pump, loudly. Nothing follows."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Exit:
+    """Stop this pump: it drained. Nothing follows.
+
+    ``abandoned`` counts job functions that still run, ``unrecorded`` outcomes that no store took.
+    """
+
+    abandoned: int
+    unrecorded: int
+
+
+StoreCommand: TypeAlias = (
+    Claim
+    | Report
+    | Release
+    | Heartbeat
+    | Recover
+    | Dispose
+    | ExpireLeases
+    | Settle
+    | Purge
+    | LoadSchedules
+    | EnqueueRuns
+)
+LocalCommand: TypeAlias = (
+    Execute | SignalStopping | SignalCancel | Abandon | ReplaceSlot | Halt | Exit
+)
+Command: TypeAlias = StoreCommand | LocalCommand

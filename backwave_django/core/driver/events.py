@@ -1,0 +1,371 @@
+"""The events that a driver receives. Their names are in the past tense.
+
+The instant of an event comes with ``step``, not with the event.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from datetime import datetime, timedelta
+    from uuid import UUID
+
+    from backwave_django.core.contract import ClaimAnswer, ReportAnswer, SweepAnswer
+    from backwave_django.core.driver.commands import Command
+    from backwave_django.core.groups import DriverConfig
+    from backwave_django.core.jobs.checkpoints import Setbacks
+    from backwave_django.core.jobs.leases import BeatAnswer
+    from backwave_django.core.jobs.outcomes import Failure, Unroutable
+    from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ticked:
+    """Time has passed; ``Driver.wake_at`` was reached, or nearly."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InboxEmpty:
+    """No other event is waiting, and no round trip is in flight."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DueHinted:
+    """Something may be due in ``queue`` at ``priority``. Only a hint: it may be wrong."""
+
+    queue: str
+    priority: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LanesHinted:
+    """Several hints at once, each of them once."""
+
+    hints: tuple[DueHinted, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CancelHinted:
+    """A cancellation may have been requested for a job that this pump runs."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Claimed:
+    """The store answered a claim."""
+
+    answer: ClaimAnswer
+
+
+class AttemptSucceeded(NamedTuple):
+    """The job function returned. In every end event, ``output`` and ``tags`` are JSON texts."""
+
+    lease_id: UUID
+    started_at: datetime
+    finished_at: datetime
+    output: str | None = None
+    tags: str | None = None
+    log: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttemptFailed:
+    """The job function raised.
+
+    ``retry_after`` replaces the policy's wait; ``gave_up`` ends all tries.
+    """
+
+    lease_id: UUID
+    started_at: datetime
+    finished_at: datetime
+    failure: Failure
+    retry_after: timedelta | None = None
+    gave_up: bool = False
+    tags: str | None = None
+    output: str | None = None
+    log: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttemptOutputRefused:
+    """The job function returned a value that is too large to store, or is not JSON."""
+
+    lease_id: UUID
+    started_at: datetime
+    finished_at: datetime
+    failure: Failure
+    tags: str | None = None
+    output: str | None = None
+    log: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttemptCancelled:
+    """The job function raised ``Cancelled``. The meaning depends on the signal that it received."""
+
+    lease_id: UUID
+    started_at: datetime
+    finished_at: datetime
+    tags: str | None = None
+    output: str | None = None
+    log: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttemptSnoozed:
+    """The job function asked to be run again after ``delay``."""
+
+    lease_id: UUID
+    started_at: datetime
+    finished_at: datetime
+    delay: timedelta
+    tags: str | None = None
+    output: str | None = None
+    log: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttemptUnroutable:
+    """The job function did not start, because this process cannot run the job."""
+
+    lease_id: UUID
+    started_at: datetime
+    reason: Unroutable
+    failure: Failure
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttemptUndecodable:
+    """The job function did not start, because the payload cannot be decoded."""
+
+    lease_id: UUID
+    started_at: datetime
+    failure: Failure
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttemptReleased:
+    """No attempt is used: the job function did not start, or a later attempt continues it.
+
+    ``ran`` means that a job function may have begun.
+    """
+
+    lease_id: UUID
+    started_at: datetime
+    ran: bool = False
+    tags: str | None = None
+    log: str | None = None
+    #: With the options of the job's type, if the worker has only just imported that. The job was
+    #: claimed without them, and has not begun.
+    config: DriverConfig | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttemptCrashed:
+    """The job function killed the process that it had to itself."""
+
+    lease_id: UUID
+    started_at: datetime
+    failure: Failure
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttemptLost:
+    """The process of an attempt died together with others, so the cause is unknown."""
+
+    lease_id: UUID
+    started_at: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttemptBegan:
+    """The attempt's own process has started. Its timeout runs from now on."""
+
+    lease_id: UUID
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttemptCommitted:
+    """An atomic job function returned, and its success was committed with its writes."""
+
+    lease_id: UUID
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProgressSaved:
+    """A running job function saved progress: only ``setbacks`` count against its job by now."""
+
+    lease_id: UUID
+    setbacks: Setbacks
+
+
+@dataclass(frozen=True, slots=True)
+class AttemptsEnded:
+    """Several attempts ended, in this order, before the driver received the first end."""
+
+    ends: tuple[AttemptEnded, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReportReturned:
+    """The store answered a report or a release."""
+
+    answer: ReportAnswer
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HeartbeatReturned:
+    """The store answered a heartbeat."""
+
+    answer: BeatAnswer
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Recovered:
+    """Leases whose claim was never answered are released."""
+
+    answer: SweepAnswer
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Disposed:
+    """The leases of dead pumps are ended."""
+
+    answer: SweepAnswer
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Expired:
+    """A sweep for expired leases was answered."""
+
+    answer: SweepAnswer
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settled:
+    """A sweep of the settle queue and of deadlines was answered."""
+
+    answer: SweepAnswer
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Purged:
+    """A purge was answered."""
+
+    answer: SweepAnswer
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SchedulesLoaded:
+    """The store answered with schedules, some or all of them."""
+
+    answer: SchedulesAnswer
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunsEnqueued:
+    """The store answered ``EnqueueRuns``."""
+
+    answer: RunsAnswer
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreFaulted:
+    """``commands`` got no answer. ``fatal`` when a retry will not help."""
+
+    commands: tuple[Command, ...]
+    problem: str
+    fatal: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeadPumpsFound:
+    """The shell knows that these pumps are dead: their process is gone."""
+
+    pumps: tuple[UUID, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DrainRequested:
+    """A drain was requested: finish the running jobs and claim no more."""
+
+
+#: Ends whose outcome the driver must report.
+AttemptReported: TypeAlias = (
+    AttemptSucceeded
+    | AttemptFailed
+    | AttemptOutputRefused
+    | AttemptCancelled
+    | AttemptSnoozed
+    | AttemptUnroutable
+    | AttemptUndecodable
+    | AttemptReleased
+    | AttemptCrashed
+    | AttemptLost
+)
+AttemptEnded: TypeAlias = AttemptReported | AttemptCommitted
+#: Events other than store answers and the ends of attempts.
+Notification: TypeAlias = (
+    AttemptBegan | ProgressSaved | DueHinted | LanesHinted | CancelHinted | DeadPumpsFound
+)
+
+StoreAnswer: TypeAlias = (
+    Claimed
+    | ReportReturned
+    | HeartbeatReturned
+    | Recovered
+    | Disposed
+    | Expired
+    | Settled
+    | Purged
+    | SchedulesLoaded
+    | RunsEnqueued
+    | StoreFaulted
+)
+
+Event: TypeAlias = (
+    AttemptEnded
+    | AttemptsEnded
+    | Notification
+    | Ticked
+    | InboxEmpty
+    | Claimed
+    | ReportReturned
+    | HeartbeatReturned
+    | Recovered
+    | Disposed
+    | Expired
+    | Settled
+    | Purged
+    | SchedulesLoaded
+    | RunsEnqueued
+    | StoreFaulted
+    | DrainRequested
+)
+
+
+def merge_events(events: Iterable[Event]) -> list[Event]:
+    """Merge events for the driver: ends first, then the others once each, then hints.
+
+    All ends are one event, and so are all hints, because the reaction to each depends on the
+    others, and an end must not wait while one hint after the other is followed. Progress comes
+    before the ends, because it decides what a failure means.
+    """
+    progress: list[Event] = []
+    ends: list[AttemptEnded] = []
+    hints: dict[DueHinted, None] = {}
+    rest: list[Event] = []
+    for event in events:
+        if isinstance(event, DueHinted):
+            hints[event] = None
+        elif isinstance(event, AttemptEnded):
+            ends.append(event)
+        elif isinstance(event, ProgressSaved):
+            progress.append(event)
+        elif event not in rest:
+            rest.append(event)
+    if hints:
+        rest.append(LanesHinted(hints=tuple(hints)))
+    return [*progress, *([AttemptsEnded(tuple(ends))] if ends else ()), *rest]

@@ -1,0 +1,150 @@
+"""When to poll for jobs again, and when to report outcomes again whose rows were locked."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+from backwave_django.core.bounds import BUSY_RETRY, FUNCTIONS_FIRST, HINT_WINDOW, VAIN_HINTS_REST
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from backwave_django.core.contract import ClaimAnswer
+
+
+class Pacing:
+    """The poll slot of one pump and its idle delay.
+
+    With a ceiling above the interval, an idle pump that knows when the next job is due sleeps until
+    then, no shorter than the interval and no longer than the ceiling. While it does not know, each
+    empty poll doubles the delay up to the ceiling. Work restores the interval. A hint brings the
+    next poll forward without restoring the delay.
+
+    Hints may cause empty polls, because a limit holds back their jobs. They must not crowd out
+    other work: from the second such poll in a row on, they get only a part of the time.
+    """
+
+    def __init__(
+        self, *, interval: timedelta, ceiling: timedelta | None, jitter: timedelta, now: datetime
+    ) -> None:
+        self._interval = interval
+        self._ceiling = max(ceiling or interval, interval)
+        self._jitter = jitter
+        self._delay = interval
+        self._waited = interval
+        self._found = False
+        #: Another poll is wanted after the one under way: for a good reason, or because of a hint.
+        self._asked = self._has_hint = False
+        self._for_hint = False
+        self._empty_claims = 0
+        self._issued_at = self._hints_from = self.poll_at = now
+        self.echo_at: datetime | None = None
+
+    def ask(self, *, now: datetime) -> None:
+        """Poll at once; if a claim is on its way, once more after it."""
+        self.poll_at = min(self.poll_at, now)
+        self._asked = True
+
+    def note_poll(self, *, now: datetime, leaving: bool = False) -> None:
+        """Record that a poll of one or more claims is in flight; ``leaving`` if it frees slots."""
+        self._for_hint = self._has_hint and not self._asked and not leaving
+        self._empty_claims += self._for_hint
+        self._waited, self._issued_at = self._delay, now
+        self._found = self._asked = self._has_hint = False
+
+    def note_hint(self, *, now: datetime) -> None:
+        """Poll soon, and once more after the window in which senders send no hints."""
+        self._heed(now=now)
+        if self.echo_at is None:
+            self.echo_at = now + HINT_WINDOW + self._jitter
+
+    def _heed(self, *, now: datetime) -> None:
+        self.poll_at = min(self.poll_at, max(now, self._hints_from))
+        self._has_hint = True
+
+    def echo(self, *, now: datetime, free: bool) -> None:
+        """Run the follow-up poll of a hint when it is due. A full pool polls when a job ends."""
+        if self.echo_at is not None and self.echo_at <= now:
+            self.echo_at = None
+            if free:
+                self._heed(now=now)
+
+    def note_claim(self, answer: ClaimAnswer, *, limit: int, now: datetime) -> None:
+        """Record the answer to a claim of ``limit``; the last one of a poll sets the next poll.
+
+        An answer that is neither short nor full came before everything was looked at, so that its
+        jobs can begin. They get a moment to do so.
+        """
+        found, next_due = bool(answer.jobs), answer.next_due
+        self._found = self._found or found
+        self._throttle_hints(now=now)
+        withheld = next_due is not None and next_due <= now
+        busy = self._found or withheld or not answer.short
+        if busy:
+            self._delay = self._interval
+        elif next_due is None:
+            self._delay = min(self._waited * 2, self._ceiling)
+        if self._asked or not answer.short:
+            early = found and len(answer.jobs) < limit
+            self.poll_at = now + FUNCTIONS_FIRST if early else now
+            return
+        self.poll_at = now + (self._interval if busy else self._waited)
+        if next_due is not None and not withheld:
+            sleeps = self._ceiling > self._interval and not busy
+            self.poll_at = (
+                min(max(next_due, now + self._interval), now + self._ceiling)
+                if sleeps
+                else min(self.poll_at, next_due)
+            )
+        if self._has_hint:
+            self._heed(now=now)
+
+    def _throttle_hints(self, *, now: datetime) -> None:
+        """Delay further hints if their polls find nothing, in proportion to the polls' cost."""
+        if not self._for_hint:
+            return
+        if self._found:
+            self._empty_claims, self._hints_from = 0, now
+        elif self._empty_claims > 1:
+            rest = VAIN_HINTS_REST * (now - self._issued_at)
+            self._hints_from = now + min(rest, self._interval)
+
+    def shift(self, delta: timedelta) -> None:
+        """Shift the stored times after the clock was set back."""
+        self.poll_at += delta
+        self._issued_at += delta
+        self._hints_from += delta
+        if self.echo_at is not None:
+            self.echo_at += delta
+
+
+class BusyRetry:
+    """When busy outcomes are offered again: soon at first, then ever more rarely.
+
+    Mostly their rows are held for one statement: a claim that came too late for a job locks its row
+    nevertheless, until its commit. Those that are still busy then are held by a slow transaction;
+    the delay doubles up to the poll interval, until others get busy.
+    """
+
+    def __init__(self, *, ceiling: timedelta) -> None:
+        self._ceiling = ceiling
+        self._delay = ceiling
+        self.at: datetime | None = None
+
+    def note_busy(self, *, again: bool, now: datetime) -> None:
+        """Record that outcomes are busy; ``again`` if all of them were busy before."""
+        self._delay = min(self._delay * 2 if again else BUSY_RETRY, self._ceiling)
+        self.at = now + self._delay
+
+    def due(self, *, now: datetime) -> bool:
+        """Return whether the busy outcomes are to be reported now. True only once per delay."""
+        if self.at is None or now < self.at:
+            return False
+        self.at = None
+        return True
+
+    def shift(self, delta: timedelta) -> None:
+        """Shift the stored times after the clock was set back."""
+        if self.at is not None:
+            self.at += delta

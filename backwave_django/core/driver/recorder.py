@@ -1,0 +1,143 @@
+"""The flight recorder: the last steps of a driver, from which its decisions can be replayed.
+
+The same events always give the same commands. So a copy of the driver and the events since then
+reproduce whatever it did. A step costs one entry in a list. Nothing is converted before somebody
+asks for the recording.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from dataclasses import fields, is_dataclass
+from datetime import datetime, timedelta
+from enum import Enum
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from backwave_django.core.driver import events as e
+
+if TYPE_CHECKING:
+    from backwave_django.core.driver.commands import Command
+    from backwave_django.core.driver.driver import Driver
+
+#: A segment is full with this many steps, or if its payloads and outputs have this many characters.
+MAX_STEPS: Final = 100
+MAX_CHARS: Final = 1_000_000
+#: Texts that may contain a customer's data. The driver only passes them on.
+_PRIVATE: Final = frozenset(
+    {"payload", "output", "tags", "about", "log", "message", "traceback", "trace"}
+    | {"limit_key", "key_cursor", "share", "share_cursor", "progress"}
+)
+
+
+class _Segment(NamedTuple):
+    """A copy of a driver, and its steps since then. A step that raised has the error's class."""
+
+    driver: Driver
+    steps: list[tuple[datetime, e.Event, tuple[Command, ...] | str]]
+
+
+class Recorder:
+    """Passes events to a driver, and keeps the current segment and the one before."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._segments: deque[_Segment] = deque(maxlen=2)
+        self._begin_segment()
+
+    def step(self, event: e.Event, *, now: datetime) -> tuple[Command, ...]:
+        """Return what ``Driver.step`` returns, or raise what it raises."""
+        if len(self._segments[-1].steps) >= MAX_STEPS or self._chars >= MAX_CHARS:
+            self._begin_segment()
+        steps = self._segments[-1].steps
+        try:
+            commands = self._driver.step(event, now=now)
+        except Exception as error:
+            steps.append((now, event, type(error).__name__))
+            raise
+        steps.append((now, event, commands))
+        self._chars += _chars_in(event)
+        return commands
+
+    def recording(self) -> dict[str, Any]:
+        """Return the driver as it was some steps ago, and these steps, as JSON values."""
+        steps = [
+            {"now": describe(now), "event": describe(event), "decision": describe(decision)}
+            for segment in self._segments
+            for now, event, decision in segment.steps
+        ]
+        return {"driver": describe(self._segments[0].driver), "steps": steps}
+
+    def _begin_segment(self) -> None:
+        self._segments.append(_Segment(_copy_mutable(self._driver), []))
+        self._chars = 0
+
+
+def _chars_in(event: e.Event) -> int:
+    if isinstance(event, e.Claimed):
+        return sum(len(str(job.payload)) for job in event.answer.jobs)
+    if isinstance(event, e.AttemptsEnded):
+        return sum(len(getattr(end, "output", None) or "") for end in event.ends)
+    return 0
+
+
+def describe(value: Any) -> Any:
+    """Return a value of the core as a JSON value that names its type, without private texts."""
+    if value is None or type(value) in {bool, int, float, str}:
+        return value
+    kind = type(value)
+    return {f"{kind.__module__}.{kind.__name__}": _content(value)}
+
+
+def _content(value: Any) -> Any:
+    if isinstance(value, Enum):
+        return value.name
+    if _is_ours(value):
+        return {name: describe(_public(name, part)) for name, part in _parts(value).items()}
+    if isinstance(value, Mapping):
+        return [[describe(key), describe(each)] for key, each in value.items()]
+    if isinstance(value, tuple | list | deque | set | frozenset):
+        ordered = sorted(value) if isinstance(value, set | frozenset) else value
+        return [describe(each) for each in ordered]
+    return value // timedelta.resolution if isinstance(value, timedelta) else str(value)
+
+
+def without_rows(problem: str) -> str:
+    """Cut off the part of a database's error that quotes values."""
+    return problem.partition("DETAIL:")[0].partition("CONTEXT:")[0].rstrip()
+
+
+def _public(name: str, part: object) -> object:
+    """Replace a private text by one that passes for JSON, because a schedule's tags must."""
+    if name.lstrip("_") in {"problem", "reason"} and type(part) is str:
+        return without_rows(part)
+    return "{}" if name.lstrip("_") in _PRIVATE and part else part
+
+
+def _copy_mutable(value: Any) -> Any:
+    """Copy what can change. ``deepcopy`` would also copy each job, which takes much longer."""
+    kind = type(value)
+    if kind is dict:
+        return {key: _copy_mutable(each) for key, each in value.items()}
+    if kind in {list, deque, set}:
+        return kind(map(_copy_mutable, value))
+    if not _is_ours(value) or isinstance(value, tuple | Enum) or _is_frozen(value):
+        return value
+    copy = object.__new__(kind)
+    for name, part in _parts(value).items():
+        setattr(copy, name, _copy_mutable(part))
+    return copy
+
+
+def _is_ours(value: object) -> bool:
+    return type(value).__module__.startswith("backwave_django.core.")
+
+
+def _is_frozen(value: Any) -> bool:
+    return hasattr(value, "__dataclass_params__") and value.__dataclass_params__.frozen
+
+
+def _parts(value: Any) -> dict[str, Any]:
+    if is_dataclass(value):
+        return {each.name: getattr(value, each.name) for each in fields(value)}
+    return dict(value._asdict() if hasattr(value, "_asdict") else vars(value))

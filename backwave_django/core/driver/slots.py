@@ -1,0 +1,272 @@
+"""The slots of a pump: running attempts, their timeouts, and outcomes that wait for the store."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import timedelta
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from backwave_django.core.bounds import SLOT_GRACE
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import verdicts
+from backwave_django.core.jobs.crashes import SuspectTracker
+from backwave_django.core.jobs.outcomes import OutcomeKind
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from datetime import datetime
+    from uuid import UUID
+
+    from backwave_django.core.driver import events as e
+    from backwave_django.core.driver.commands import CancelReason
+    from backwave_django.core.groups import DriverConfig
+    from backwave_django.core.jobs.checkpoints import Setbacks
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.outcomes import Outcome
+
+
+@dataclass(slots=True)
+class RunningAttempt:
+    """A job function that occupies a slot.
+
+    ``void`` means that its result will be discarded, because its lease is lost or its outcome was
+    decided without it. A void attempt keeps its slot until it ends or is replaced.
+    """
+
+    job: LeasedJob
+    started_at: datetime
+    timeout_at: datetime | None = None
+    signalled: CancelReason | None = None
+    void: bool = False
+    replace_at: datetime | None = None
+
+
+class HeldLeases:
+    """The running attempts and unrecorded outcomes of one pump.
+
+    Between steps: a lease is in ``running`` (not void), or in ``buffered``, or in neither; never in
+    both except for a void attempt whose outcome was decided without it.
+    """
+
+    def __init__(self, *, pool_size: int) -> None:
+        self._pool_size = pool_size
+        self.running: dict[UUID, RunningAttempt] = {}
+        self.buffered: dict[UUID, Outcome] = {}
+        self.busy: dict[UUID, Outcome] = {}
+        #: Leases of job functions that run on although their slots were given to others.
+        self.replaced: set[UUID] = set()
+
+    def pop_running(self, lease_id: UUID) -> RunningAttempt | None:
+        """Remove an ended attempt from its slot; ``None`` if it no longer has one."""
+        attempt = self.running.pop(lease_id, None)
+        if attempt is None:
+            self.replaced.discard(lease_id)
+        return attempt
+
+    def free(self, *, leaving: int = 0, reserved: int = 0) -> int:
+        """Return how many jobs fit in, once ``leaving`` buffered outcomes are gone.
+
+        Buffered outcomes hold their slots, so that a store that is down is not asked for more.
+        Those that are busy do not, as long as there are no more of them than slots.
+        """
+        waiting = len(self.buffered) - leaving + max(0, len(self.busy) - self._pool_size)
+        return max(0, self._pool_size - len(self.running) - waiting - reserved)
+
+    def leases(self) -> tuple[UUID, ...]:
+        """Return every lease that is worth renewing."""
+        live = [lease_id for lease_id, attempt in self.running.items() if not attempt.void]
+        return (*live, *self.buffered, *self.busy)
+
+    def held(self) -> tuple[UUID, ...]:
+        """Return every lease this pump knows of, void ones included."""
+        return tuple(dict.fromkeys((*self.running, *self.buffered, *self.busy)))
+
+    def live(self) -> Iterator[RunningAttempt]:
+        """Iterate over the attempts whose end still counts."""
+        return (attempt for attempt in self.running.values() if not attempt.void)
+
+    def batch(self, size: int) -> tuple[Outcome, ...]:
+        """Return the oldest ``size`` outcomes that are not busy."""
+        return tuple(islice(self.buffered.values(), size))
+
+    def outcomes(self) -> tuple[Outcome, ...]:
+        """Return every outcome that no store has taken yet."""
+        return (*self.buffered.values(), *self.busy.values())
+
+    def empty(self) -> bool:
+        """Return whether nothing is left whose end counts."""
+        return not (self.buffered or self.busy or any(True for _ in self.live()))
+
+
+class Slots:
+    """The driver's actions on running attempts, and the times at which it checks them again.
+
+    ``look_at`` lies at or before the next timeout or slot replacement; it may be early, which costs
+    one check. ``news_at`` is the same for the next exchange of progress and cancellations.
+    """
+
+    def __init__(self, *, holdings: HeldLeases, config: DriverConfig) -> None:
+        self._held = holdings
+        self._config = config
+        self._suspicion = SuspectTracker(config.own_process, on_loop=config.on_loop)
+        self.look_at: datetime | None = None
+        self.news_at: datetime | None = None
+
+    def configure(self, config: DriverConfig) -> None:
+        """Use the job types of ``config`` from now on."""
+        self._config = config
+        self._suspicion.configure(config.own_process, on_loop=config.on_loop)
+
+    def begin(self, jobs: tuple[LeasedJob, ...], *, now: datetime) -> tuple[c.Execute, ...]:
+        """Give each job to a slot, and some of them a process of their own."""
+        if not jobs:
+            return ()
+        if self.news_at is None and self._config.news_interval is not None:
+            self.news_at = now + self._config.news_interval
+        apart = []
+        for job in jobs:
+            attempt = self._held.running[job.lease_id] = RunningAttempt(job, now)
+            if self._suspicion.is_suspect(job, now=now):
+                apart.append(job.lease_id)
+            else:
+                self._start_timeout(attempt, now=now)
+        return (c.Execute(jobs=jobs, own_process=frozenset(apart)),)
+
+    def start_timeout_of(self, lease_id: UUID, *, now: datetime) -> None:
+        """Let the timeout of a job function run from now on."""
+        if attempt := self._held.running.get(lease_id):
+            self._start_timeout(attempt, now=now)
+
+    def _start_timeout(self, attempt: RunningAttempt, *, now: datetime) -> None:
+        timeout = self._config.timeout_of(attempt.job)
+        if timeout is not None:
+            attempt.timeout_at = now + timeout
+            self._look_by(attempt.timeout_at)
+
+    def record_outcome(
+        self,
+        event: e.AttemptReported,
+        job: LeasedJob,
+        *,
+        signalled: c.CancelReason | None,
+        now: datetime,
+    ) -> None:
+        """Decide the outcome of an ended attempt, and buffer it for the next report."""
+        outcome = verdicts.judge(event, job=job, signalled=signalled, now=now)
+        if outcome.kind is OutcomeKind.CRASHED:
+            self._suspicion.suspect_type(job.wire_name, now=now)
+        self._held.buffered[event.lease_id] = outcome
+
+    def signal(self, lease_id: UUID, reason: c.CancelReason) -> tuple[c.Command, ...]:
+        """Ask a job function to stop. A drain does not override an operator's request."""
+        attempt = self._held.running.get(lease_id)
+        if attempt is None or attempt.void or attempt.signalled is reason:
+            return ()
+        if attempt.signalled is c.CancelReason.OPERATOR and reason is c.CancelReason.DRAIN:
+            return ()
+        attempt.signalled = reason
+        return (c.SignalCancel(lease_id=lease_id, reason=reason),)
+
+    def signal_all(self, reason: c.CancelReason) -> tuple[c.Command, ...]:
+        """Ask every job function whose end still counts to stop."""
+        leases = [attempt.job.lease_id for attempt in self._held.live()]
+        return tuple(command for lease in leases for command in self.signal(lease, reason))
+
+    def lose(self, lease_id: UUID) -> tuple[c.Command, ...]:
+        """Drop the outcome of a lost lease, and signal its job function."""
+        self._held.buffered.pop(lease_id, None)
+        self._held.busy.pop(lease_id, None)
+        signal = self.signal(lease_id, c.CancelReason.LEASE_LOST)
+        if not signal:
+            return ()
+        self._held.running[lease_id].void = True
+        return (*signal, c.Abandon(lease_id=lease_id))
+
+    def forget_committed(self, lease_id: UUID) -> None:
+        """Forget an attempt that committed its outcome, and any outcome decided meanwhile."""
+        holdings = self._held
+        for held in (holdings.running, holdings.buffered, holdings.busy):
+            held.pop(lease_id, None)
+        holdings.replaced.discard(lease_id)
+
+    def recount(self, lease_id: UUID, *, setbacks: Setbacks) -> None:
+        """Update the setbacks of a running job."""
+        attempt = self._held.running.get(lease_id)
+        if attempt is not None:
+            attempt.job = attempt.job._replace(**setbacks._asdict())
+
+    def release(self, *, now: datetime) -> None:
+        """Release every attempt whose end still counts, and stop waiting for it."""
+        for attempt in tuple(self._held.live()):
+            attempt.void = True
+            self._held.buffered[attempt.job.lease_id] = verdicts.judge_release(
+                attempt.job, started_at=attempt.started_at, ran=True, now=now
+            )
+
+    def overdue(self, *, now: datetime) -> tuple[c.Command, ...]:
+        """Time out overdue attempts, and replace the slots of those that ignored the timeout."""
+        if self.look_at is None or now < self.look_at:
+            return ()
+        self.look_at = None
+        commands: list[c.Command] = []
+        for lease_id, attempt in tuple(self._held.running.items()):
+            if attempt.replace_at is not None and attempt.replace_at <= now:
+                del self._held.running[lease_id]
+                self._held.replaced.add(lease_id)
+                # The next job of this type gets its own process, which can be killed.
+                self._suspicion.suspect_type(attempt.job.wire_name, now=now)
+                commands.append(c.ReplaceSlot(lease_id=lease_id))
+                continue
+            if attempt.timeout_at is not None and attempt.timeout_at <= now:
+                commands += self._time_out(attempt, now=now)
+            self._look_by(attempt.timeout_at)
+            self._look_by(attempt.replace_at)
+        return tuple(commands)
+
+    def news(self, *, now: datetime) -> tuple[c.Heartbeat, ...]:
+        """Return a heartbeat for progress and cancellations, if due. Short jobs never cause one."""
+        every = self._config.news_interval
+        if every is None or self.news_at is None or now < self.news_at:
+            return ()
+        oldest = next(self._held.live(), None)
+        if oldest is None:
+            self.news_at = None
+            return ()
+        # A start in the future means that the clock was set back.
+        if oldest.started_at <= now < oldest.started_at + every:
+            self.news_at = oldest.started_at + every
+            return ()
+        self.news_at = now + every
+        leases = tuple(attempt.job.lease_id for attempt in self._held.live())
+        return (c.Heartbeat(leases=leases, renews=False),)
+
+    def shift(self, delta: timedelta) -> None:
+        """Shift the stored times after the clock was set back."""
+        self.look_at = self.look_at and self.look_at + delta
+        self.news_at = self.news_at and self.news_at + delta
+        for attempt in self._held.running.values():
+            attempt.timeout_at = attempt.timeout_at and attempt.timeout_at + delta
+            attempt.replace_at = attempt.replace_at and attempt.replace_at + delta
+
+    def _time_out(self, attempt: RunningAttempt, *, now: datetime) -> tuple[c.Command, ...]:
+        job = attempt.job
+        attempt.timeout_at = None
+        attempt.replace_at = now + SLOT_GRACE
+        signal = self.signal(job.lease_id, c.CancelReason.TIMEOUT)
+        after = self._config.timeout_of(job)
+        assert after is not None, "without a timeout there is no time for it"
+        if signal:
+            attempt.void = True
+            self._held.buffered[job.lease_id] = verdicts.judge_timeout(
+                job,
+                after=after,
+                final=job.at_most_once or job.wire_name in self._config.final_timeouts,
+                started_at=attempt.started_at,
+                now=now,
+            )
+        return signal
+
+    def _look_by(self, at: datetime | None) -> None:
+        if at is not None and (self.look_at is None or at < self.look_at):
+            self.look_at = at

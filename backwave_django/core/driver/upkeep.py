@@ -1,0 +1,255 @@
+"""Contact with the store, and the work that is due from time to time: sweeps and schedules."""
+
+from __future__ import annotations
+
+from collections import deque
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+from backwave_django.core.bounds import (
+    PURGE_BATCH,
+    PURGE_INTERVAL,
+    RUN_BATCH,
+    SCHEDULE_BATCH,
+    SWEEP_BATCH,
+)
+from backwave_django.core.driver.commands import (
+    Dispose,
+    EnqueueRuns,
+    ExpireLeases,
+    LoadSchedules,
+    Purge,
+    Settle,
+)
+from backwave_django.core.schedules.schedule import decide
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import datetime
+
+    from backwave_django.core.driver.commands import StoreCommand
+    from backwave_django.core.groups import DriverConfig
+    from backwave_django.core.schedules.schedule import SchedulesAnswer
+
+LOAD = LoadSchedules(limit=SCHEDULE_BATCH)
+
+
+class ScheduleWatcher:
+    """Tracks the next scheduled time among the schedules that one pump last read.
+
+    ``known`` maps the wire names that this process can run to the newest payload version of each:
+    the pump enqueues runs for those. ``None`` leaves schedules to others.
+    """
+
+    def __init__(self, *, known: Mapping[str, int] | None) -> None:
+        self._known = known
+        self._next_at: datetime | None = None
+
+    @property
+    def look_at(self) -> datetime | None:
+        """The next scheduled time that this pump knows of."""
+        return self._next_at
+
+    def due(self, *, upkeep: bool, now: datetime) -> tuple[LoadSchedules, ...]:
+        """Return the command to look at schedules, when it is time; with ``upkeep`` it is."""
+        ticks = self._next_at is not None and self._next_at <= now
+        if self._known is None or not (upkeep or ticks):
+            return ()
+        self._next_at = None
+        return (LOAD,)
+
+    def note_schedules(
+        self, asked: LoadSchedules, answer: SchedulesAnswer, *, now: datetime
+    ) -> tuple[StoreCommand, ...]:
+        """Return the commands that enqueue the due runs and read the next schedules."""
+        decisions = []
+        for schedule in answer.schedules:
+            decision = decide(schedule, now=now, known=self._known)
+            next_at = schedule.next_at if decision is None else decision.next_at
+            if decision is not None:
+                decisions.append(decision)
+            # A due schedule that was left to other pumps would make this pump read schedules
+            # constantly.
+            if next_at is not None and next_at > now:
+                self._next_at = min(self._next_at or next_at, next_at)
+        commands = [
+            EnqueueRuns(decisions=tuple(decisions[begin : begin + RUN_BATCH]))
+            for begin in range(0, len(decisions), RUN_BATCH)
+        ]
+        if not answer.full:
+            return tuple(commands)
+        return (*commands, LoadSchedules(limit=asked.limit, after=answer.schedules[-1].name))
+
+
+#: A store that is down is asked again at least this often, however slow the polls are.
+MAX_BACKOFF = timedelta(seconds=10)
+
+
+class StoreContact:
+    """Whether the store answers, since when, and when to try again.
+
+    After a fault the order is heartbeat, recover, then the rest: pumps renew the leases that
+    expired during an outage before any pump sweeps.
+    """
+
+    def __init__(self, *, config: DriverConfig, now: datetime) -> None:
+        self._interval = config.heartbeat_interval
+        # A healthy pump is silent for up to one interval; one that was silent for longer than a
+        # lease has left at the end of it cannot know whether the others could renew theirs.
+        left = config.lease_duration - config.heartbeat_interval
+        # An answer that is later than that by the database's clock, and was not waited for so long,
+        # means that the clock was set: leases renewed by the old clock may have expired already.
+        self._longest_trip = config.lease_duration / 4
+        self._sent_at = now
+        self._repeated = False
+        self._longest_silence = max(self._interval * 1.25, min(self._interval * 2, left))
+        # After an outage, a pump sweeps one interval later. By then all other pumps must have
+        # noticed that the outage is over, and have renewed their leases.
+        self._max_backoff = min(MAX_BACKOFF, config.heartbeat_interval / 2)
+        self._first_backoff = min(config.poll_interval, self._max_backoff)
+        self._backoff = self._first_backoff
+        self._unbroken_since: datetime | None = None
+        self._answered_at: datetime | None = None
+        self._beaten = False
+        self._again = False
+        self.retry_at: datetime | None = None
+        self.beat_at = now
+        self.recover = False
+
+    def note_fault(self, *, now: datetime) -> None:
+        """Record a fault: back off, then renew leases before anything else."""
+        self.retry_at = now + self._backoff
+        self._backoff = min(self._backoff * 2, self._max_backoff)
+        self._unbroken_since = None
+        self._beaten = False
+        self.beat_at = now
+        self.recover = True
+
+    def note_answer(self, *, now: datetime) -> None:
+        """Record that the store answered."""
+        self.retry_at = None
+        self._backoff = self._first_backoff
+        before = self._answered_at
+        if self._unbroken_since is None or before is None or now - before > self._longest_silence:
+            # A process that was stopped and continued has been out of contact, too.
+            self._unbroken_since = now
+            self._beaten = False
+        self._answered_at = now
+
+    def note_hint(self, *, now: datetime) -> None:
+        """Bring the next heartbeat forward, because it may return a cancellation."""
+        self.beat_at = min(self.beat_at, now)
+        self._again = True
+
+    def note_heartbeat_sent(self, *, now: datetime) -> None:
+        """Record that a heartbeat is in flight. A later hint needs another one."""
+        self._sent_at = now
+        self._again = False
+
+    def note_heartbeat(self, *, clock: datetime, now: datetime) -> None:
+        """Record that a heartbeat was answered, with the database's time ``clock``."""
+        self._beaten = True
+        # Repeat only once. Otherwise a lasting clock difference would repeat it forever.
+        self._repeated = not self._repeated and clock - self._sent_at > self._longest_trip
+        self.beat_at = now if self._again or self._repeated else now + self._interval
+
+    def waiting(self, *, now: datetime) -> bool:
+        """Return whether a fault's backoff still lasts."""
+        return self.retry_at is not None and now < self.retry_at
+
+    def may_expire(self, *, now: datetime) -> bool:
+        """Return whether every healthy pump has had time to renew its leases."""
+        return (
+            self._beaten
+            and self._unbroken_since is not None
+            and now - self._unbroken_since >= self._interval
+        )
+
+    def shift(self, delta: timedelta) -> None:
+        """Shift the stored times after the clock was set back."""
+        self.beat_at += delta
+        self._sent_at += delta
+        self.retry_at = self.retry_at and self.retry_at + delta
+        self._unbroken_since = self._unbroken_since and self._unbroken_since + delta
+        self._answered_at = self._answered_at and self._answered_at + delta
+
+
+class Upkeep:
+    """The queue of due maintenance commands. Each round trip carries one of them."""
+
+    def __init__(self, *, config: DriverConfig, now: datetime) -> None:
+        self._every = config.maintenance_interval
+        self._purges = config.purges
+        self._due: deque[StoreCommand] = deque()
+        self._repeated: deque[StoreCommand] = deque()
+        self.due_at = now
+        self._purge_at = now + PURGE_INTERVAL
+        self._schedules = ScheduleWatcher(known=config.job_versions)
+
+    def tick(self, *, now: datetime) -> None:
+        """Queue the commands that have become due."""
+        for look in self._schedules.due(upkeep=now >= self.due_at, now=now):
+            self.first(look)
+        if now >= self.due_at:
+            self.due_at = now + self._every
+            self.again(ExpireLeases(limit=SWEEP_BATCH))
+            self.again(Settle(limit=SWEEP_BATCH))
+        if self._purges and now >= self._purge_at:
+            self._purge_at = now + PURGE_INTERVAL
+            self.again(Purge(limit=PURGE_BATCH))
+
+    def again(self, command: StoreCommand) -> None:
+        """Queue a command, unless it is already queued."""
+        if command not in self._due:
+            self._due.append(command)
+
+    def repeat(self, command: StoreCommand) -> None:
+        """Record that a sweep was full. It continues after the events in the inbox."""
+        self._repeated.append(command)
+
+    def resume(self) -> None:
+        """Queue the sweeps that were full, now that the inbox has had its turn."""
+        while self._repeated:
+            self.again(self._repeated.popleft())
+
+    def first(self, command: Dispose | LoadSchedules) -> None:
+        """Put a command before all others, once."""
+        if command not in self._due:
+            self._due.appendleft(command)
+
+    def note_schedules(
+        self, asked: LoadSchedules, answer: SchedulesAnswer, *, now: datetime
+    ) -> None:
+        """Queue the commands that follow from the loaded schedules, before all others."""
+        self._due.extendleft(reversed(self._schedules.note_schedules(asked, answer, now=now)))
+
+    def note_fault(self, command: StoreCommand) -> None:
+        """Queue an unanswered command again. Decisions about schedules are made again."""
+        self.again(LOAD if isinstance(command, EnqueueRuns) else command)
+
+    def take(self, *, may_expire: bool) -> tuple[StoreCommand, ...]:
+        """Return the next maintenance command, if any. ``ExpireLeases`` needs ``may_expire``."""
+        while self._due:
+            command = self._due.popleft()
+            if may_expire or not isinstance(command, ExpireLeases):
+                return (command,)
+        return ()
+
+    @property
+    def look_at(self) -> datetime:
+        """When the next command comes due."""
+        look_at = min(self.due_at, self._purge_at) if self._purges else self.due_at
+        return min(look_at, self._schedules.look_at or look_at)
+
+    def disposes(self) -> bool:
+        """Return whether the leases of dead pumps are still to be ended."""
+        return any(isinstance(command, Dispose) for command in self._due)
+
+    def pending(self) -> bool:
+        """Return whether a maintenance command is due."""
+        return bool(self._due or self._repeated)
+
+    def shift(self, delta: timedelta) -> None:
+        """Shift the stored times after the clock was set back."""
+        self.due_at += delta
+        self._purge_at += delta

@@ -1,0 +1,209 @@
+"""The outcome of a job for each way in which its attempt can end."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING, TypeAlias
+
+from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY, MIN_SNOOZE, MIN_UNROUTABLE_DELAY
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.jobs.crashes import Loss, after_crash, after_loss
+from backwave_django.core.jobs.outcomes import Failure, Outcome, OutcomeKind
+from backwave_django.core.jobs.retries import Retry, due_after
+from backwave_django.core.jobs.states import Cause, JobState
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from backwave_django.core.jobs.job import LeasedJob
+
+RETURNED = (OutcomeKind.SUCCEEDED, JobState.SUCCEEDED)
+_Ended: TypeAlias = e.AttemptFailed | e.AttemptCancelled | e.AttemptSnoozed | e.AttemptReleased
+
+
+def judge(
+    event: e.AttemptReported, *, job: LeasedJob, signalled: CancelReason | None, now: datetime
+) -> Outcome:
+    """Return the outcome to report for an attempt that ended while its lease was held."""
+    match event:
+        case e.AttemptSucceeded():
+            # The hot path: positional, and nothing is computed that success does not need.
+            return Outcome(
+                event.lease_id,
+                job.job_id,
+                OutcomeKind.SUCCEEDED,
+                JobState.SUCCEEDED,
+                event.started_at,
+                event.finished_at,
+                Cause.SUCCEEDED,
+                None,
+                event.output,
+                event.tags,
+                None,
+                None,
+                event.log,
+            )
+        case e.AttemptOutputRefused():
+            return _build_outcome(event, job, OutcomeKind.OUTPUT_REFUSED)._replace(
+                failure=event.failure
+            )
+        case e.AttemptCrashed() | e.AttemptLost():
+            return judge_death(event, job=job, now=now)
+        case e.AttemptUnroutable():
+            return judge_unroutable(event, job=job, now=now)
+        case e.AttemptUndecodable():
+            return Outcome(
+                lease_id=event.lease_id,
+                job_id=job.job_id,
+                kind=OutcomeKind.UNDECODABLE,
+                state=JobState.QUARANTINED,
+                cause=Cause.UNDECODABLE,
+                started_at=event.started_at,
+                finished_at=max(now, event.started_at),
+                failure=event.failure,
+            )
+        case _:
+            return _judge_early_end(event, job=job, signalled=signalled, now=now)
+
+
+def _judge_early_end(
+    event: _Ended, *, job: LeasedJob, signalled: CancelReason | None, now: datetime
+) -> Outcome:
+    match event:
+        case e.AttemptFailed():
+            return judge_failure(event, job=job, now=now)
+        case e.AttemptSnoozed():
+            due_at = now + max(event.delay, MIN_SNOOZE)
+            return _build_outcome(event, job, OutcomeKind.SNOOZED, due_at=due_at)
+        case e.AttemptReleased():
+            back = judge_release(job, started_at=event.started_at, ran=event.ran, now=now)
+            return back._replace(tags=event.tags, log=event.log)
+        case _:
+            if signalled in {CancelReason.DRAIN, CancelReason.HALT}:
+                back = judge_release(job, started_at=event.started_at, ran=True, now=now)
+                return back._replace(output=event.output, tags=event.tags, log=event.log)
+            by = Cause.OPERATOR if signalled is CancelReason.OPERATOR else Cause.JOB
+            return _build_outcome(event, job, OutcomeKind.CANCELLED, cancelled_by=by)
+
+
+def judge_failure(event: e.AttemptFailed, *, job: LeasedJob, now: datetime) -> Outcome:
+    """Return a failure's outcome: give up, retry as the job or policy asks, or dead-letter."""
+    if event.gave_up:
+        outcome = _build_outcome(event, job, OutcomeKind.GAVE_UP)
+        return outcome._replace(failure=event.failure)
+    due_at = due_after(Retry.decode(job.retry), job_id=job.job_id, attempt=job.attempt, now=now)
+    if due_at is not None and event.retry_after is not None:
+        due_at = now + max(event.retry_after, timedelta(0))
+    outcome = _build_outcome(event, job, OutcomeKind.FAILED, due_at=due_at)
+    return outcome._replace(failure=event.failure)
+
+
+def judge_timeout(
+    job: LeasedJob, *, after: timedelta, final: bool, started_at: datetime, now: datetime
+) -> Outcome:
+    """Return the outcome of a timeout: a failure, whatever the job function still does.
+
+    ``final``: its job type is not tried again after a timeout.
+    """
+    policy = Retry.decode(job.retry)
+    due_at = None
+    if not final:
+        due_at = due_after(policy, job_id=job.job_id, attempt=job.attempt, now=now)
+    seconds = f"{after.total_seconds():g}"
+    return Outcome(
+        lease_id=job.lease_id,
+        job_id=job.job_id,
+        kind=OutcomeKind.TIMED_OUT,
+        state=JobState.DEAD_LETTERED if due_at is None else JobState.SCHEDULED,
+        cause=Cause.TIMED_OUT if due_at is None else None,
+        due_at=due_at,
+        started_at=started_at,
+        finished_at=max(now, started_at),
+        failure=Failure("backwave_django.JobTimedOut", f"exceeded its timeout of {seconds} s"),
+    )
+
+
+def judge_death(
+    event: e.AttemptCrashed | e.AttemptLost, *, job: LeasedJob, now: datetime
+) -> Outcome:
+    """Return the outcome for a dead process: a crash if the job ran alone, otherwise a loss."""
+    if isinstance(event, e.AttemptCrashed):
+        kind, ending, failure = OutcomeKind.CRASHED, after_crash(job, now=now), event.failure
+    else:
+        loss = Loss(job.job_id, job.due_at, job.lost, job.at_most_once, job.retry)
+        kind, ending, failure = OutcomeKind.LAPSED, after_loss(loss, now=now), None
+    return Outcome(
+        lease_id=event.lease_id,
+        job_id=job.job_id,
+        kind=kind,
+        state=ending.state,
+        cause=ending.cause,
+        due_at=ending.due_at,
+        started_at=event.started_at,
+        finished_at=max(now, event.started_at),
+        failure=failure,
+    )
+
+
+def judge_release(job: LeasedJob, *, started_at: datetime, ran: bool, now: datetime) -> Outcome:
+    """Return the outcome of a release: no attempt is used, and the job keeps its place.
+
+    ``ran``: its function may have begun. That is the end of a job that must not start twice.
+    """
+    over = ran and job.at_most_once
+    return Outcome(
+        lease_id=job.lease_id,
+        job_id=job.job_id,
+        kind=OutcomeKind.RELEASED,
+        state=JobState.DEAD_LETTERED if over else JobState.SCHEDULED,
+        cause=Cause.INTERRUPTED if over else None,
+        due_at=None if over else job.due_at,
+        started_at=started_at,
+        finished_at=max(now, started_at),
+    )
+
+
+def judge_unroutable(event: e.AttemptUnroutable, *, job: LeasedJob, now: datetime) -> Outcome:
+    """Return an outcome that leaves the job to other pumps. The wait grows the longer it lasts."""
+    unroutable_for = now - (job.unroutable_since or now)
+    rest = min(max(unroutable_for, MIN_UNROUTABLE_DELAY), MAX_UNROUTABLE_DELAY)
+    return Outcome(
+        lease_id=event.lease_id,
+        job_id=job.job_id,
+        kind=OutcomeKind.UNROUTABLE,
+        state=JobState.SCHEDULED,
+        due_at=now + rest,
+        started_at=event.started_at,
+        finished_at=max(now, event.started_at),
+        failure=event.failure,
+        unroutable=event.reason,
+    )
+
+
+def _build_outcome(
+    event: e.AttemptFailed | e.AttemptCancelled | e.AttemptSnoozed | e.AttemptOutputRefused,
+    job: LeasedJob,
+    kind: OutcomeKind,
+    *,
+    due_at: datetime | None = None,
+    cancelled_by: Cause | None = None,
+) -> Outcome:
+    """Build an outcome: scheduled if ``due_at`` is given, otherwise cancelled or dead-lettered."""
+    state, cause = JobState.SCHEDULED, None
+    if due_at is None:
+        state = JobState.CANCELLED if cancelled_by else JobState.DEAD_LETTERED
+        cause = cancelled_by or Cause(kind)
+    return Outcome(
+        lease_id=event.lease_id,
+        job_id=job.job_id,
+        kind=kind,
+        state=state,
+        cause=cause,
+        due_at=due_at,
+        started_at=event.started_at,
+        finished_at=event.finished_at,
+        output=event.output,
+        tags=event.tags,
+        log=event.log,
+    )

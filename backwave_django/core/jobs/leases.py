@@ -1,0 +1,148 @@
+"""Heartbeats: the leases and status that a pump sends, and the store's answer."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import datetime, timedelta
+    from uuid import UUID
+
+
+#: The problem of a pump whose process another one has found dead.
+DIED: Final = "its process has died"
+
+
+class LeaseHealth(StrEnum):
+    """The result of one lease in a heartbeat."""
+
+    RENEWED = "renewed"
+    LOST = "lost"
+    #: Another transaction holds the row: the lease is kept and asked about again.
+    BUSY = "busy"
+
+
+class Renewal(NamedTuple):
+    """The answer for one listed lease."""
+
+    lease_id: UUID
+    health: LeaseHealth
+    cancel_requested: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PumpInfo:
+    """One pump as the registry knows it from its start.
+
+    ``boot_id`` and ``pid_namespace`` say where ``pid`` means anything, so that a starting node
+    can tell which pumps of its own host are dead. ``wire_names`` pairs every wire name the pump
+    can run (aliases too) with the newest payload version it understands. ``settings`` are those of
+    its group that are not the defaults, as people write them.
+    """
+
+    id: UUID
+    group: str
+    node: str
+    hostname: str
+    pid: int
+    boot_id: str
+    pid_namespace: str
+    version: str
+    queues: tuple[str, ...]
+    pool_size: int
+    lease_duration: timedelta
+    wire_names: tuple[tuple[str, int], ...]
+    started_at: datetime
+    settings: Mapping[str, str] = field(default_factory=dict)
+
+
+def is_running(
+    *, seen_at: datetime, lease_duration: timedelta, stopped_at: datetime | None, now: datetime
+) -> bool:
+    """Return whether a pump was seen within its lease duration and has not stopped."""
+    return stopped_at is None and now - seen_at < lease_duration
+
+
+def can_run(wire_names: Mapping[str, int], wire_name: str, version: int) -> bool:
+    """Return whether a pump that knows ``wire_names`` can run a job type at a payload version."""
+    newest = wire_names.get(wire_name)
+    return isinstance(newest, int) and newest >= version
+
+
+class PumpHealth(StrEnum):
+    """The health that a pump reports."""
+
+    HEALTHY = "healthy"
+    DEGRADED = "degraded"
+    DRAINING = "draining"
+    HALTED = "halted"
+    STOPPED = "stopped"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PumpStatus:
+    """The changing values of a pump, which each heartbeat carries.
+
+    Rates are per second, since the heartbeat before. ``call_share`` is the part of that time which
+    the pump spent in calls to the store.
+    """
+
+    health: PumpHealth = PumpHealth.HEALTHY
+    executing: int = 0
+    abandoned: int = 0
+    succeeded: int = 0
+    failed: int = 0
+    memory_bytes: int = 0
+    call_rate: float = 0.0
+    call_share: float = 0.0
+    hint_rate: float = 0.0
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Progress:
+    """The progress that a running job function reports."""
+
+    lease_id: UUID
+    done: int
+    total: int | None
+    message: str = ""
+
+    def encode(self) -> str:
+        """Return the text that a job keeps when its attempt has ended."""
+        return json.dumps([self.done, self.total, self.message])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Beat:
+    """One heartbeat: the leases to renew, with the pump's status, progress and logs."""
+
+    pump_id: UUID
+    leases: tuple[UUID, ...]
+    lease_duration: timedelta
+    status: PumpStatus = field(default_factory=PumpStatus)
+    progress: tuple[Progress, ...] = ()
+    #: Leases whose attempts have logged something new, each with its last lines.
+    logs: tuple[tuple[UUID, str], ...] = ()
+    renews: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BeatAnswer:
+    """The result for each listed lease, in order of the request.
+
+    ``unlisted`` are leases that this pump owns in the database but did not list. ``registered`` is
+    false when the pump's registry row is gone and must be written again. ``stored`` is false when
+    the progress and the log lines have to be sent again.
+    """
+
+    renewals: tuple[Renewal, ...]
+    unlisted: tuple[UUID, ...]
+    drain_requested: bool
+    registered: bool
+    clock: datetime
+    stored: bool = True

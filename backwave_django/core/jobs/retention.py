@@ -1,0 +1,98 @@
+"""How long ended jobs, and the records about them, are kept."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final, Self
+
+from backwave_django.core.settings.fields import Section, setting, settings_of
+from backwave_django.core.settings.validators import duration, optional
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from datetime import datetime
+
+
+WEEK: Final = timedelta(days=7)
+MONTH: Final = timedelta(days=30)
+_AGE: Final = optional(duration())
+
+
+@dataclass(frozen=True, kw_only=True)
+class JobRetention(Section):
+    """Ages at which a purge may delete ended jobs. ``None`` keeps them forever."""
+
+    succeeded: timedelta | None = setting(_AGE, WEEK, meaning="Jobs that succeeded.")
+    cancelled: timedelta | None = setting(_AGE, WEEK, meaning="Cancelled jobs.")
+    expired: timedelta | None = setting(
+        _AGE, WEEK, meaning="Jobs that had not started when their deadline passed."
+    )
+    dead_lettered: timedelta | None = setting(_AGE, MONTH, meaning="Dead-lettered jobs.")
+    quarantined: timedelta | None = setting(_AGE, MONTH, meaning="Quarantined jobs.")
+
+    @classmethod
+    def standing_for(cls, value: object) -> Self | None:
+        """``None`` in place of a dict keeps everything."""
+        if value is not None:
+            return super().standing_for(value)
+        return cls(**{each.attribute: None for each in settings_of(cls)})
+
+    @property
+    def deletes(self) -> bool:
+        """Whether anything is ever deleted."""
+        return any(age is not None for age in self.values().values())
+
+    def or_longer(self, other: JobRetention) -> JobRetention:
+        """Return the retention that keeps each job for the longer of both times."""
+        ages = self.values(JobRetention)
+        return JobRetention(
+            **{state: _longer(age, getattr(other, state)) for state, age in ages.items()}
+        )
+
+
+def _longer(one: timedelta | None, other: timedelta | None) -> timedelta | None:
+    return None if one is None or other is None else max(one, other)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Retention(JobRetention):
+    """The retention of a project; ``by_queue`` is that of queues that have one of their own."""
+
+    operator_actions: timedelta | None = setting(
+        _AGE,
+        timedelta(days=365),
+        meaning="Entries of the operator log, and what is known of past failures and pumps.",
+    )
+    dead_pumps: timedelta | None = setting(
+        _AGE, timedelta(days=1), meaning="Pumps that no longer run, in the list of pumps."
+    )
+    attempt_counts: timedelta | None = setting(
+        _AGE,
+        WEEK,
+        meaning="Counts of attempts in periods of 5 minutes. Totals for "
+        "[metrics](../how-to/monitor.md) are kept.",
+    )
+    by_queue: tuple[tuple[str, JobRetention], ...] = ()
+
+    @property
+    def deletes(self) -> bool:
+        """Whether anything is ever deleted."""
+        return super().deletes or any(own.deletes for _, own in self.by_queue)
+
+    def with_groups(self, groups: Iterable[tuple[Iterable[str], JobRetention]]) -> Retention:
+        """Return this with the groups' retention for their queues. The longest time counts."""
+        own: dict[str, JobRetention] = {}
+        for queues, retention in groups:
+            for queue in queues:
+                own[queue] = retention.or_longer(own.get(queue, retention))
+        plain = JobRetention(**self.values(JobRetention))
+        return replace(self, by_queue=tuple(each for each in own.items() if each[1] != plain))
+
+    def horizon(self, kind: str, *, queue: str = "", now: datetime) -> datetime | None:
+        """Return the instant from before which things are deleted; ``None``: none are.
+
+        ``kind`` is the state in which jobs of ``queue`` ended, or another setting in here.
+        """
+        age: timedelta | None = getattr(dict(self.by_queue).get(queue, self), kind)
+        return None if age is None else now - age

@@ -1,0 +1,170 @@
+"""Retry policies: how often a failed job is tried again, and after which waits.
+
+The waits grow exponentially, with a jitter that follows from the job's ID and the attempt. The same
+attempt always waits equally long, so that a replay of the same events gives the same decisions.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from functools import lru_cache
+from math import log
+from typing import TYPE_CHECKING
+from zlib import crc32
+
+from backwave_django.core.durations import in_words
+from backwave_django.core.errors import InvalidOption, InvalidOptionType
+from backwave_django.core.settings.fields import Section, setting
+from backwave_django.core.settings.validators import duration, number, whole
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import datetime
+    from uuid import UUID
+
+#: The count is kept in a small integer column.
+MAX_ATTEMPTS = 32_000
+
+
+def _reaches_initial(retry: Retry) -> str:
+    if retry.maximum >= retry.initial:
+        return ""
+    return f"the initial wait ({in_words(retry.initial)}) or more"
+
+
+@dataclass(frozen=True)
+class Retry(Section):
+    """How often a failed job is tried again, and how long it waits in between.
+
+    * ``max_attempts`` is the number of attempts, including the first one.
+    * ``initial`` is the wait after the first failure. Each further wait is ``multiplier`` times as
+      long as the one before, up to ``maximum``.
+    * ``jitter`` makes each wait longer or shorter by up to this share of it, from 0 to 1. So jobs
+      that failed together do not all come back together.
+
+    Waits are a ``timedelta`` or a number of seconds.
+    """
+
+    max_attempts: int = setting(
+        whole(maximum=MAX_ATTEMPTS), 8, meaning="Most attempts, the first included."
+    )
+    initial: timedelta = setting(
+        duration(), timedelta(seconds=10), meaning="The wait after the first failure."
+    )
+    multiplier: float = setting(
+        number(minimum=1), 3.0, meaning="How much longer each further wait is than the one before."
+    )
+    maximum: timedelta = setting(
+        duration(), timedelta(hours=1), rule=_reaches_initial, meaning="The longest wait."
+    )
+    jitter: float = setting(
+        number(minimum=0, maximum=1),
+        0.1,
+        meaning="By what share of itself a wait may be longer or shorter, from 0 to 1.",
+    )
+
+    if TYPE_CHECKING:
+        # Waits may be passed as seconds, but are always read as a timedelta.
+        def __init__(
+            self,
+            max_attempts: int = ...,
+            initial: timedelta | float = ...,
+            multiplier: float = ...,
+            maximum: timedelta | float = ...,
+            jitter: float = ...,
+        ) -> None: ...
+
+    def __post_init__(self) -> None:
+        try:
+            super().__post_init__()
+        except InvalidOption as error:
+            if isinstance(error.value, int | float | timedelta):
+                raise
+            raise InvalidOptionType(error.option, error.value, error.hint) from None
+
+    def delay(self, *, job_id: UUID, attempt: int) -> timedelta:
+        """Return the wait after ``attempt`` (1 is the first) of this job."""
+        # Cut to the maximum after the jitter, half of all long waits would be equally long.
+        seconds = self.maximum.total_seconds() / (1 + self.jitter)
+        first = self.initial.total_seconds()
+        steps = attempt - 1
+        if not first:
+            seconds = 0.0
+        # By logarithms, since the power itself may be more than a float or a timedelta holds.
+        elif steps * log(self.multiplier) < log(seconds / first):
+            seconds = first * self.multiplier**steps
+        swing = 2 * _share(job_id, attempt) - 1
+        jittered = seconds * (1 + self.jitter * swing)
+        return min(timedelta(seconds=jittered), self.maximum)
+
+    def encode(self) -> str:
+        """Return the policy as a short text, which is stored with a lease."""
+        return _encode(self)
+
+    @staticmethod
+    @lru_cache(maxsize=1024)
+    def decode(text: str, *, instead: Retry | None = None) -> Retry:
+        """Return the policy that ``encode`` wrote, also in a newer release that adds numbers.
+
+        An unreadable text gives ``instead``, or else the default policy, because each job has to
+        end somehow.
+        """
+        try:
+            attempts, initial, multiplier, maximum, jitter, *_newer = text.split(";")
+            return Retry(
+                max_attempts=int(attempts),
+                initial=timedelta(seconds=float(initial)),
+                multiplier=float(multiplier),
+                maximum=timedelta(seconds=float(maximum)),
+                jitter=float(jitter),
+            )
+        except (ValueError, OverflowError):
+            return instead or Retry()
+
+
+@lru_cache(maxsize=1024)
+def _encode(policy: Retry) -> str:
+    return (
+        f"{policy.max_attempts};{policy.initial.total_seconds()!r};{policy.multiplier!r};"
+        f"{policy.maximum.total_seconds()!r};{policy.jitter!r}"
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class RetryTable:
+    """The retry policies of a pump: that of each job type, or the default of the group.
+
+    ``at_most_once`` names the job types whose functions must not start a second time by themselves.
+    """
+
+    default: Retry = field(default_factory=Retry)
+    own: Mapping[str, Retry] = field(default_factory=dict)
+    at_most_once: frozenset[str] = frozenset()
+
+    def of(
+        self, wire_name: str, *, own_retry: str | None = None, own_attempts: int | None = None
+    ) -> Retry:
+        """Return the policy for a job of the type ``wire_name``.
+
+        ``own_retry`` (as ``Retry.encode`` writes it) and ``own_attempts`` were set for this single
+        job. They take precedence over those of its type and of the group.
+        """
+        policy = self.own.get(wire_name, self.default)
+        if own_retry is not None:
+            policy = Retry.decode(own_retry, instead=policy)
+        if own_attempts is None or not 1 <= own_attempts <= MAX_ATTEMPTS:
+            return policy
+        return replace(policy, max_attempts=own_attempts)
+
+
+def due_after(policy: Retry, *, job_id: UUID, attempt: int, now: datetime) -> datetime | None:
+    """Return when to try again after ``attempt`` failed, or ``None`` if it was the last one."""
+    if attempt >= policy.max_attempts:
+        return None
+    return now + policy.delay(job_id=job_id, attempt=attempt)
+
+
+def _share(job_id: UUID, attempt: int) -> float:
+    """Return a number from 0 to 1 that is always the same for this job and attempt."""
+    return crc32(job_id.bytes + attempt.to_bytes(4, "big")) / 2**32

@@ -1,0 +1,128 @@
+"""The states of a job, the changes between them, and the causes of its end.
+
+A job can change its state only as ``TRANSITIONS`` allows.
+"""
+
+from __future__ import annotations
+
+import warnings
+from enum import StrEnum
+from typing import Final
+
+#: The names that an earlier release used for some causes, in code and in rows.
+_OLD_CAUSES: Final = {
+    "returned": "succeeded",
+    "attempts": "failed",
+    "timeout": "timed_out",
+    "output": "output_refused",
+    "deadline": "expired",
+}
+
+
+class JobState(StrEnum):
+    """The state of a job. In the last five states, the job has ended."""
+
+    SCHEDULED = "scheduled"
+    AWAITING = "awaiting"
+    LEASED = "leased"
+    SUCCEEDED = "succeeded"
+    DEAD_LETTERED = "dead_lettered"
+    QUARANTINED = "quarantined"
+    EXPIRED = "expired"
+    CANCELLED = "cancelled"
+
+
+class Cause(StrEnum):
+    """Why a job ended: how its last attempt did, or who cancelled it.
+
+    Jobs that have not ended have no cause.
+    """
+
+    # As the kinds of outcomes:
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    TIMED_OUT = "timed_out"
+    GAVE_UP = "gave_up"
+    LAPSED = "lapsed"
+    CRASHED = "crashed"
+    OUTPUT_REFUSED = "output_refused"
+    UNROUTABLE = "unroutable"
+    UNDECODABLE = "undecodable"
+    EXPIRED = "expired"
+    # Its lease expired or was released, and it must not start twice:
+    INTERRUPTED = "interrupted"
+    # Cancelled:
+    OPERATOR = "operator"
+    PARENT = "parent"
+    SUPERSEDED = "superseded"
+    JOB = "job"
+
+    # Deprecated names:
+    RETURNED = SUCCEEDED
+    ATTEMPTS = FAILED
+    TIMEOUT = TIMED_OUT
+    OUTPUT = OUTPUT_REFUSED
+    DEADLINE = EXPIRED
+
+    @classmethod
+    def _missing_(cls, value: object) -> Cause | None:
+        """Read the names that an earlier release has written into rows and events."""
+        return cls(_OLD_CAUSES[value]) if isinstance(value, str) and value in _OLD_CAUSES else None
+
+    def __eq__(self, other: object) -> bool:
+        if type(other) is str and str.__eq__(self, _OLD_CAUSES.get(other, "")):
+            text = f'The cause "{other}" is deprecated: use "{self}".'
+            warnings.warn(text, DeprecationWarning, stacklevel=2)
+            return True
+        return str.__eq__(self, other)
+
+    def __ne__(self, other: object) -> bool:
+        is_equal = self.__eq__(other)
+        return is_equal if is_equal is NotImplemented else not is_equal
+
+    __hash__ = str.__hash__
+
+
+TERMINAL = frozenset(
+    {
+        JobState.SUCCEEDED,
+        JobState.DEAD_LETTERED,
+        JobState.QUARANTINED,
+        JobState.EXPIRED,
+        JobState.CANCELLED,
+    }
+)
+
+#: Terminal states that an operator may requeue. A success is run again as a new job.
+REQUEUEABLE = TERMINAL - {JobState.SUCCEEDED}
+
+#: States from which an operator may cancel without waiting for a job function.
+CANCELLABLE = frozenset({JobState.SCHEDULED, JobState.AWAITING})
+
+TRANSITIONS: dict[JobState | None, frozenset[JobState]] = {
+    None: frozenset({JobState.SCHEDULED, JobState.AWAITING, JobState.CANCELLED}),
+    JobState.SCHEDULED: frozenset(
+        {JobState.LEASED, JobState.EXPIRED, JobState.DEAD_LETTERED, JobState.CANCELLED}
+    ),
+    JobState.AWAITING: frozenset({JobState.SCHEDULED, JobState.CANCELLED}),
+    JobState.LEASED: frozenset(
+        {
+            JobState.SCHEDULED,
+            JobState.SUCCEEDED,
+            JobState.DEAD_LETTERED,
+            JobState.QUARANTINED,
+            JobState.CANCELLED,
+        }
+    ),
+    # Only a workflow's retry in place may run a success again, with all its descendants.
+    JobState.SUCCEEDED: frozenset({JobState.SCHEDULED, JobState.AWAITING}),
+    JobState.DEAD_LETTERED: frozenset({JobState.SCHEDULED, JobState.AWAITING}),
+    JobState.QUARANTINED: frozenset({JobState.SCHEDULED, JobState.AWAITING}),
+    JobState.EXPIRED: frozenset({JobState.SCHEDULED, JobState.AWAITING}),
+    JobState.CANCELLED: frozenset({JobState.SCHEDULED, JobState.AWAITING}),
+}
+
+
+def is_legal(before: JobState | None, after: JobState) -> bool:
+    """Return whether a job may change from ``before`` (``None`` for a new job) to ``after``."""
+    return after in TRANSITIONS[before]

@@ -1,0 +1,168 @@
+"""Limits: how many jobs run at the same time, and how many start in a period.
+
+Each limit belongs to a key. The key of a queue is ``queue:NAME``. Any other key is a limit key,
+which job types give to their jobs. A limit key that ends with ``*`` is a pattern: each limit key
+that starts this way has the pattern's limits for itself, so a hundred tenants under a limit of two
+run two hundred jobs.
+
+Operators choose limits, which the database keeps. Code and settings declare limits, which each
+pump has in memory. The number and the rate are looked up separately. Each comes from the first of
+these that gives one: the operators' limit for the key, their longest pattern, the declared limit
+for the key, the longest declared pattern.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final, NamedTuple, TypedDict
+
+from backwave_django.core.bounds import MAX_CAP
+from backwave_django.core.errors import InvalidOption
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from backwave_django.core.limits.rates import Rate, UnreadableRate
+
+_QUEUE: Final = "queue:"
+#: The limit key of jobs that have a share and no limit. It looks like a queue's, so that no limit
+#: applies to it. It also keeps these jobs apart from plain jobs, whose claims never meet them.
+NO_LIMIT: Final = _QUEUE
+
+#: The scope of a row: one key, or all keys that match a pattern.
+OPERATOR: Final = "operator"
+PATTERN: Final = "pattern"
+
+
+class Cap(NamedTuple):
+    """At most ``number`` jobs at the same time, and so many starts; ``None`` is no limit."""
+
+    number: int | None = None
+    rate: Rate | UnreadableRate | None = None
+
+
+UNLIMITED: Final = Cap()
+
+
+class CapChange(TypedDict, total=False):
+    """An operator's change to a limit. Missing values stay as they are."""
+
+    number: int | None
+    rate: Rate | None
+
+
+class Origin(NamedTuple):
+    """The source of a number or a rate: its key or pattern, and whether an operator set it."""
+
+    key: str
+    by_operator: bool
+
+
+class EffectiveLimit(NamedTuple):
+    """The limit that applies to a key.
+
+    ``number_from`` and ``rate_from`` are ``None`` without one.
+    """
+
+    cap: Cap
+    number_from: Origin | None
+    rate_from: Origin | None
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """The limits that either operators or the code give to keys and patterns."""
+
+    caps: Mapping[str, Cap] = field(default_factory=dict)
+    #: The longest first.
+    _patterns: tuple[str, ...] = field(init=False, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        patterns = sorted(filter(is_pattern, self.caps), key=len, reverse=True)
+        object.__setattr__(self, "_patterns", tuple(patterns))
+
+    def concerning(self, key: str) -> Iterator[str]:
+        """Iterate over the names whose limits may apply to ``key``, the first choice first."""
+        if key in self.caps:
+            yield key
+        if queue_of(key) is None:
+            for pattern in self._patterns:
+                if pattern != key and key.startswith(pattern[:-1]):
+                    yield pattern
+
+
+@dataclass(frozen=True, slots=True)
+class Declared:
+    """The limits, and windows by queue, from the code and settings of one process.
+
+    ``by_job_type`` are the limits of job types whose keys no pattern describes, by wire name.
+    """
+
+    limits: Limits = field(default_factory=Limits)
+    windows: Mapping[str, str] = field(default_factory=dict)
+    by_job_type: Mapping[str, Cap] = field(default_factory=dict)
+
+    def limits_of(self, job_types: Mapping[str, str]) -> Limits:
+        """Return the limits, with those of keys whose wire names are given."""
+        own = {key: self.by_job_type[name] for key, name in job_types.items()}
+        return Limits({**own, **self.limits.caps}) if own else self.limits
+
+
+def resolve_limit(key: str, *, chosen: Limits, declared: Limits) -> EffectiveLimit:
+    """Return the limit that applies to ``key``, from the operators' and the declared limits."""
+    number = rate = number_from = rate_from = None
+    for limits, by_operator in ((chosen, True), (declared, False)):
+        for name in limits.concerning(key):
+            cap = limits.caps[name]
+            if number_from is None and cap.number is not None:
+                number, number_from = cap.number, Origin(name, by_operator)
+            if rate_from is None and cap.rate is not None:
+                rate, rate_from = cap.rate, Origin(name, by_operator)
+    return EffectiveLimit(Cap(number, rate), number_from, rate_from)
+
+
+def queue_key(queue: str) -> str:
+    """Return the key of a queue's limit."""
+    return f"{_QUEUE}{queue}"
+
+
+def queue_of(key: str) -> str | None:
+    """Return the queue that ``key`` belongs to, or ``None`` for a limit key."""
+    return key[len(_QUEUE) :] if key.startswith(_QUEUE) else None
+
+
+def own_key(limit_key: str | None) -> str | None:
+    """Return a stored limit key, or ``None`` if it limits nothing.
+
+    One that looks like a queue's does not: only that queue's jobs count.
+    """
+    return None if limit_key is None or queue_of(limit_key) is not None else limit_key
+
+
+def keys_of(queue: str, limit_key: str | None) -> tuple[str, ...]:
+    """Return the keys whose limits concern a job."""
+    own, key = queue_key(queue), own_key(limit_key)
+    return (own,) if key is None else (own, key)
+
+
+def validate_number(number: int | None) -> int | None:
+    """Return the concurrency limit. Raises ``InvalidOption`` if it is out of range."""
+    if number is not None and not 0 <= number <= MAX_CAP:
+        hint = f"must be a whole number from 0 to {MAX_CAP:,}, or None for no limit"
+        raise InvalidOption("limit", number, hint)
+    return number
+
+
+def is_pattern(key: str) -> bool:
+    """Return whether ``key`` stands for all limit keys that start this way."""
+    return key.endswith("*") and queue_of(key) is None
+
+
+def source_of(key: str) -> str:
+    """Return how an operator's row for ``key`` is marked."""
+    return PATTERN if is_pattern(key) else OPERATOR
+
+
+def cap_view(cap: Cap) -> dict[str, object]:
+    """Return a limit as the operator log shows it."""
+    return {"limit": cap.number, "rate": None if cap.rate is None else str(cap.rate)}

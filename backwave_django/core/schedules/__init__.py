@@ -1,0 +1,1 @@
+"""When schedules run, and how their rows change. Start with ``schedule``."""

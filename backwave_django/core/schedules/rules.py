@@ -1,0 +1,105 @@
+"""When a schedule runs: a cron expression read in a time zone, or an interval."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import lru_cache
+from typing import TYPE_CHECKING, TypeAlias
+
+from backwave_django.core.cron import LAST_YEAR, Cron, zone_of
+from backwave_django.core.errors import InvalidOption
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+#: A shorter interval is a busy loop: each run costs a pump one round trip.
+MIN_INTERVAL = timedelta(seconds=1)
+MAX_INTERVAL = timedelta(days=3660)
+
+
+@dataclass(frozen=True, slots=True)
+class Interval:
+    """Runs at ``anchor`` plus every whole number of intervals, 1 or more, without drift."""
+
+    every: timedelta
+    anchor: datetime
+
+    def next_after(self, instant: datetime) -> datetime | None:
+        """Return the first scheduled time after ``instant``."""
+        if max(instant, self.anchor).year > LAST_YEAR:
+            return None
+        return self.anchor + max(self._number(instant) + 1, 1) * self.every
+
+    def last_by(self, until: datetime, *, since: datetime) -> datetime | None:
+        """Return the last scheduled time after ``since`` and by ``until``."""
+        tick = self.anchor + self._number(until) * self.every
+        return tick if tick > max(since, self.anchor) else None
+
+    def count(self, *, since: datetime, before: datetime, maximum: int) -> int:
+        """Count the scheduled times after ``since`` and before ``before``, up to ``maximum``."""
+        passed = max(self._number(since), 0)
+        return min(max(-((self.anchor - before) // self.every) - 1 - passed, 0), maximum)
+
+    def describe(self) -> str:
+        """Return the rule in English words."""
+        return f"Every {in_words(self.every)}"
+
+    def _number(self, instant: datetime) -> int:
+        return (instant - self.anchor) // self.every
+
+
+Timetable: TypeAlias = Cron | Interval
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rule:
+    """The stored rule of a schedule: a cron expression read in a zone, or an interval.
+
+    A row may contain anything. ``timetable`` raises ``InvalidOption`` for an invalid rule.
+    """
+
+    cron: str | None = None
+    every_seconds: float | None = None
+    timezone: str = "UTC"
+
+    def timetable(self, *, anchor: datetime) -> Timetable:
+        """Return the parsed rule. Intervals are counted from ``anchor``'s second."""
+        if (self.cron is None) == (self.every_seconds is None):
+            raise InvalidOption("cron", self.cron, "pass a cron expression or an interval")
+        if self.cron is not None:
+            return _cron(str(self.cron), self.timezone)
+        zone_of(self.timezone)
+        return Interval(_interval(self.every_seconds or 0.0), anchor.replace(microsecond=0))
+
+
+def first_plan(rule: Rule, *, created_at: datetime, now: datetime) -> datetime | None:
+    """Return the next scheduled time of a schedule that starts or restarts ``now``.
+
+    Raises ``InvalidOption`` when the rule cannot work.
+    """
+    return rule.timetable(anchor=created_at).next_after(now)
+
+
+def in_words(span: timedelta) -> str:
+    """Return a span in the largest unit that measures it without a remainder."""
+    for unit, one in (("day", timedelta(days=1)), ("hour", timedelta(hours=1))):
+        if not span % one:
+            return f"{span // one} {unit}s" if span > one else unit
+    if not span % timedelta(minutes=1):
+        minutes = span // timedelta(minutes=1)
+        return f"{minutes} minutes" if minutes > 1 else "minute"
+    seconds = span.total_seconds()
+    return "second" if seconds == 1 else f"{seconds:g} seconds"
+
+
+@lru_cache(maxsize=1024)
+def _cron(expression: str, timezone: str) -> Cron:
+    return Cron(expression, timezone)
+
+
+def _interval(seconds: float) -> timedelta:
+    is_number = isinstance(seconds, int | float)  # SQLite stores any value in any column
+    if is_number and MIN_INTERVAL.total_seconds() <= seconds <= MAX_INTERVAL.total_seconds():
+        return timedelta(seconds=seconds)
+    raise InvalidOption("every", seconds, "must be from one second to ten years")

@@ -1,0 +1,308 @@
+"""Schedules: their stored values, and the decisions about runs that are due.
+
+A schedule's ``cursor`` is the instant up to which every scheduled time was decided about, its
+``next_at`` the scheduled time that comes after it. Deciding moves both, and it is the same for
+every pump: given the same row and instant, the answer is the same, so that one compare-and-set
+keeps runs unique.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from datetime import timedelta
+from enum import StrEnum
+from typing import TYPE_CHECKING, NamedTuple
+
+from backwave_django.core.bounds import MAX_PRIORITY, MIN_PRIORITY
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.jobs.job import NewJob
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import datetime
+    from uuid import UUID
+
+    from backwave_django.core.schedules.rules import Rule, Timetable
+
+#: A run that is noticed later than this was missed, because no pump was there to notice it.
+LATE = timedelta(minutes=5)
+#: A schedule whose job type no pump has known for this long after a scheduled time is in error.
+UNKNOWN_FOR = timedelta(minutes=1)
+#: Missed runs of cron rules are counted up to this number. A higher count would add nothing.
+MAX_COUNTED = 1_000
+
+
+class CatchUp(StrEnum):
+    """The policy of a schedule for runs that were missed while no pump ran."""
+
+    SKIP = "skip"
+    COALESCE = "coalesce"
+
+
+class SkipReason(StrEnum):
+    """Why a scheduled time got no job of its own."""
+
+    MISSED = "missed"
+    OVERLAP = "overlap"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScheduleSpec:
+    """A schedule as code or an operator declares it: a rule, and the job of each run.
+
+    ``priority`` is what a caller writes, high first. ``payload`` and ``tags`` are JSON texts.
+    """
+
+    name: str
+    rule: Rule
+    wire_name: str
+    queue: str
+    payload: str
+    payload_version: int = 1
+    priority: int = 0
+    tags: str = "{}"
+    limit_key: str | None = None
+    share: str = ""
+    about: str | None = None
+    catch_up: str = CatchUp.SKIP
+    no_overlap: bool = False
+
+    def check(self) -> None:
+        """Raise ``InvalidOption`` if no job can be made of this. A row may contain anything."""
+        try:
+            tags = json.loads(self.tags)
+        except ValueError:
+            tags = None
+        if not isinstance(tags, dict):
+            raise InvalidOption("tags", self.tags, 'must be a JSON object like {"team": "billing"}')
+        CatchUp(self.catch_up)
+        for name in ("payload_version", "priority"):
+            # SQLite stores any value in any column.
+            if not isinstance(getattr(self, name), int):
+                raise InvalidOption(name, getattr(self, name), "must be a whole number")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScheduleRow:
+    """One schedule as it is kept. ``owner`` of ``None``: made by a person, not by code.
+
+    ``next_at`` is the next time that the last decision expected. If the rule now gives another,
+    somebody has edited the row.
+    """
+
+    spec: ScheduleSpec
+    created_at: datetime
+    owner: str | None = None
+    enabled: bool = True
+    retired_at: datetime | None = None
+    cursor: datetime | None = None
+    next_at: datetime | None = None
+    skipped: int = 0
+    last_skipped_at: datetime | None = None
+    last_skip_reason: str | None = None
+    problem: str = ""
+
+    @property
+    def name(self) -> str:
+        """The schedule's name."""
+        return self.spec.name
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the schedule enqueues jobs at all."""
+        return self.enabled and self.retired_at is None
+
+    def job(self, job_id: UUID, *, tick: datetime | None, now: datetime) -> NewJob:
+        """Return the job of a scheduled time, or of a manual trigger."""
+        spec = self.spec
+        return NewJob(
+            id=job_id,
+            wire_name=spec.wire_name,
+            queue=spec.queue,
+            payload=spec.payload,
+            payload_version=spec.payload_version,
+            # Anything may have been written into the row; the job's column holds less.
+            priority=max(MIN_PRIORITY, min(spec.priority, MAX_PRIORITY)),
+            due_at=now,
+            tags=spec.tags,
+            limit_key=spec.limit_key,
+            share=spec.share,
+            about=spec.about,
+            schedule=spec.name,
+            scheduled_for=tick,
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Decision:
+    """The change to one schedule, valid while its row is still as it was ``seen``.
+
+    ``tick``: enqueue the job of this scheduled time. ``skipped`` runs, the last of them at
+    ``skipped_at``, get no job. ``cursor`` and ``next_at`` replace those of the row.
+    """
+
+    seen: ScheduleRow
+    cursor: datetime | None
+    next_at: datetime | None
+    tick: datetime | None = None
+    skipped: int = 0
+    skipped_at: datetime | None = None
+    problem: str = ""
+
+    @property
+    def name(self) -> str:
+        """The schedule's name."""
+        return self.seen.name
+
+
+def decide(
+    schedule: ScheduleRow, *, now: datetime, known: Mapping[str, int] | None = None
+) -> Decision | None:
+    """Return what to do about the schedule; ``None`` when there is nothing to do.
+
+    At most one job comes of it, whatever was missed. ``known`` maps the wire names that this
+    process can run to the newest payload version of each, ``None`` for any: other job types are
+    left to other pumps, and are an error only when no pump has enqueued the run.
+    """
+    try:
+        schedule.spec.check()
+        timetable = schedule.spec.rule.timetable(anchor=schedule.created_at)
+        return _decide(schedule, timetable, now=now, known=known)
+    except (ValueError, OverflowError) as error:
+        return _note_problem(schedule, str(error))
+
+
+def _decide(
+    schedule: ScheduleRow, timetable: Timetable, *, now: datetime, known: Mapping[str, int] | None
+) -> Decision | None:
+    if schedule.cursor is None:
+        return _plan(schedule, timetable, cursor=now)
+    expected = timetable.next_after(schedule.cursor)
+    if schedule.next_at != expected:
+        begin = expected is not None and expected <= now
+        return _plan(schedule, timetable, cursor=now if begin else schedule.cursor)
+    if schedule.next_at is None or now < schedule.next_at:
+        return _note_problem(schedule, _describe_clock_problem(schedule.cursor, now=now))
+    if known is not None and known.get(schedule.spec.wire_name, 0) < schedule.spec.payload_version:
+        overdue = now - schedule.next_at > UNKNOWN_FOR
+        return _note_problem(schedule, _unknown(schedule)) if overdue else None
+    return _decide_due_run(schedule, timetable, first=schedule.next_at, now=now)
+
+
+def _decide_due_run(
+    schedule: ScheduleRow, timetable: Timetable, *, first: datetime, now: datetime
+) -> Decision:
+    """Enqueue the last run that is due, unless it is too late, and skip the others."""
+    tick, following, missed, before = first, timetable.next_after(first), 0, None
+    if following is not None and following <= now:
+        tick = timetable.last_by(now, since=first) or first
+        following = timetable.next_after(tick)
+        missed = 1 + timetable.count(since=first, before=tick, maximum=MAX_COUNTED - 1)
+        before = timetable.last_by(tick - timedelta(microseconds=1), since=first) or first
+    if now - tick > LATE and schedule.spec.catch_up == CatchUp.SKIP:
+        return Decision(
+            seen=schedule, cursor=tick, next_at=following, skipped=missed + 1, skipped_at=tick
+        )
+    return Decision(
+        seen=schedule,
+        cursor=tick,
+        next_at=following,
+        tick=tick,
+        skipped=missed,
+        skipped_at=before,
+    )
+
+
+def _plan(schedule: ScheduleRow, timetable: Timetable, *, cursor: datetime) -> Decision:
+    """Plan by the current rule, because the row is new or was edited.
+
+    Past runs of an edited rule are not caught up, because nobody asked for them.
+    """
+    return Decision(seen=schedule, cursor=cursor, next_at=timetable.next_after(cursor))
+
+
+def _note_problem(schedule: ScheduleRow, problem: str) -> Decision | None:
+    """Write down a problem, or that it is over; nothing else changes."""
+    if problem == schedule.problem:
+        return None
+    return Decision(
+        seen=schedule, cursor=schedule.cursor, next_at=schedule.next_at, problem=problem
+    )
+
+
+def _describe_clock_problem(cursor: datetime, *, now: datetime) -> str:
+    """Return a problem text if the clock was set back by more than clocks differ."""
+    if cursor - now <= LATE:
+        return ""
+    return (
+        f"it has ticked until {cursor:%Y-%m-%d %H:%M:%S} UTC, which is still to come: the clock "
+        "was set back; pause and resume it to begin anew from now"
+    )
+
+
+def _unknown(schedule: ScheduleRow) -> str:
+    version = schedule.spec.payload_version
+    newer = f" (payload version {version})" if version > 1 else ""
+    return (
+        f"no pump knows the job type {schedule.spec.wire_name!r}{newer}: "
+        "deploy the code that declares it, or pause the schedule"
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SchedulesAnswer:
+    """Some of the enabled schedules, by name; ``full`` means that more of them follow."""
+
+    schedules: tuple[ScheduleRow, ...]
+    full: bool
+    clock: datetime
+
+
+class RunResult(StrEnum):
+    """The store's result for one decision about a schedule."""
+
+    MINTED = "minted"
+    #: The run was skipped, because an earlier job of the schedule is not over.
+    OVERLAPPED = "overlapped"
+    #: There was no run to enqueue. The rest of the decision was applied.
+    NOTED = "noted"
+    #: The row is not as it was seen, or another transaction holds it: nothing was applied.
+    STALE = "stale"
+
+
+class RunRow(NamedTuple):
+    """The answer for one decision. ``job_id`` is the job that was enqueued, if any."""
+
+    name: str
+    result: RunResult
+    job_id: UUID | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunsAnswer:
+    """One row per decision, in order."""
+
+    rows: tuple[RunRow, ...]
+    clock: datetime
+
+
+class DeclareResult(StrEnum):
+    """The result of one declared schedule."""
+
+    CREATED = "created"
+    UNCHANGED = "unchanged"
+    UPDATED = "updated"
+    #: The row differs from the declaration, and only missing ones were wanted.
+    DRIFTED = "drifted"
+    RETIRED = "retired"
+    #: The schedule has another owner.
+    REFUSED = "refused"
+
+
+class DeclareRow(NamedTuple):
+    """The answer for one schedule; ``detail`` names what differs, or why it is refused."""
+
+    name: str
+    result: DeclareResult
+    detail: str = ""

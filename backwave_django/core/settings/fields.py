@@ -1,0 +1,189 @@
+"""The declaration of a setting: one field of a section, with everything known about it.
+
+A section is a frozen dataclass that extends ``Section``. Each of its fields made by ``setting``
+declares its valid values, its default and its meaning. The settings of the project are read,
+checked, documented and shown by these declarations alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, fields, replace
+from datetime import timedelta
+from functools import cache
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Self, TypeVar
+
+from backwave_django.core.durations import in_words
+from backwave_django.core.settings.validators import names, refusal
+
+if TYPE_CHECKING:
+    from backwave_django.core.settings.validators import Reader
+
+T = TypeVar("T")
+S = TypeVar("S", bound="Section")
+
+_DECLARED: Final = "setting"
+
+
+class Derived(NamedTuple):
+    """A default that follows from the other settings of its section, and how, in words."""
+
+    value: Callable[[Any], object]
+    words: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Setting:
+    """One declaration. ``check`` is the id of the system check that reports a bad value.
+
+    ``rule`` compares the setting with others: it gets the section, and returns a description of the
+    valid values, or nothing when all is well.
+    """
+
+    attribute: str = ""
+    read: Reader[Any]
+    default: object
+    meaning: str
+    check: str
+    rule: Callable[[Any], str]
+
+    @property
+    def key(self) -> str:
+        """The name in the settings."""
+        return self.attribute.upper()
+
+    def default_in(self, section: Section) -> object:
+        """Return the default, which may follow from other settings of ``section``."""
+        return self.default.value(section) if isinstance(self.default, Derived) else self.default
+
+    @property
+    def is_derived(self) -> bool:
+        """Whether ``None`` means that the value follows from other settings."""
+        return isinstance(self.default, Derived)
+
+
+def setting(
+    read: Reader[T],
+    default: object,
+    *,
+    meaning: str,
+    check: str = "",
+    rule: Callable[[Any], str] = lambda _section: "",
+) -> T:
+    """Declare a setting: the field of a section that is assigned this.
+
+    Its key in the settings is the name of the field, in capitals. ``default`` is a value that
+    ``read`` takes, or ``Derived``: then ``None`` means the same as no value.
+    """
+    declared = Setting(read=read, default=default, meaning=meaning, check=check, rule=rule)
+    metadata = {_DECLARED: declared}
+    value = None if isinstance(default, Derived) else default
+    if isinstance(value, Mapping):
+        return field(default_factory=lambda: value, metadata=metadata)  # type: ignore[return-value]  # as dataclasses want it
+    return field(default=value, metadata=metadata)  # type: ignore[return-value]  # as above
+
+
+class Section:
+    """A group of settings. Raises ``InvalidOption`` when made with values that cannot work."""
+
+    def __post_init__(self) -> None:
+        """Read each value by its declaration, so that code may pass what settings may."""
+        declared = settings_of(type(self))
+        for each in declared:
+            value = getattr(self, each.attribute)
+            if value is None and each.is_derived:
+                value = each.default_in(self)
+            object.__setattr__(self, each.attribute, each.read(value, each.attribute))
+        for each in declared:
+            valid = each.rule(self)
+            if valid:
+                raise refusal(each.attribute, getattr(self, each.attribute), valid)
+
+    def values(self, section: type[Section] | None = None) -> dict[str, Any]:
+        """Return the settings by attribute; only those that ``section`` has, if one is given."""
+        return {
+            each.attribute: getattr(self, each.attribute)
+            for each in settings_of(section or type(self))
+        }
+
+    def by_key(self, *, changed: bool = False) -> dict[str, str]:
+        """Return the settings as people write them; with ``changed``, those not as declared."""
+        return {
+            each.key: format_value(value)
+            for each in settings_of(type(self))
+            if (value := getattr(self, each.attribute)) != each.default_in(self) or not changed
+        }
+
+    @classmethod
+    def standing_for(cls, value: object) -> Self | None:
+        """Return the section that ``value``, which is not a dict, stands for, if any."""
+        return value if isinstance(value, cls) else None
+
+
+class Nested(Generic[S]):
+    """Reads a section within a section. The settings give it as a dict, code as an instance."""
+
+    def __init__(self, section: type[S]) -> None:
+        self.section = section
+
+    def __call__(self, value: object, name: str) -> S:
+        """Return the section that ``value`` is or stands for."""
+        found = self.section.standing_for(value)
+        if found is None:
+            raise refusal(name, value, f"a {self.section.__name__}")
+        return found
+
+
+class NestedByName(Generic[S]):
+    """Reads a dict of sections by name.
+
+    A setting that one of them omits comes from the enclosing section, if that has such a setting.
+    """
+
+    def __init__(self, section: type[S], *, named: Reader[str], example: str) -> None:
+        self.section = section
+        self.named = named
+        self.valid = f"a dict with at least one name, such as {example}"
+
+    def __call__(self, value: object, name: str) -> Mapping[str, S]:
+        """Return ``value`` if it is a dict of sections, or of what they are to be read from."""
+        if not isinstance(value, Mapping) or not value:
+            raise refusal(name, value, self.valid)
+        keys = names(value, named=self.named, within=name)
+        return MappingProxyType(dict(zip(keys, value.values(), strict=True)))
+
+
+def settings_of(section: type[Section]) -> tuple[Setting, ...]:
+    """Return the settings of a section, in the order of their declaration."""
+    return _settings_of(section)  # type: ignore[arg-type]  # mypy takes a class for its instance
+
+
+@cache
+def _settings_of(section: Any) -> tuple[Setting, ...]:
+    return tuple(
+        replace(each.metadata[_DECLARED], attribute=each.name)
+        for each in fields(section)
+        if _DECLARED in each.metadata
+    )
+
+
+def format_value(value: object) -> str:
+    """Return a value as people write it in their settings, durations in words."""
+    match value:
+        case timedelta():
+            return in_words(value)
+        case str():
+            return f'"{value}"'
+        case tuple():
+            return f"[{', '.join(map(format_value, value))}]"
+        case Section():
+            return _dict(value.by_key())
+        case Mapping():
+            return _dict({key: format_value(each) for key, each in value.items()})
+        case _:
+            return str(value)
+
+
+def _dict(values: Mapping[str, str]) -> str:
+    return "{" + ", ".join(f'"{key}": {value}' for key, value in values.items()) + "}"

@@ -1,0 +1,1 @@
+"""Job types, their options and their registry. Start with ``decorators``."""

@@ -1,0 +1,41 @@
+"""Finds job types in the ``jobs`` and ``tasks`` modules of a project's apps."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from django.apps import apps
+from django.utils.module_loading import module_has_submodule
+
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.validators import JOB_MODULES
+from backwave_django.logs import SafeLogger
+
+if TYPE_CHECKING:
+    from django.apps import AppConfig
+
+logger = SafeLogger("backwave")
+
+
+def import_job_modules(*, besides: AppConfig) -> None:
+    """Import the job modules of all other apps. Raises what they raise."""
+    for app in apps.get_app_configs():
+        if app is not besides:
+            _import_jobs(app)
+    # Names that could not be derived while Django started are checked now.
+    registry.all()
+
+
+def _import_jobs(app: AppConfig) -> None:
+    for name in JOB_MODULES:
+        if app.module is not None and module_has_submodule(app.module, name):
+            try:
+                import_module(f"{app.name}.{name}")
+            except ModuleNotFoundError as error:
+                if name != "tasks" or (registry.resolver is not None and error.name != "celery"):
+                    raise
+                # Many packages have tasks for another queue, which the project does not use.
+                if error.name != "celery":
+                    text = "passed over %s.tasks, because it imports %s, which is not installed"
+                    logger.warning(text, app.name, error.name)

@@ -1,0 +1,396 @@
+"""``JobType``: the object that ``@job`` returns and registers under a wire name."""
+
+from __future__ import annotations
+
+import functools
+from dataclasses import dataclass, field
+from enum import StrEnum
+from operator import attrgetter
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Generic,
+    ParamSpec,
+    Protocol,
+    TypeAlias,
+    TypeVar,
+    Unpack,
+    cast,
+)
+
+from backwave_django.compat.deprecation import old_attribute
+from backwave_django.core.errors import InvalidDeclaration, WrongArguments
+from backwave_django.jobs.enqueue.enqueue import BoundOptions
+from backwave_django.jobs.enqueue.options import NO_OPTIONS, OptionValues
+from backwave_django.jobs.enqueue.shares import check_share
+from backwave_django.jobs.payload.codec import UNNAMED, decode_call, encode_call
+from backwave_django.jobs.runtime import services
+from backwave_django.jobs.runtime.direct_call import local_attempt
+from backwave_django.jobs.runtime.function import JobFunction
+from backwave_django.jobs.runtime.parameters import Call
+from backwave_django.jobs.tags import encode_tags
+from backwave_django.jobs.validators import derive_wire_name
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Iterable, Mapping
+    from datetime import datetime, timedelta
+
+    from backwave_django.core.durations import Duration
+    from backwave_django.core.jobs.retries import Retry
+    from backwave_django.jobs.enqueue.about import AboutFunction
+    from backwave_django.jobs.enqueue.limits import Limit
+    from backwave_django.jobs.enqueue.shares import Share
+    from backwave_django.jobs.enqueue.signatures import Signature
+    from backwave_django.jobs.handles import JobHandle
+    from backwave_django.jobs.runtime.context import JobContext
+    from backwave_django.jobs.runtime.function import First, Guard
+    from backwave_django.jobs.runtime.parameters import Parameters
+    from backwave_django.jobs.tags import TagValue
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+#: Computes the wait after a failure, from the number of the attempt (1 is the first) and the
+#: exception. ``None`` leaves it to the retry policy.
+RetryDelay: TypeAlias = "Callable[[int, BaseException], Duration | None]"
+
+
+class Listener(Protocol):
+    """Receives the start and result of a job type's attempts, on the thread that runs them.
+
+    An outcome is recorded a moment after the listener receives it. The listener does not receive
+    outcomes that are decided outside the function, such as the end of an attempt whose process
+    dies.
+    """
+
+    def began(self, ctx: JobContext, *, at: datetime) -> None:
+        """Handle the start of an attempt, just before the function runs."""
+
+    def succeeded(self, ctx: JobContext, value: object, *, at: datetime) -> None:
+        """Handle the function's return ``value``."""
+
+    def failed(self, ctx: JobContext, *, at: datetime) -> None:
+        """Handle a final failure. This is called while the exception is being handled."""
+
+
+class TimeoutMode(StrEnum):
+    """What a timeout does to the job function, besides failing its attempt.
+
+    ``signal``: it gets a stop request. ``raise``: it also has ``JobTimedOut`` raised in it.
+    """
+
+    SIGNAL = "signal"
+    RAISE = "raise"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Declaration:
+    """The validated options that a decorator declares for a job type."""
+
+    wire_name: str | None = None
+    aliases: tuple[str, ...] = ()
+    queue: str = "default"
+    priority: int = 0
+    retry: Retry | None = None
+    retry_on: tuple[type[BaseException], ...] | None = None
+    give_up_on: tuple[type[BaseException], ...] = ()
+    retry_delay: RetryDelay | None = None
+    timeout: timedelta | None = None
+    limit: Limit | None = None
+    share: Share | None = None
+    tags: Mapping[str, TagValue] = field(default_factory=dict)
+    version: int | None = None
+    schedulable: bool = False
+    timeout_mode: TimeoutMode = TimeoutMode.SIGNAL
+    atomic: bool = False
+    at_most_once: bool = False
+    own_process: bool = False
+    memory_limit: int | None = None
+    about: AboutFunction | None = None
+
+
+class JobType(Generic[P, R]):
+    """A declared job: what ``@job`` returns.
+
+    Call it to run the function immediately, as plain Python. Use ``enqueue`` to run it in the
+    background.
+    """
+
+    #: Receives the start and result of attempts. Only tasks have one.
+    listener: Listener | None = None
+
+    def __init__(
+        self,
+        code: Callable[P, R] | type[Any],
+        declaration: Declaration,
+        *,
+        first: First | None = None,
+    ) -> None:
+        self._function = JobFunction(code, first=first)
+        _check(declaration, self._function)
+        self._declared = declaration
+        self._wire_name = declaration.wire_name
+        self._upcasters: dict[int, Callable[[dict[str, Any]], dict[str, Any]]] = {}
+        self._position_upcasters: dict[int, Callable[[Any], Any]] = {}
+        self.version = 1 if declaration.version is None else declaration.version
+        self.aliases: Final = declaration.aliases
+        self.queue: Final = declaration.queue
+        self.priority: Final = declaration.priority
+        self.retry: Final = declaration.retry
+        self.retry_delay: Final = declaration.retry_delay
+        self.timeout: Final = declaration.timeout
+        self.timeout_mode: Final = declaration.timeout_mode
+        self.limit: Final = declaration.limit
+        self.share: Final = declaration.share
+        self.atomic: Final = declaration.atomic
+        self.at_most_once: Final = declaration.at_most_once
+        self.own_process: Final = declaration.own_process
+        self.memory_limit: Final = declaration.memory_limit
+        self.tags: Final = declaration.tags
+        self.schedulable: Final = declaration.schedulable
+        self.encoded_tags: Final = encode_tags(declaration.tags)
+        self.label: Final = self._function.label
+        self.module: Final = code.__module__
+        self.is_async: Final = self._function.is_async
+        self._plain: Final[BoundOptions[P, R]] = BoundOptions(self)
+        # Tools that ask for the signature want the call's: of a class, that is not the
+        # constructor's, which they would find through ``__wrapped__``.
+        functools.update_wrapper(self, self._function.called, updated=())
+        self.__name__, self.__qualname__ = code.__name__, code.__qualname__
+        self.__doc__ = code.__doc__
+
+    def __repr__(self) -> str:
+        return f"<job type {self._wire_name or self.label}>"
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run the function immediately, in this process. Nothing is stored.
+
+        Pass ``context()`` and ``service()`` parameters yourself, or leave them out to have them
+        filled in. An async function returns a coroutine. Where services are registered and made,
+        calling a job class makes an instance of it instead.
+        """
+        if self.job_class is not None and services.makes_instances():
+            return cast("R", self.job_class(*args, **kwargs))
+        if self.is_async:
+            return cast("R", self._acall(args, kwargs))
+        with local_attempt(self._wire_name or self.label, queue=self.queue) as ctx:
+            return cast("R", self._function.call(args, kwargs, ctx))
+
+    async def _acall(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+        with local_attempt(self._wire_name or self.label, queue=self.queue) as ctx:
+            return await self._function.acall(args, kwargs, ctx)
+
+    @property
+    def job_class(self) -> type[Any] | None:
+        """The class that this job type was made of; ``None`` if it was a function."""
+        return self._function.cls
+
+    cls = old_attribute("JobType.cls", "use job_class", attrgetter("job_class"))
+
+    @property
+    def is_named(self) -> bool:
+        """Whether the wire name is known yet: given, or derived before."""
+        return self._wire_name is not None
+
+    @property
+    def wire_name(self) -> str:
+        """The name that jobs of this type are stored under.
+
+        Raises ``AppRegistryNotReady`` while Django is starting, and ``InvalidDeclaration`` if the
+        function has no name and is in no installed app.
+        """
+        if self._wire_name is None:
+            self._wire_name = derive_wire_name(self._function.code)
+        return self._wire_name
+
+    def retries(self, kind: type[BaseException]) -> bool:
+        """Return whether an attempt that raised an exception of this class may be tried again."""
+        retry_on = self._declared.retry_on
+        return not issubclass(kind, self._declared.give_up_on) and (
+            retry_on is None or issubclass(kind, retry_on)
+        )
+
+    def names_group(self, kind: type[BaseException]) -> bool:
+        """Return whether ``retry_on`` or ``give_up_on`` names this class of exception groups."""
+        named = (*(self._declared.retry_on or ()), *self._declared.give_up_on)
+        return any(
+            issubclass(each, BaseExceptionGroup) and issubclass(kind, each) for each in named
+        )
+
+    @property
+    def about(self) -> AboutFunction | None:
+        """The function that returns the subject of a job, unless an option sets it."""
+        return self._declared.about
+
+    @property
+    def parameters(self) -> Parameters:
+        """The parameters of the job function."""
+        return self._function.parameters
+
+    def options(self, **given: Unpack[OptionValues]) -> BoundOptions[P, R]:
+        """Return the job type with options for single jobs. Raises ``InvalidOption``.
+
+        * ``delay`` (a duration) or ``due_at`` (an aware ``datetime``): when the job is due
+        * ``deadline``: when it must have started, as a ``datetime`` or a duration after it is due
+        * ``queue`` and ``priority``: instead of those of the job type. ``tags`` are added.
+        * ``retry``, ``max_attempts`` and ``timeout``: for this job only
+        * ``unique``: a key that only one waiting or running job can have. ``if_duplicate`` says
+          what happens if an ended job had it.
+        * ``about``: the row that the job is about, such as an order, or a text
+        * ``after``: jobs that must end first. With ``after_mode="on_any"`` they may also fail.
+        """
+        return BoundOptions(self, NO_OPTIONS.with_(given))
+
+    def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R]:
+        """Return a call to enqueue later, in a workflow or by a schedule."""
+        return self._plain.s(*args, **kwargs)
+
+    def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
+        """Enqueue one job with these arguments. See ``BoundOptions.enqueue``."""
+        return self._plain.enqueue(*args, **kwargs)
+
+    async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
+        """``enqueue`` for async code."""
+        return await self._plain.aenqueue(*args, **kwargs)
+
+    def enqueue_many(
+        self, calls: Iterable[tuple[Any, ...] | list[Any] | Mapping[str, Any]]
+    ) -> list[JobHandle[R]]:
+        """Enqueue many jobs at once. See ``BoundOptions.enqueue_many``."""
+        return self._plain.enqueue_many(calls)
+
+    async def aenqueue_many(
+        self, calls: Iterable[tuple[Any, ...] | list[Any] | Mapping[str, Any]]
+    ) -> list[JobHandle[R]]:
+        """``enqueue_many`` for async code."""
+        return await self._plain.aenqueue_many(calls)
+
+    def on_commit(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
+        """Enqueue one job after the transaction's commit. See ``BoundOptions.on_commit``."""
+        return self._plain.on_commit(*args, **kwargs)
+
+    def upcast(
+        self, *, from_version: int
+    ) -> Callable[
+        [Callable[[dict[str, Any]], dict[str, Any]]], Callable[[dict[str, Any]], dict[str, Any]]
+    ]:
+        """Declare a function that converts arguments of an older version to the next version.
+
+        The function gets a dictionary of arguments by name and returns the new one. The version
+        after the newest such function becomes that of the job type.
+        """
+        self._check_upcast(from_version, self._upcasters)
+
+        def declare(
+            upcaster: Callable[[dict[str, Any]], dict[str, Any]],
+        ) -> Callable[[dict[str, Any]], dict[str, Any]]:
+            self._upcasters[from_version] = upcaster
+            self.version = max(self.version, from_version + 1)
+            return upcaster
+
+        return declare
+
+    def upcast_position(
+        self, *, from_version: int
+    ) -> Callable[[Callable[[Any], Any]], Callable[[Any], Any]]:
+        """Declare how a position saved under ``from_version`` becomes that of the next version.
+
+        The decorated function gets the position and returns the new one. Without it, job functions
+        get the positions of older versions as they are.
+        """
+        self._check_upcast(from_version, self._position_upcasters)
+
+        def declare(upcaster: Callable[[Any], Any]) -> Callable[[Any], Any]:
+            self._position_upcasters[from_version] = upcaster
+            self.version = max(self.version, from_version + 1)
+            return upcaster
+
+        return declare
+
+    def position_from(self, position: Any, version: int) -> Any:
+        """Upcast a position that ``version`` of the job type saved."""
+        for step in range(version, self.version):
+            upcaster = self._position_upcasters.get(step)
+            position = position if upcaster is None else upcaster(position)
+        return position
+
+    def _check_upcast(self, from_version: object, declared_already: Container[object]) -> None:
+        if type(from_version) is not int or from_version < 1:
+            raise InvalidDeclaration(
+                f"{self.label}: from_version={from_version!r}: must be a whole number, 1 or more"
+            )
+        if from_version in declared_already:
+            raise InvalidDeclaration(f"{self.label}: two upcasters from version {from_version}")
+        declared = self._declared.version
+        if declared is not None and from_version >= declared:
+            raise InvalidDeclaration(
+                f"{self.label}: an upcaster from version {from_version} makes version "
+                f"{from_version + 1}, but version={declared} is declared; raise it"
+            )
+
+    def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
+        """Return the arguments of a call as they are stored.
+
+        Raises ``WrongArguments`` and ``UnserializableValue``.
+        """
+        call = self.parameters.bind(self.wire_name, args, kwargs)
+        return encode_call(call.args, call.kwargs, names=self.parameters.ordered)
+
+    def decode(self, payload: str, version: int) -> Call:
+        """Return the arguments that were stored as ``payload`` under ``version``.
+
+        Raises ``UndecodablePayload`` for an invalid payload, and ``WrongArguments`` if the upcast
+        arguments do not match the job function's signature.
+        """
+        args, kwargs = decode_call(payload)
+        if version < self.version and self._upcasters:
+            args, kwargs = self._upcast_arguments(args, kwargs, version)
+        return self._function.parameters.bind(self.wire_name, args, kwargs)
+
+    def _upcast_arguments(
+        self, args: tuple[object, ...], kwargs: dict[str, object], version: int
+    ) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        values: dict[str, Any] = {UNNAMED: list(args), **kwargs} if args else kwargs
+        for step in range(version, self.version):
+            upcaster = self._upcasters.get(step)
+            if upcaster is not None:
+                values = self._upcast(upcaster, values, step)
+        return tuple(values.pop(UNNAMED, ())), values
+
+    def _upcast(
+        self,
+        upcaster: Callable[[dict[str, Any]], dict[str, Any]],
+        values: dict[str, Any],
+        step: int,
+    ) -> dict[str, Any]:
+        try:
+            return dict(upcaster(values))
+        except Exception as error:
+            raise WrongArguments(
+                self.wire_name,
+                f"the upcaster from version {step} raised {type(error).__name__}: {error}",
+            ) from error
+
+    def invoke(self, call: Call, ctx: JobContext, guard: Guard | None = None) -> object:
+        """Run the job function on this thread, and pass on its result or exception.
+
+        The container of ``ctx`` stays open, except that of an async job function. ``guard`` wraps
+        only the author's code, not the code that fills its parameters or closes its services.
+        """
+        return self._function.run(call.args, call.kwargs, ctx, guard)
+
+    async def ainvoke(self, call: Call, ctx: JobContext, guard: Guard | None = None) -> object:
+        """``invoke`` for async functions, in the event loop of the caller."""
+        return await self._function.acall(call.args, call.kwargs, ctx, guard)
+
+
+def _check(declaration: Declaration, body: JobFunction) -> None:
+    """Raise an error for options that the function does not support."""
+    if declaration.atomic and body.is_async:
+        raise InvalidDeclaration(
+            f"{body.label} is async, so it cannot be atomic: Django's transactions belong "
+            "to a thread; use a plain def, and async_to_sync to call async code"
+        )
+    if declaration.share is not None:
+        check_share(declaration.share, body.parameters)

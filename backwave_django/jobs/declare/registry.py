@@ -1,0 +1,232 @@
+"""The registry of job types: lookup by wire name, declared limits, and routing of calls."""
+
+from __future__ import annotations
+
+import difflib
+import threading
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+
+from django.apps import apps
+
+from backwave_django.conf import get_config
+from backwave_django.core.errors import (
+    DuplicateWireName,
+    InvalidDeclaration,
+    JobTimedOut,
+    UndecodablePayload,
+    UnknownJobType,
+    WrongArguments,
+)
+from backwave_django.core.jobs.outcomes import Unroutable
+from backwave_django.core.jobs.retries import Retry, RetryTable
+from backwave_django.core.limits.keys import Declared, Limits, queue_key
+from backwave_django.jobs.declare.job_type import JobType
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+    from datetime import timedelta
+
+    from backwave_django.core.limits.keys import Cap
+    from backwave_django.jobs.handles import JobHandle
+    from backwave_django.jobs.runtime.parameters import Call
+
+AnyJobType: TypeAlias = JobType[Any, Any]
+
+
+class Registry:
+    """Finds job types by wire name or alias. Safe to use from any thread."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self._by_name: dict[str, AnyJobType] = {}
+        self._unnamed: list[AnyJobType] = []
+        #: Backwave's own job types. Every process has them, so no list of a project names them.
+        self.built_in: dict[str, AnyJobType] = {}
+        #: Looks up names that are not declared, because a task may be found by its dotted path.
+        self.resolver: Callable[[str], AnyJobType | None] | None = None
+
+    def add(self, job_type: AnyJobType) -> None:
+        """Register a job type. A module that is loaded again replaces what it declared before.
+
+        A name that cannot be derived while Django starts is derived at the first lookup. Raises
+        ``DuplicateWireName``, and ``InvalidDeclaration`` for a limit key with two numbers.
+        """
+        with self._lock:
+            if job_type.is_named or apps.apps_ready:
+                self._index(job_type)
+            else:
+                self._unnamed.append(job_type)
+
+    def add_alias(self, name: str, job_type: AnyJobType) -> None:
+        """Register a job type under one more name, such as a dotted path that leads to it."""
+        with self._lock:
+            self._by_name = {name: job_type, **self._by_name}
+
+    def find(self, wire_name: str) -> AnyJobType | None:
+        """Return the job type with this wire name or alias, or ``None``.
+
+        If the name is the dotted path of a task, that is imported. Raises what the module raises.
+        """
+        return self.declared(wire_name) or self.resolve(wire_name)
+
+    def resolve(self, wire_name: str) -> AnyJobType | None:
+        """Return the job type that any process finds by this name alone, or ``None``."""
+        if wire_name in self.built_in:
+            return self.built_in[wire_name]
+        return None if self.resolver is None else self.resolver(wire_name)
+
+    def declared(self, wire_name: str) -> AnyJobType | None:
+        """Return the job type that was declared under this wire name or alias, or ``None``."""
+        self._name_all()
+        return self._by_name.get(wire_name)
+
+    def get(self, wire_name: str) -> AnyJobType:
+        """``find``, but raise ``UnknownJobType`` and name the nearest wire names."""
+        found = self.find(wire_name)
+        if found is None:
+            near = difflib.get_close_matches(wire_name, self._by_name, n=3)
+            raise UnknownJobType(wire_name, near)
+        return found
+
+    def get_schedulable(self, wire_name: str) -> AnyJobType:
+        """``find``, but raise ``UnknownJobType`` unless the job type is ``schedulable``."""
+        found = self.find(wire_name)
+        if found is None or not found.schedulable:
+            others = [each.wire_name for each in self.all() if each.schedulable]
+            raise UnknownJobType(wire_name, others[:3])
+        return found
+
+    def all(self) -> tuple[AnyJobType, ...]:
+        """Return every job type once, by wire name."""
+        self._name_all()
+        with self._lock:
+            once = {job_type.wire_name: job_type for job_type in self._by_name.values()}
+        return tuple(once[name] for name in sorted(once))
+
+    def known(self) -> tuple[tuple[str, int], ...]:
+        """Return each wire name and alias with the newest payload version that can be run."""
+        return tuple((name, job_type.version) for name, job_type in self._iter_by_name())
+
+    def retry_table(self, default: Retry) -> RetryTable:
+        """Return the retry policies by wire name and alias, over the group's ``default``."""
+        own = {name: found.retry for name, found in self._iter_by_name() if found.retry is not None}
+        once = frozenset(name for name, found in self._iter_by_name() if found.at_most_once)
+        return RetryTable(default=default, own=own, at_most_once=once)
+
+    def timeouts(self) -> Mapping[str, timedelta]:
+        """Return the timeouts of the job types that have one, by wire name and alias."""
+        return {
+            name: found.timeout for name, found in self._iter_by_name() if found.timeout is not None
+        }
+
+    def final_timeouts(self) -> frozenset[str]:
+        """Return the wire names and aliases of the job types that do not retry timeouts."""
+        return frozenset(
+            name for name, found in self._iter_by_name() if not found.retries(JobTimedOut)
+        )
+
+    def own_process(self) -> frozenset[str]:
+        """Return the wire names and aliases of the job types whose attempts get a process each."""
+        return frozenset(name for name, found in self._iter_by_name() if found.own_process)
+
+    def on_loop(self) -> frozenset[str]:
+        """Return the wire names and aliases of the job types whose functions are async."""
+        return frozenset(name for name, found in self._iter_by_name() if found.is_async)
+
+    def limits(self) -> Mapping[str, Cap]:
+        """Return the declared limits by key or pattern."""
+        limits = [found.limit for _, found in self._iter_by_name() if found.limit is not None]
+        return {limit.key: limit.cap for limit in limits if not limit.is_by_job_type}
+
+    def limits_by_job_type(self) -> Mapping[str, Cap]:
+        """Return the declared limits that no key or pattern stands for, by wire name and alias."""
+        limits = {name: found.limit for name, found in self._iter_by_name()}
+        return {name: each.cap for name, each in limits.items() if each and each.is_by_job_type}
+
+    def queues(self) -> frozenset[str]:
+        """Return the queues that job types name as theirs."""
+        return frozenset(found.queue for _, found in self._iter_by_name())
+
+    def _iter_by_name(self) -> Iterator[tuple[str, AnyJobType]]:
+        self._name_all()
+        with self._lock:
+            return iter(sorted(self._by_name.items()))
+
+    def _name_all(self) -> None:
+        if self._unnamed and apps.apps_ready:
+            with self._lock:
+                while self._unnamed:
+                    self._index(self._unnamed[0])
+                    self._unnamed.pop(0)
+
+    def _index(self, job_type: AnyJobType) -> None:
+        names = (job_type.wire_name, *job_type.aliases)
+        for name in names:
+            there = self._by_name.get(name)
+            if there is not None and there.label != job_type.label:
+                raise DuplicateWireName(name, there.label, job_type.label)
+        self._refuse_other_cap(job_type)
+        # A new dict, so that lookups need no lock.
+        self._by_name = {**self._by_name, **dict.fromkeys(names, job_type)}
+
+    def _refuse_other_cap(self, job_type: AnyJobType) -> None:
+        limit = job_type.limit
+        if limit is None or limit.is_by_job_type:
+            return
+        for other in self._by_name.values():
+            if other.label == job_type.label or other.limit is None or other.limit.is_by_job_type:
+                continue
+            if other.limit.key == limit.key and other.limit.cap != limit.cap:
+                raise InvalidDeclaration(
+                    f"limit key {limit.key!r} is declared with {other.limit.numbers} by "
+                    f"{other.label} and with {limit.numbers} by {job_type.label}: use the same"
+                )
+
+
+registry: Final = Registry()
+
+
+def declared_limits() -> Declared:
+    """Return the limits and windows that apply unless an operator has set others."""
+    config = get_config()
+    of_queues = {queue_key(queue): cap for queue, cap in config.limits.items()}
+    return Declared(
+        Limits({**registry.limits(), **of_queues}), config.windows, registry.limits_by_job_type()
+    )
+
+
+def enqueue(wire_name: str, /, *args: Any, **kwargs: Any) -> JobHandle:
+    """Insert one job of the type that is registered as ``wire_name``; see ``JobType.enqueue``.
+
+    Raises ``UnknownJobType`` too, naming the nearest wire names.
+    """
+    return registry.get(wire_name).enqueue(*args, **kwargs)
+
+
+async def aenqueue(wire_name: str, /, *args: Any, **kwargs: Any) -> JobHandle:
+    """``enqueue`` for async code."""
+    return await registry.get(wire_name).aenqueue(*args, **kwargs)
+
+
+class CannotRun(NamedTuple):
+    """Why this code cannot run a call. ``reason`` is ``None`` if no other release can either."""
+
+    reason: Unroutable | None
+    error: UndecodablePayload | UnknownJobType | WrongArguments
+
+
+def route(wire_name: str, payload: str, version: int) -> tuple[AnyJobType, Call] | CannotRun:
+    """Return the job type and the arguments to call it with, or why there are none."""
+    job_type = registry.find(wire_name)
+    if job_type is None:
+        return CannotRun(Unroutable.UNKNOWN_TYPE, UnknownJobType(wire_name))
+    if version > job_type.version:
+        newer = f"the payload has version {version}, this process knows {job_type.version}"
+        newer += f" of {wire_name!r}"
+        return CannotRun(Unroutable.NEWER_VERSION, UndecodablePayload(newer))
+    try:
+        return job_type, job_type.decode(payload, version)
+    except UndecodablePayload as error:
+        return CannotRun(None, error)
+    except WrongArguments as error:
+        return CannotRun(Unroutable.ARGUMENTS, error)

@@ -1,0 +1,54 @@
+"""The subject of a job: a row of the project, from which people can find its jobs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypeAlias
+
+from django.apps import apps
+from django.core.exceptions import ValidationError
+from django.db.models import Model
+
+from backwave_django.core.bounds import MAX_ABOUT_CHARS
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.texts import same_word, trim
+from backwave_django.jobs.validators import check_key
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+#: A row, which needs nothing but its key: ``Order(pk=42)``. Or any other text.
+Subject: TypeAlias = "Model | str"
+#: Returns the subject of a job from its arguments, or ``None`` if it has none.
+AboutFunction: TypeAlias = "Callable[..., Subject | None]"
+
+
+def about_text(subject: object) -> str:
+    """Return a subject as jobs store it: ``shop.order:42`` for a row, a text as it is.
+
+    Raises ``InvalidOption`` for a row without a key, and for anything else.
+    """
+    if isinstance(subject, Model):
+        model = subject._meta.concrete_model  # noqa: SLF001 - documented
+        assert model is not None, "an abstract model has no instances"
+        meta = model._meta  # noqa: SLF001 - documented
+        if subject.pk is None:
+            hint = "has no primary key yet: save it first"
+            raise InvalidOption("about", f"a new {meta.label}", hint)
+        # A key may be given as text or number; both name the same row.
+        subject = f"{meta.label_lower}:{meta.pk.to_python(subject.pk)}"
+    elif not isinstance(subject, str):
+        hint = "must be a model instance, such as Order(pk=42), or a text"
+        raise InvalidOption("about", subject, hint)
+    return check_key("about", subject, cap=MAX_ABOUT_CHARS)
+
+
+def read_about(text: str) -> str:
+    """Return a typed subject as jobs store it: ``shop.order:42`` for ``Shop.Order: 42``."""
+    label, _colon, key = map(trim, text.partition(":"))
+    app, _dot, name = label.partition(".")
+    labels = (config.label for config in apps.get_app_configs())
+    try:
+        model = apps.get_model(same_word(app, labels) or app, name)
+        return about_text(model(pk=key)) if key else trim(text)
+    except (LookupError, ValidationError, ValueError, TypeError):  # any text may be a subject
+        return trim(text)

@@ -1,0 +1,317 @@
+"""From a call to rows: binding, encoding, inserting."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cache, lru_cache
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Unpack
+
+from asgiref.sync import sync_to_async
+from django.core.exceptions import SynchronousOnlyOperation
+from django.db import transaction
+
+from backwave_django import telemetry
+from backwave_django.compat.deprecation import old_attribute
+from backwave_django.conf import get_config
+from backwave_django.core.errors import UsageError, WrongArguments
+from backwave_django.core.jobs.job import NewJob
+from backwave_django.jobs import ports
+from backwave_django.jobs.enqueue.about import about_text
+from backwave_django.jobs.enqueue.options import NO_OPTIONS, Options, OptionValues
+from backwave_django.jobs.enqueue.shares import share_of
+from backwave_django.jobs.enqueue.signatures import Signature
+from backwave_django.jobs.handles import JobHandle
+from backwave_django.jobs.ids import new_id
+from backwave_django.jobs.tags import encode_tags
+from backwave_django.logs import SafeLogger
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+    from datetime import datetime
+
+    from backwave_django.core.jobs.job import Enqueued
+    from backwave_django.jobs.enqueue.about import AboutFunction
+    from backwave_django.jobs.enqueue.limits import Limit
+    from backwave_django.jobs.enqueue.shares import Share
+    from backwave_django.jobs.runtime.parameters import Parameters
+    from backwave_django.jobs.tags import TagValue
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+logger = SafeLogger("backwave.job")
+
+
+class Target(Protocol):
+    """The parts of a job type that an enqueue needs."""
+
+    @property
+    def wire_name(self) -> str:
+        """The name that the job is stored under."""
+
+    @property
+    def label(self) -> str:
+        """The dotted path of the code."""
+
+    @property
+    def version(self) -> int:
+        """The version that the payload is stored under."""
+
+    @property
+    def queue(self) -> str:
+        """The queue, unless an option names another."""
+
+    @property
+    def priority(self) -> int:
+        """The priority, unless an option gives another."""
+
+    @property
+    def tags(self) -> Mapping[str, TagValue]:
+        """The tags that every job of the type has."""
+
+    @property
+    def encoded_tags(self) -> str:
+        """The same, as stored."""
+
+    @property
+    def limit(self) -> Limit | None:
+        """The limit that its jobs count against."""
+
+    @property
+    def share(self) -> Share | None:
+        """The parameter or function that gives the share of a job."""
+
+    @property
+    def about(self) -> AboutFunction | None:
+        """The function that returns the subject of a job, unless an option sets it."""
+
+    @property
+    def parameters(self) -> Parameters:
+        """The parameters of the job function."""
+
+    def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
+        """Return the arguments of a call as they are stored."""
+
+
+class BoundOptions(Generic[P, R]):
+    """A job type with options: what ``JobType.options`` returns.
+
+    You can keep it and enqueue with it many times. A ``delay`` counts from each enqueue.
+    """
+
+    __slots__ = ("_options", "_target")
+
+    def __init__(self, target: Target, options: Options = NO_OPTIONS) -> None:
+        self._target = target
+        self._options = options
+
+    def __repr__(self) -> str:
+        return f"<options of {self._target.wire_name}>"
+
+    def options(self, **given: Unpack[OptionValues]) -> BoundOptions[P, R]:
+        """Return a copy with more options. A new value replaces an earlier one."""
+        return BoundOptions(self._target, self._options.with_(given))
+
+    @property
+    def job_type(self) -> Target:
+        """The job type that these are options of."""
+        return self._target
+
+    @property
+    def label(self) -> str:
+        """The dotted path of the job type's code."""
+        return self._target.label
+
+    @property
+    def wire_name(self) -> str:
+        """The name that its jobs are stored under."""
+        return self._target.wire_name
+
+    limit = old_attribute(
+        "BoundOptions.limit", "read the limit of the job type", attrgetter("_target.limit")
+    )
+
+    def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R]:
+        """Return a call to enqueue later, in a workflow or by a schedule."""
+        return Signature(self, args, kwargs)
+
+    def takes(self, parameter: str) -> bool:
+        """Return whether the job function has a parameter of this name."""
+        return parameter in self._target.parameters.signature.parameters
+
+    def one_off_option(self) -> str | None:
+        """Return the name of a given option that applies to one job only, or ``None``."""
+        return self._options.one_off()
+
+    def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
+        """Enqueue one job with these arguments, and return its handle.
+
+        Inside ``transaction.atomic()``, the job exists only if the transaction commits, and pumps
+        see it after the commit. An atomic block on another database does not hold the job back:
+        use ``on_commit`` there.
+
+        Raises ``WrongArguments``, ``UnserializableValue``, ``PayloadTooLarge``, ``UnknownParent``
+        or ``StoreError``. Nothing has been written then.
+        """
+        (answer,) = _insert([self.new_job(args, kwargs)])
+        return JobHandle(answer.id).set_enqueued(answer)
+
+    async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
+        """``enqueue`` for async code."""
+        return await sync_to_async(self.enqueue)(*args, **kwargs)
+
+    def enqueue_many(
+        self, calls: Iterable[tuple[Any, ...] | list[Any] | Mapping[str, Any]]
+    ) -> list[JobHandle[R]]:
+        """Enqueue one job for each call, all or none, in a constant number of statements.
+
+        A call is a tuple of positional arguments or a dictionary of named ones. The handles have
+        the order of the calls. Raises what ``enqueue`` raises, with a note that names the call.
+        """
+        now = cache(ports.get_ports().now)  # now() queries the database
+        jobs = [
+            self._new_numbered_job(number, call, now) for number, call in enumerate(calls, start=1)
+        ]
+        answers = _insert(jobs) if jobs else ()
+        return [JobHandle(answer.id).set_enqueued(answer) for answer in answers]
+
+    async def aenqueue_many(
+        self, calls: Iterable[tuple[Any, ...] | list[Any] | Mapping[str, Any]]
+    ) -> list[JobHandle[R]]:
+        """``enqueue_many`` for async code."""
+        return await sync_to_async(self.enqueue_many)(calls)
+
+    def on_commit(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
+        """Enqueue one job after the transaction on the default database commits.
+
+        Use this only if jobs are stored in another database than the rows that they are about. If
+        the process or the jobs' database fails right after the commit, the job is lost.
+        ``enqueue`` cannot lose it.
+
+        The arguments are checked and encoded immediately. The handle has the job's ID, unless a job
+        with the same unique key exists at the commit: the handle then becomes that job's. For
+        another database, use ``transaction.on_commit(partial(job.enqueue, 1), using=...)``.
+        """
+        job = self.new_job(args, kwargs)
+        handle: JobHandle[R] = JobHandle(job.id)
+
+        def insert_now() -> None:
+            (answer,) = _insert([job])
+            handle.set_enqueued(answer)
+
+        transaction.on_commit(insert_now)
+        return handle
+
+    def _new_numbered_job(self, number: int, call: object, now: Callable[[], datetime]) -> NewJob:
+        try:
+            if isinstance(call, tuple | list):
+                return self.new_job(tuple(call), {}, now=now)
+            if isinstance(call, Mapping):
+                return self.new_job((), call, now=now)
+            raise WrongArguments(
+                self._target.wire_name,
+                f"a call is a tuple of its arguments, (42,), not a {type(call).__name__}",
+            )
+        except UsageError as error:
+            error.add_note(f"in call {number} of enqueue_many")
+            raise
+
+    def new_job(
+        self,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        *,
+        now: Callable[[], datetime] | None = None,
+    ) -> NewJob:
+        """Return the job of a call, which is not stored. Raises what ``enqueue`` raises.
+
+        A ``delay`` counts from ``now``, the database's clock: this machine's may be wrong.
+        """
+        target, options = self._target, self._options
+        wire_name = target.wire_name
+        payload = target.encode(args, kwargs)
+        limit_key = _limit_key(target, args, kwargs)
+        by = target.share
+        share = "" if by is None else share_of(by, target.parameters, args, kwargs)
+        about = options.about or _about(target, args, kwargs)
+        if options is NO_OPTIONS:
+            return NewJob(
+                id=new_id(),
+                wire_name=wire_name,
+                queue=target.queue,
+                payload=payload,
+                payload_version=target.version,
+                priority=target.priority,
+                tags=target.encoded_tags,
+                limit_key=limit_key,
+                share=share,
+                about=about,
+            )
+        if options.queue is not None and options.queue not in get_config().queues:
+            _warn_of_queue(options.queue, wire_name)
+        now = now or ports.get_ports().now
+        due_at = options.due_at(now)
+        return NewJob(
+            id=new_id(),
+            wire_name=wire_name,
+            queue=target.queue if options.queue is None else options.queue,
+            payload=payload,
+            payload_version=target.version,
+            priority=target.priority if options.priority is None else options.priority,
+            due_at=due_at,
+            deadline=options.deadline_at(due_at, now),
+            tags=_tags(target, options),
+            limit_key=limit_key,
+            share=share,
+            own_retry=None if options.retry is None else options.retry.encode(),
+            own_attempts=options.max_attempts,
+            own_timeout_seconds=options.timeout_seconds,
+            about=about,
+            unique_key=options.unique,
+            if_duplicate=options.if_duplicate,
+            parents=tuple((parent, options.after_mode) for parent in options.after),
+        )
+
+
+def _insert(jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+    try:
+        return telemetry.send(jobs, ports.get_ports().intake.enqueue)
+    except SynchronousOnlyOperation:
+        raise SynchronousOnlyOperation(
+            f"enqueueing {jobs[0].wire_name!r} from async code would block the event loop; "
+            "use await job.aenqueue(...), or aenqueue_many"
+        ) from None
+
+
+@lru_cache(maxsize=1_000)  # so that each is logged once
+def _warn_of_queue(queue: str, wire_name: str) -> None:
+    # This is not an error, because the pumps may have other settings than this process.
+    logger.warning(
+        "%s is enqueued in queue %r, but no group serves it; use one of %s, or add it to the "
+        'QUEUES of a group in BACKWAVE["GROUPS"]',
+        wire_name,
+        queue,
+        ", ".join(sorted(get_config().queues)),
+    )
+
+
+def _limit_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
+    limit = target.limit
+    if limit is None or limit.by is None:
+        return None if limit is None else limit.key
+    return limit.key_of(*target.parameters.for_function(limit.by, args, kwargs))
+
+
+def _about(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
+    if target.about is None:
+        return None
+    call = target.parameters.for_function(target.about, args, kwargs)
+    subject = target.about(*call.args, **call.kwargs)
+    return None if subject is None else about_text(subject)
+
+
+def _tags(target: Target, options: Options) -> str:
+    if not options.tags:
+        return target.encoded_tags
+    return encode_tags({**target.tags, **options.tags})

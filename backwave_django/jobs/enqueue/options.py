@@ -1,0 +1,247 @@
+"""The options of one enqueue, validated when they are passed."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, Final, TypedDict
+from uuid import UUID
+
+from backwave_django.core.bounds import MAX_PRIORITY, MAX_UNIQUE_KEY_CHARS, MIN_PRIORITY
+from backwave_django.core.durations import ABOVE_ZERO, as_delay, as_duration
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.jobs.job import EdgeMode, IfDuplicate
+from backwave_django.core.settings.validators import whole
+from backwave_django.jobs.enqueue.about import about_text
+from backwave_django.jobs.handles import JobHandle
+from backwave_django.jobs.ids import as_id
+from backwave_django.jobs.tags import validate_tags
+from backwave_django.jobs.validators import check_attempts, check_key, check_queue, check_retry
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from enum import StrEnum
+
+    from backwave_django.core.durations import Duration
+    from backwave_django.core.jobs.retries import Retry
+    from backwave_django.jobs.enqueue.about import Subject
+    from backwave_django.jobs.tags import TagValue
+
+
+class OptionValues(TypedDict, total=False):
+    """The options of one enqueue. ``None`` means not given. Durations may be seconds.
+
+    ``delay`` or ``due_at`` (aware) sets when the job becomes due, instead of now. ``deadline`` is
+    when it must have started: an aware datetime, or a duration that counts from its due time.
+    ``retry``, ``max_attempts`` and ``timeout`` apply to this job only, and override those of the
+    job type and of the worker group. ``max_attempts`` does not change the retry delays. ``queue``
+    and ``priority`` (-100 to 100, high first) replace the job type's, and ``tags`` are added to its
+    tags. ``unique`` is a key that at most one unfinished job of any type holds. ``if_duplicate``
+    sets what happens if an ended job had the key. ``after`` names jobs to wait for, and
+    ``after_mode`` sets whether they must succeed (``on_success``) or only end (``on_any``).
+    ``about`` is the row that the job is about, or a text, instead of the job type's.
+    """
+
+    delay: Duration | None
+    due_at: datetime | None
+    queue: str | None
+    priority: int | None
+    tags: Mapping[str, TagValue] | None
+    deadline: Duration | datetime | None
+    retry: Retry | None
+    max_attempts: int | None
+    timeout: Duration | None
+    unique: str | None
+    if_duplicate: IfDuplicate | str | None
+    after: JobHandle | UUID | Sequence[JobHandle | UUID] | None
+    after_mode: EdgeMode | str | None
+    about: Subject | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """Checked options. ``due`` is a duration from the enqueue or an instant in UTC."""
+
+    due: timedelta | datetime | None = None
+    queue: str | None = None
+    priority: int | None = None
+    tags: Mapping[str, TagValue] = field(default_factory=dict)
+    deadline: timedelta | datetime | None = None
+    retry: Retry | None = None
+    max_attempts: int | None = None
+    timeout: timedelta | None = None
+    unique: str | None = None
+    if_duplicate: IfDuplicate = IfDuplicate.ALLOW_AFTER_FAILURE
+    after: tuple[UUID, ...] = ()
+    after_mode: EdgeMode = EdgeMode.ON_SUCCESS
+    about: str | None = None
+
+    def with_(self, given: OptionValues) -> Options:
+        """Return these options with the given ones in place. Raises ``InvalidOption``."""
+        values = {name: value for name, value in given.items() if value is not None}
+        _refuse_unknown(values)
+        _refuse_pair(values, "delay", "due_at")
+        changes = {}
+        for name, value in values.items():
+            attribute, check = _CHECKS[name]
+            changes[attribute] = check(value)
+        changed = replace(self, **changes)
+        if "tags" in changes:
+            changed = replace(changed, tags={**self.tags, **changed.tags})
+        _refuse_without_effect(changed, values)
+        return changed
+
+    def one_off(self) -> str | None:
+        """Return the name of a given option that applies to one job only, or ``None``."""
+        given = {
+            "delay": self.due,
+            "deadline": self.deadline,
+            "retry": self.retry,
+            "max_attempts": self.max_attempts,
+            "timeout": self.timeout,
+            "unique": self.unique,
+            "after": self.after,
+        }
+        return next((name for name, value in given.items() if value), None)
+
+    @property
+    def timeout_seconds(self) -> float | None:
+        """The timeout as it is stored."""
+        return None if self.timeout is None else self.timeout.total_seconds()
+
+    def due_at(self, now: Callable[[], datetime]) -> datetime | None:
+        """Return when the job becomes due; ``None`` is now, by the database's clock."""
+        if isinstance(self.due, timedelta):
+            return _add_duration("delay", now(), self.due) if self.due else None
+        return self.due
+
+    def deadline_at(self, due_at: datetime | None, now: Callable[[], datetime]) -> datetime | None:
+        """Return when the job must have begun. Raises ``InvalidOption`` if that is before due."""
+        deadline = self.deadline
+        if isinstance(deadline, timedelta):
+            return _add_duration("deadline", due_at or now(), deadline)
+        if deadline is not None and due_at is not None and deadline <= due_at:
+            raise InvalidOption(
+                "deadline",
+                deadline.isoformat(),
+                f"must be later than the due time, {due_at.isoformat()}",
+            )
+        return deadline
+
+
+NO_OPTIONS: Final = Options()
+_PRIORITY: Final = whole(minimum=MIN_PRIORITY, maximum=MAX_PRIORITY)
+
+
+def check_priority(value: object) -> int:
+    """Return ``value`` if it can be a priority; else raise ``InvalidOption``."""
+    return _PRIORITY(value, "priority")
+
+
+def _delay(value: object) -> timedelta:
+    return as_delay(value, option="delay")
+
+
+def _due_at(value: object) -> datetime:
+    return validate_instant("due_at", value)
+
+
+def _deadline(value: object) -> timedelta | datetime:
+    if isinstance(value, datetime):
+        return validate_instant("deadline", value)
+    return as_delay(value, option="deadline", minimum=ABOVE_ZERO)
+
+
+def check_timeout(value: object) -> timedelta:
+    """Return ``value`` if an attempt can take that long; else raise ``InvalidOption``."""
+    return as_duration(value, option="timeout", minimum=ABOVE_ZERO)
+
+
+def validate_instant(option: str, value: object) -> datetime:
+    """Return an aware datetime in UTC. Raises ``InvalidOption`` for anything else."""
+    if not isinstance(value, datetime):
+        raise InvalidOption(option, value, "must be an aware datetime")
+    if value.utcoffset() is None:
+        raise InvalidOption(
+            option,
+            value.isoformat(),
+            "must have a time zone: use timezone.now() + a timedelta, or "
+            "timezone.make_aware(value)",
+        )
+    try:
+        return value.astimezone(UTC)
+    except OverflowError:
+        raise InvalidOption(
+            option, value.isoformat(), "must be from year 1 to 9999 in UTC"
+        ) from None
+
+
+def _add_duration(option: str, start: datetime, by: timedelta) -> datetime:
+    try:
+        return start + by
+    except OverflowError:
+        raise InvalidOption(option, by, "must end before the year 10000") from None
+
+
+def _unique(value: object) -> str:
+    return check_key("unique", value, cap=MAX_UNIQUE_KEY_CHARS)
+
+
+def validate_after(value: object) -> tuple[UUID, ...]:
+    """Return the ids of the jobs to wait for, each once. Raises ``InvalidOption``."""
+    listed = value if isinstance(value, Sequence) and not isinstance(value, str) else [value]
+    ids = [parent.id if isinstance(parent, JobHandle) else as_id(parent) for parent in listed]
+    if None not in ids:
+        return tuple(dict.fromkeys(filter(None, ids)))
+    raise InvalidOption("after", value, "must be a list of job handles or job IDs (UUID)")
+
+
+def _one_of(option: str, kind: type[StrEnum]) -> Callable[[object], StrEnum]:
+    def check(value: object) -> StrEnum:
+        if isinstance(value, str) and value in {member.value for member in kind}:
+            return kind(value)
+        choices = ", ".join(repr(member.value) for member in kind)
+        raise InvalidOption(option, value, f"must be one of {choices}")
+
+    return check
+
+
+_CHECKS: Final[dict[str, tuple[str, Callable[[Any], Any]]]] = {
+    "delay": ("due", _delay),
+    "due_at": ("due", _due_at),
+    "queue": ("queue", check_queue),
+    "priority": ("priority", check_priority),
+    "tags": ("tags", validate_tags),
+    "deadline": ("deadline", _deadline),
+    "retry": ("retry", check_retry),
+    "max_attempts": ("max_attempts", check_attempts),
+    "timeout": ("timeout", check_timeout),
+    "unique": ("unique", _unique),
+    "if_duplicate": ("if_duplicate", _one_of("if_duplicate", IfDuplicate)),
+    "after": ("after", validate_after),
+    "after_mode": ("after_mode", _one_of("after_mode", EdgeMode)),
+    "about": ("about", about_text),
+}
+
+
+def _refuse_unknown(values: Mapping[str, object]) -> None:
+    for name in values.keys() - _CHECKS.keys():
+        near = difflib.get_close_matches(name, _CHECKS, n=1)
+        hint = f"did you mean {near[0]}?" if near else f"valid options: {', '.join(_CHECKS)}"
+        raise InvalidOption(name, values[name], f"is not an option; {hint}")
+
+
+def _refuse_pair(values: Mapping[str, object], one: str, other: str) -> None:
+    if one in values and other in values:
+        raise InvalidOption(
+            other, values[other], f"cannot be combined with {one}: pass one of them"
+        )
+
+
+def _refuse_without_effect(options: Options, values: Mapping[str, object]) -> None:
+    if "if_duplicate" in values and options.unique is None:
+        raise InvalidOption("if_duplicate", values["if_duplicate"], "needs unique=: pass both")
+    if "after_mode" in values and not options.after and "after" not in values:
+        raise InvalidOption("after_mode", values["after_mode"], "needs after=: pass both")

@@ -1,0 +1,48 @@
+"""Shares in code: the groups of a queue's jobs that take turns."""
+
+from __future__ import annotations
+
+import inspect
+from typing import TYPE_CHECKING, Any, TypeAlias
+from uuid import UUID
+
+from backwave_django.core.bounds import MAX_SHARE_CHARS
+from backwave_django.core.errors import InvalidOption
+from backwave_django.jobs.validators import as_name, check_key
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from backwave_django.jobs.runtime.parameters import Parameters
+
+#: A parameter whose value is the share, or a function that returns it.
+Share: TypeAlias = "str | Callable[..., str | int | UUID | None]"
+
+_WITHOUT_NAMES = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+
+
+def check_share(share: object, parameters: Parameters) -> None:
+    """Raise ``InvalidOption`` unless a job with these parameters can have this ``share``."""
+    if callable(share):
+        return
+    listed = parameters.signature.parameters.values()
+    names = [parameter.name for parameter in listed if parameter.kind not in _WITHOUT_NAMES]
+    if share not in names:
+        known = f" ({', '.join(names)})" if names else ""
+        hint = f"must be the name of a parameter{known} or a function of the arguments"
+        raise InvalidOption("share", share, hint)
+
+
+def share_of(
+    share: Share, parameters: Parameters, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+) -> str:
+    """Return the share of one call, which is empty if it has none. Raises ``InvalidOption``."""
+    if isinstance(share, str):
+        bound = parameters.signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        value = bound.arguments[share]
+    else:
+        call = parameters.for_function(share, args, kwargs)
+        value = share(*call.args, **call.kwargs)
+    name = as_name("share", value, hint="must be a text, a whole number, a UUID or None")
+    return check_key("share", name, cap=MAX_SHARE_CHARS) if name else ""

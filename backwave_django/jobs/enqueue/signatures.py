@@ -1,0 +1,106 @@
+"""``Signature``: a job type with options and arguments, to enqueue later or repeatedly."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Generic, Protocol
+
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from typing_extensions import TypeVar
+
+    from backwave_django.core.jobs.job import NewJob
+    from backwave_django.jobs.handles import JobHandle
+
+    # A bare ``Signature`` is one of any output.
+    R_co = TypeVar("R_co", covariant=True, default=Any)
+else:
+    from typing import TypeVar
+
+    R_co = TypeVar("R_co", covariant=True)
+
+
+class Caller(Protocol):
+    """A job type with options, which can enqueue jobs."""
+
+    @property
+    def label(self) -> str:
+        """The dotted path of the code."""
+
+    @property
+    def wire_name(self) -> str:
+        """The name that its jobs are stored under."""
+
+    @property
+    def job_type(self) -> object:
+        """The job type itself."""
+
+    def takes(self, parameter: str) -> bool:
+        """Return whether the job function has a parameter of this name."""
+
+    def one_off_option(self) -> str | None:
+        """Return the name of a given option that applies to one job only, or ``None``."""
+
+    def new_job(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
+        """Return the job of a call. Raises what ``enqueue`` raises before it writes."""
+
+    def enqueue(self, *args: Any, **kwargs: Any) -> JobHandle:
+        """Insert the job of a call."""
+
+
+@dataclass(frozen=True, slots=True)
+class Signature(Generic[R_co]):
+    """One call: ``cleanup.s(30)``. It does not change, and may be enqueued any number of times."""
+
+    caller: Caller
+    args: tuple[Any, ...] = field(repr=False)
+    kwargs: Mapping[str, Any] = field(repr=False)
+
+    def enqueue(self) -> JobHandle[R_co]:
+        """Make the call once; see ``BoundOptions.enqueue``."""
+        return self.caller.enqueue(*self.args, **self.kwargs)
+
+    def new_job(self) -> NewJob:
+        """Return a job of the call, which is not stored. Raises what ``enqueue`` raises."""
+        return self.caller.new_job(self.args, self.kwargs)
+
+    @property
+    def wire_name(self) -> str:
+        """The wire name of the job type."""
+        return self.caller.wire_name
+
+    def check_schedulable(self) -> None:
+        """Raise ``InvalidOption`` for an option that no job of a schedule can have."""
+        option = self.caller.one_off_option()
+        if option is not None:
+            hint = "a schedule can only set the queue, priority, tags and about of its jobs"
+            raise InvalidOption("job", option, hint)
+
+    def schedule_spec(
+        self, name: str | None, *, rule: Rule, catch_up: CatchUp, no_overlap: bool
+    ) -> ScheduleSpec:
+        """Return the schedule of this call; its name is the wire name unless one is given.
+
+        Raises what an enqueue would raise: for arguments that do not bind, or cannot be serialized.
+        """
+        job = self.caller.new_job(self.args, self.kwargs)
+        return ScheduleSpec(
+            name=job.wire_name if name is None else name,
+            rule=rule,
+            wire_name=job.wire_name,
+            queue=job.queue,
+            payload=job.payload,
+            payload_version=job.payload_version,
+            priority=job.priority,
+            tags=job.tags,
+            limit_key=job.limit_key,
+            share=job.share,
+            about=job.about,
+            catch_up=catch_up,
+            no_overlap=no_overlap,
+        )

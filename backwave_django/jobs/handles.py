@@ -1,0 +1,338 @@
+"""Handles: follow a job or a workflow, read its output, cancel it, and find out why it waits."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, overload
+from uuid import UUID
+
+from asgiref.sync import sync_to_async
+from django.db import connections
+
+from backwave_django.conf import get_config
+from backwave_django.core.durations import as_timeout, in_words
+from backwave_django.core.errors import (
+    InsideTransaction,
+    InvalidOption,
+    JobGone,
+    WaitTimeout,
+    WorkflowGone,
+)
+from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
+from backwave_django.core.jobs.workflows import RetryScope, status_of
+from backwave_django.jobs import ports
+from backwave_django.jobs.ids import read_id
+from backwave_django.jobs.payload.codec import decode
+from backwave_django.jobs.validators import actor_of
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine, Iterator, Mapping
+    from datetime import datetime
+
+    from typing_extensions import TypeVar
+
+    from backwave_django.core.actions import ActionAnswer, WorkflowAnswer
+    from backwave_django.core.durations import Duration
+    from backwave_django.core.jobs.job import Enqueued
+    from backwave_django.core.jobs.workflows import WorkflowStatus
+    from backwave_django.jobs.ports import (
+        JobHistory,
+        JobProgress,
+        JobRecord,
+        Reason,
+        WorkflowRecord,
+    )
+
+    T = TypeVar("T")
+    # A bare ``JobHandle`` is one of any output.
+    R_co = TypeVar("R_co", covariant=True, default=Any)
+else:
+    from typing import TypeVar
+
+    R_co = TypeVar("R_co", covariant=True)
+
+_FIRST_POLL_SECONDS: Final = 0.02
+_MAX_POLL_SECONDS: Final = 0.5
+
+
+class _NoOutput:
+    """A type that no job function returns, so only ``JobHandle[Any]`` matches a handle of it."""
+
+
+class Output:
+    """A descriptor for a handle's output. For an async job, its type is the awaited type."""
+
+    @overload
+    def __get__(self, handle: None, owner: type[Any]) -> Output: ...
+    @overload
+    def __get__(self, handle: JobHandle[_NoOutput], owner: type[Any]) -> Any: ...
+    @overload
+    def __get__(self, handle: JobHandle[Coroutine[Any, Any, T]], owner: type[Any]) -> T | None: ...
+    @overload
+    def __get__(self, handle: JobHandle[R_co], owner: type[Any]) -> R_co | None: ...
+    def __get__(self, handle: JobHandle[Any] | None, owner: type[Any]) -> Any:
+        """Return what the function returned or reported, as last read."""
+        if handle is None:
+            return self
+        text = handle.record.output
+        return None if text is None else decode(text)
+
+
+class JobHandle(Generic[R_co]):
+    """A job's ID, with the state and output that were last read from the database.
+
+    ``enqueue`` returns a handle. To follow a job later, make one from its ID. ``created`` is true
+    if your call created the job. It is false if a job with the same unique key existed, and for
+    handles that you make yourself.
+    """
+
+    __slots__ = ("_created_at", "_record", "_state", "created", "id")
+
+    def __init__(
+        self, job_id: UUID | str, *, state: JobState | None = None, created: bool = False
+    ) -> None:
+        self.id = read_id(job_id, option="job_id")
+        self.created = created
+        self._state = state
+        self._created_at: datetime | None = None
+        self._record: JobRecord | None = None
+
+    def __repr__(self) -> str:
+        return f"<JobHandle {self.id}>"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, JobHandle) and other.id == self.id
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    def refresh(self) -> Self:
+        """Read the job again, and return this handle. Raises ``JobGone`` if it was deleted."""
+        record = ports.get_ports().jobs.read(self.id)
+        if record is None:
+            raise JobGone(self.id)
+        return self.set_record(record)
+
+    async def arefresh(self) -> Self:
+        """``refresh`` for async code."""
+        return await sync_to_async(self.refresh)()
+
+    def history(self) -> JobHistory:
+        """Read the job with its arguments and all its attempts. Raises ``JobGone``."""
+        history = ports.get_ports().jobs.history(self.id)
+        if history is None:
+            raise JobGone(self.id)
+        self.set_record(history.record)
+        return history
+
+    async def ahistory(self) -> JobHistory:
+        """``history`` for async code."""
+        return await sync_to_async(self.history)()
+
+    @property
+    def state(self) -> JobState:
+        """The state that was last read. Call ``refresh`` to update it. Raises ``JobGone``."""
+        return self._state if self._state is not None else self.record.state
+
+    @property
+    def created_at(self) -> datetime:
+        """When the job was enqueued. Raises ``JobGone``."""
+        return self._created_at if self._created_at is not None else self.record.created_at
+
+    @property
+    def record(self) -> JobRecord:
+        """All fields of the job that were last read. Raises ``JobGone``."""
+        if self._record is None:
+            self.refresh()
+        assert self._record is not None
+        return self._record
+
+    #: The value that the job function returned or set as ``ctx.output``, as last read.
+    output = Output()
+
+    @property
+    def cause(self) -> Cause | None:
+        """Why the job ended, as last read, or ``None`` if it has not ended."""
+        return self.record.cause
+
+    @property
+    def progress(self) -> JobProgress | None:
+        """The job's latest progress, as last read, or ``None`` if it reported none."""
+        return self.record.progress
+
+    def cancel(self, *, actor: str, reason: str = "") -> ActionAnswer:
+        """Cancel the job. A running job gets a stop request, and stops when its code next checks.
+
+        ``actor`` is the name of the person or program that cancels, for the operator log. The
+        ``result`` of the answer is ``done``, ``requested``, ``refused`` or ``gone``.
+        """
+        return ports.get_ports().jobs.cancel(self.id, actor=actor_of(actor, reason))
+
+    async def acancel(self, *, actor: str, reason: str = "") -> ActionAnswer:
+        """``cancel`` for async code."""
+        return await sync_to_async(self.cancel)(actor=actor, reason=reason)
+
+    def explain(self) -> tuple[Reason, ...]:
+        """Return the reasons why the job is not running, the decisive one first.
+
+        If the job is running or has ended, the reasons say where it runs, or how it ended. They
+        never contain arguments or error messages. Reads the job again. Raises ``JobGone``.
+        """
+        reasons = ports.get_ports().jobs.explain(self.id)
+        if not reasons:
+            raise JobGone(self.id)
+        return reasons
+
+    async def aexplain(self) -> tuple[Reason, ...]:
+        """``explain`` for async code."""
+        return await sync_to_async(self.explain)()
+
+    def wait(self, timeout: Duration) -> Self:
+        """Wait until the job has ended, and return this handle.
+
+        ``timeout`` is a ``timedelta`` or a number of seconds. Raises ``WaitTimeout`` if the job has
+        not ended by then, and ``JobGone`` if it was deleted. Raises ``InsideTransaction`` inside
+        ``transaction.atomic()``, because pumps see the job only after the commit.
+
+        In a test with a ``Harness``, this runs jobs over virtual time, also inside a transaction.
+        """
+        never = threading.Event()
+        for pause in self._poll_until_ended(timeout):
+            never.wait(pause)
+        return self
+
+    async def await_(self, timeout: Duration) -> Self:
+        """``wait`` for async code."""
+        pauses = self._poll_until_ended(timeout)
+        next_pause = sync_to_async(lambda: next(pauses, None))
+        while (pause := await next_pause()) is not None:
+            await asyncio.sleep(pause)
+        return self
+
+    def _poll_until_ended(self, timeout: Duration) -> Iterator[float]:
+        """Poll until the job has ended, and yield the seconds to wait between polls."""
+        max_wait = as_timeout(timeout, option="timeout")
+        left = max_wait.total_seconds()
+        pause = _FIRST_POLL_SECONDS
+        advance = ports.get_ports().advance
+        if advance is None:
+            self._refuse_inside_transaction()
+        elif not self._has_ended():
+            advance(max_wait, self._has_ended)
+            left = 0
+        while not self._has_ended():
+            if left <= 0:
+                raise WaitTimeout(
+                    f"job {self.id} has not ended after {in_words(max_wait)}: it is {self.state}"
+                )
+            yield min(pause, left)
+            left -= pause
+            pause = min(pause * 2, _MAX_POLL_SECONDS)
+
+    def _has_ended(self) -> bool:
+        return self.refresh().state in TERMINAL
+
+    def _refuse_inside_transaction(self) -> None:
+        alias = get_config().database
+        if connections[alias].in_atomic_block:
+            raise InsideTransaction(
+                f"cannot wait for job {self.id} inside transaction.atomic() on {alias!r}: "
+                "pumps see it only after the commit; wait after the block"
+            )
+
+    def set_record(self, record: JobRecord) -> Self:
+        """Store a record of the job, and return this handle."""
+        self._record, self._state = record, record.state
+        return self
+
+    def set_enqueued(self, answer: Enqueued) -> Self:
+        """Keep the store's answer to an enqueue, and return this handle."""
+        self.id, self.created, self._state, self._created_at = answer
+        return self
+
+
+class WorkflowHandle:
+    """A reference to a workflow. Create one from the ID of any workflow."""
+
+    __slots__ = ("_record", "id")
+
+    def __init__(self, workflow_id: UUID | str) -> None:
+        self.id = read_id(workflow_id, option="workflow_id")
+        self._record: WorkflowRecord | None = None
+
+    def __repr__(self) -> str:
+        return f"<WorkflowHandle {self.id}>"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, WorkflowHandle) and other.id == self.id
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    def refresh(self) -> Self:
+        """Read the workflow again and return this handle. Raises ``WorkflowGone``."""
+        self._record = ports.get_ports().flows.read(self.id)
+        if self._record is None:
+            raise WorkflowGone(self.id)
+        return self
+
+    async def arefresh(self) -> Self:
+        """``refresh`` for async code."""
+        return await sync_to_async(self.refresh)()
+
+    @property
+    def record(self) -> WorkflowRecord:
+        """The workflow as it was last read. Raises ``WorkflowGone``."""
+        if self._record is None:
+            self.refresh()
+        assert self._record is not None
+        return self._record
+
+    @property
+    def name(self) -> str:
+        """The name. Raises ``WorkflowGone``."""
+        return self.record.name
+
+    @property
+    def counts(self) -> Mapping[JobState, int]:
+        """The number of jobs in each state, as last read. States without jobs are left out."""
+        return self.record.counts
+
+    @property
+    def status(self) -> WorkflowStatus:
+        """The state of the whole workflow, as last read. Raises ``WorkflowGone``."""
+        found = status_of(self.record.counts)
+        assert found is not None, "a workflow goes with its last job"
+        return found
+
+    @property
+    def steps(self) -> Mapping[str, JobHandle]:
+        """The jobs of the named steps, by name."""
+        return {name: JobHandle(job_id) for name, job_id in self.record.steps.items()}
+
+    def cancel(self, *, actor: str, reason: str = "") -> WorkflowAnswer:
+        """Cancel all waiting jobs, and ask the running ones to stop.
+
+        ``actor`` is your name for the operator log.
+        """
+        return ports.get_ports().flows.cancel(self.id, actor=actor_of(actor, reason))
+
+    def retry(
+        self, scope: RetryScope | str = RetryScope.FAILED, *, actor: str, reason: str = ""
+    ) -> WorkflowAnswer:
+        """Run the failed jobs again, and the jobs that were cancelled because of them.
+
+        With ``failed_and_below``, all jobs that depend on them run again too.
+        """
+        if scope not in tuple(RetryScope):
+            raise InvalidOption("scope", scope, "must be 'failed' or 'failed_and_below'")
+        flows, who = ports.get_ports().flows, actor_of(actor, reason)
+        return flows.retry(self.id, scope=RetryScope(scope), actor=who)
+
+    def restart(self, *, actor: str, reason: str = "") -> WorkflowAnswer:
+        """Enqueue a copy of a workflow that has ended.
+
+        The answer's ``restarted_as`` is the ID of the copy.
+        """
+        return ports.get_ports().flows.restart(self.id, actor=actor_of(actor, reason))

@@ -1,0 +1,1 @@
+"""How arguments and outputs are stored. Start with ``codec``."""

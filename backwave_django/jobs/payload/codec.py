@@ -1,0 +1,297 @@
+"""The payload codec: what a job's arguments and its output may be, and how they are stored.
+
+A value is decoded with the same type and value, or is refused at encoding with its path. The types
+are None, bool, int, float, str, list, tuple, dict with str keys, datetime, date, time, timedelta,
+Decimal, UUID, bytes, and ``OutcomeEvent``. There are three deliberate exceptions:
+
+- The zone of an aware datetime becomes its offset from UTC at that instant, and ``fold`` is lost.
+- A subclass of str (Django's ``SafeString``) comes back as str. Enum members and lazy
+  translations, which only look like text, are refused; so is a subclass of any other type.
+- A database that re-orders the keys of JSON objects gives a dict back in its own order.
+
+The text is JSON that every supported database can store, ``jsonb`` included, and holds neither NUL
+nor lone surrogates. Each writer receives the number of bytes left, and stops when none remain, so a
+refusal costs no more than the limit.
+"""
+
+import json
+import reprlib
+from collections.abc import Callable, Mapping, Sequence
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import lru_cache
+from typing import Any, Final, NoReturn, TypeAlias
+from uuid import UUID
+
+from backwave_django.core.bounds import MAX_OUTPUT_BYTES, MAX_PAYLOAD_BYTES
+from backwave_django.core.errors import PayloadTooLarge, UndecodablePayload
+from backwave_django.core.jobs.observers import OutcomeEvent
+from backwave_django.core.texts import flaw
+from backwave_django.jobs.payload import extended_types as tags
+from backwave_django.jobs.payload.errors import Overflow, ValueRefused, refusal_of, step_into
+
+# Deep enough for any real document. A tuple takes two levels of JSON, so this stays well below
+# the 1,000 levels of the interpreter's stack and of SQLite's JSON functions; it also ends the
+# walk through a list that contains itself.
+MAX_DEPTH: Final = 200
+
+#: Where all arguments go by name, those without one are here: those of ``*args``, and those of a
+#: signature with ``/``.
+UNNAMED: Final = "*"
+_CALL: Final = {"args", "kwargs"}
+#: How many arguments a caller passed by position. It is stored only on request.
+_POSITIONAL: Final = "positional"
+
+_Writer: TypeAlias = Callable[[Any, int, int], str]
+
+_quote = json.JSONEncoder(ensure_ascii=False).encode
+
+
+def encode(value: object, *, where: str, limit: int = MAX_OUTPUT_BYTES) -> str:
+    """Return ``value`` as compact JSON text that ``decode`` turns back into it.
+
+    ``where`` names the root in errors: ``output``, or ``argument 'order_id'``. Raises
+    ``UnserializableValue`` naming the path of the first value that cannot be stored, and
+    ``PayloadTooLarge`` for more than ``limit`` bytes.
+    """
+    try:
+        return _within(_WRITERS.get(type(value), _write_other)(value, 0, limit), limit)
+    except ValueRefused as refused:
+        raise refused.error(where) from None
+    except Overflow as overflow:
+        raise PayloadTooLarge(where, limit + overflow.excess, limit) from None
+
+
+def encode_output(value: object) -> str | None:
+    """Return an output as it is stored; there is none for ``None``.
+
+    Raises ``UnserializableValue`` and ``PayloadTooLarge``.
+    """
+    return None if value is None else encode(value, where="output")
+
+
+def encode_call(
+    args: Sequence[object],
+    kwargs: Mapping[str, object],
+    *,
+    names: Sequence[str] = (),
+    positional: int | None = None,
+) -> str:
+    """Return the arguments of one call as JSON text for ``decode_call``.
+
+    ``names`` are the parameters' names in order, for the paths in errors; a positional argument
+    beyond them goes by its number, from 1. ``positional`` is how many arguments the caller passed
+    by position, for ``call_as_given``. Raises ``UnserializableValue`` and ``PayloadTooLarge``.
+    """
+    written: list[str] = []
+    room = MAX_PAYLOAD_BYTES
+    more = "" if positional is None else f',"{_POSITIONAL}":{positional}'
+    try:
+        for value in args:
+            written.append(_WRITERS.get(type(value), _write_other)(value, 0, room))
+            if (room := room - len(written[-1])) < 0:
+                raise Overflow(-room)  # noqa: TRY301 - as the writers do
+        keywords = _encode_keywords(kwargs, room) if kwargs else "{}"
+        text = f'{{"args":[{",".join(written)}],"kwargs":{keywords}{more}}}'
+        return _within(text, MAX_PAYLOAD_BYTES)
+    except ValueRefused as refused:
+        raise refused.error(_argument(len(written), names)) from None
+    except Overflow as overflow:
+        size = MAX_PAYLOAD_BYTES + overflow.excess
+        raise PayloadTooLarge("the payload", size, MAX_PAYLOAD_BYTES) from None
+
+
+def _within(text: str, limit: int) -> str:
+    # A character is at most four bytes, so short texts need no counting.
+    if len(text) * 4 > limit and (size := len(text.encode())) > limit:
+        raise Overflow(size - limit)
+    return text
+
+
+def decode(text: object) -> object:
+    """Return the value that ``encode`` wrote as ``text``.
+
+    Raises ``UndecodablePayload``, and nothing else, for any content of a damaged row.
+    """
+    if not isinstance(text, str):
+        raise UndecodablePayload(f"expected JSON text, found {type(text).__name__}")
+    # Tags are rare, and looking for them costs more than the rest of a small payload.
+    decoder = _TAGGED_JSON if '"$' in text else _PLAIN_JSON
+    try:
+        return decoder.decode(text)
+    except UndecodablePayload:
+        raise
+    except RecursionError:
+        raise UndecodablePayload("nested too deeply") from None
+    except ValueError as error:
+        raise UndecodablePayload(f"not JSON: {error}") from error
+
+
+def decode_call(text: object) -> tuple[tuple[object, ...], dict[str, object]]:
+    """Return the positional and the keyword arguments that ``encode_call`` wrote as ``text``.
+
+    Raises ``UndecodablePayload`` also for JSON that is not the arguments of a call.
+    """
+    args, kwargs, _ = _decode_tagged(text)
+    return args, kwargs
+
+
+def call_as_given(text: object) -> tuple[list[object], dict[str, object]]:
+    """Like ``decode_call``, but keep positional the arguments that were passed by position."""
+    args, kwargs, positional = _decode_tagged(text)
+    names = list(kwargs)[: max(0, positional - len(args))]
+    return [*args, *(kwargs.pop(name) for name in names)], kwargs
+
+
+def _decode_tagged(text: object) -> tuple[tuple[object, ...], dict[str, object], int]:
+    found = decode(text)
+    if isinstance(found, dict) and found.keys() - {_POSITIONAL} == _CALL:
+        args, kwargs, positional = found["args"], found["kwargs"], found.get(_POSITIONAL, 0)
+        if isinstance(args, list) and isinstance(kwargs, dict) and isinstance(positional, int):
+            return tuple(args), kwargs, positional
+    raise UndecodablePayload('expected an object of "args" (a list) and "kwargs" (an object)')
+
+
+def _argument(index: int, names: Sequence[str]) -> str:
+    return f"argument {names[index]!r}" if index < len(names) else f"argument {index + 1}"
+
+
+def _encode_keywords(kwargs: Mapping[str, object], room: int) -> str:
+    written: list[str] = []
+    for name, value in kwargs.items():
+        try:
+            key = _write_name(name)
+        except ValueRefused as refused:
+            raise refused.error("keyword arguments") from None
+        try:
+            text = _WRITERS.get(type(value), _write_other)(value, 0, room)
+        except ValueRefused as refused:
+            raise refused.error(f"argument {name!r}") from None
+        written.append(f"{key}:{text}")
+        if (room := room - len(written[-1])) < 0:
+            raise Overflow(-room)
+    return _object(written)
+
+
+def _write_none(_value: None, _depth: int, _room: int) -> str:
+    return "null"
+
+
+def _write_bool(value: bool, _depth: int, _room: int) -> str:  # noqa: FBT001 - called by type, like its peers
+    return "true" if value else "false"
+
+
+def _write_str(value: str, _depth: int, room: int) -> str:
+    if len(value) > room:
+        raise Overflow(len(value) - room)
+    if (problem := flaw(value)) is not None:
+        raise ValueRefused(f"the text has {problem}", "pass text without it, or bytes")
+    return _quote(value)
+
+
+def _write_sequence(values: list[object] | tuple[object, ...], depth: int, room: int) -> str:
+    _check_depth(depth)
+    written: list[str] = []
+    try:
+        for value in values:
+            write = _WRITERS.get(type(value), _write_other)
+            written.append(text := write(value, depth + 1, room))
+            if (room := room - len(text)) < 0:
+                raise Overflow(-room)
+    except ValueRefused as refused:
+        refused.steps.append(f"[{len(written)}]")
+        raise
+    items = f"[{','.join(written)}]"
+    return items if type(values) is list else tags.tagged("tuple", items)
+
+
+def _write_dict(values: dict[object, object], depth: int, room: int) -> str:
+    _check_depth(depth)
+    written: list[str] = []
+    for key, value in values.items():
+        label = _write_key(key, room)
+        try:
+            text = _WRITERS.get(type(value), _write_other)(value, depth + 1, room)
+        except ValueRefused as refused:
+            refused.steps.append(step_into(str.__str__(key)))
+            raise
+        written.append(f"{label}:{text}")
+        if (room := room - len(written[-1])) < 0:
+            raise Overflow(-room)
+    return _object(written)
+
+
+def _object(pairs: list[str]) -> str:
+    if len(pairs) == 1 and pairs[0].startswith('"$'):
+        return f'{{"${pairs[0][1:]}}}'  # one dollar more, so that it is not read as a tag
+    return f"{{{','.join(pairs)}}}"
+
+
+def _write_event(event: OutcomeEvent, depth: int, room: int) -> str:
+    return tags.tagged("event", _write_dict(tags.fields_of_event(event), depth, room))
+
+
+def _write_key(key: Any, room: int = MAX_PAYLOAD_BYTES) -> str:
+    if not _is_text(type(key)):
+        raise ValueRefused(f"a key is of type {type(key).__name__}", "use keys of type str")
+    text = str.__str__(key)
+    if len(text) > room:
+        raise Overflow(len(text) - room)
+    if (problem := flaw(text)) is not None:
+        raise ValueRefused(f"the key {reprlib.repr(text)} has {problem}", "use keys without it")
+    return _quote(text)
+
+
+#: Parameters have few names, and each is written with every call. Typed, because a member of an
+#: enumeration may equal a text and is refused all the same.
+_write_name = lru_cache(maxsize=4096, typed=True)(_write_key)
+
+
+def _write_other(value: Any, depth: int, room: int) -> str:
+    if _is_text(type(value)):
+        return _write_str(str.__str__(value), depth, room)
+    raise refusal_of(type(value))
+
+
+def _is_text(kind: type) -> bool:
+    return issubclass(kind, str) and not issubclass(kind, Enum)
+
+
+def _check_depth(depth: int) -> None:
+    if depth >= MAX_DEPTH:
+        raise ValueRefused(
+            f"it is nested deeper than {MAX_DEPTH} levels, or contains itself",
+            "pass a flatter value",
+        )
+
+
+def _refuse_constant(name: str) -> NoReturn:
+    raise UndecodablePayload(f"not JSON: {name} is not a number")
+
+
+_WRITERS: Final[dict[type, _Writer]] = {
+    type(None): _write_none,
+    bool: _write_bool,
+    int: tags.write_int,
+    float: tags.write_float,
+    str: _write_str,
+    list: _write_sequence,
+    tuple: _write_sequence,
+    dict: _write_dict,
+    datetime: tags.write_datetime,
+    date: tags.write_date,
+    time: tags.write_time,
+    timedelta: tags.write_timedelta,
+    Decimal: tags.write_decimal,
+    UUID: tags.write_uuid,
+    bytes: tags.write_bytes,
+    OutcomeEvent: _write_event,
+}
+
+_PLAIN_JSON: Final = json.JSONDecoder(
+    parse_constant=_refuse_constant, parse_float=tags.finite_float
+)
+_TAGGED_JSON: Final = json.JSONDecoder(
+    parse_constant=_refuse_constant, parse_float=tags.finite_float, object_hook=tags.restore
+)

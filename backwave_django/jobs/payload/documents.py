@@ -1,0 +1,49 @@
+"""JSON as people type it into a form or an option, and as their editors save it."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from math import isfinite
+from typing import Any
+
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.texts import trim
+
+
+def read_json(document: str | bytes, *, option: str) -> Any:
+    """Return the value of a JSON text. Bytes are UTF-8, UTF-16 or UTF-32.
+
+    Raises ``InvalidOption`` that names the cause, also for input that Python would silently
+    misread: a name that an object has twice, and a number that is not finite.
+    """
+    try:
+        text = document if isinstance(document, str) else _decode(document)
+        if not trim(text):
+            raise ValueError("it is empty")  # noqa: TRY301 - a cause like the others
+        return json.loads(
+            trim(text), object_pairs_hook=_object, parse_float=_finite, parse_constant=_finite
+        )
+    except RecursionError:
+        cause = "it is nested too deeply"
+    except ValueError as error:
+        cause = str(error)
+    raise InvalidOption(option, document[:40], f"not valid JSON ({cause})")
+
+
+def _decode(data: bytes) -> str:
+    return data.decode(json.detect_encoding(data))
+
+
+def _object(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        ((name, _count),) = Counter(name for name, _value in pairs).most_common(1)
+        raise ValueError(f"an object has the name {name!r} twice")
+    return found
+
+
+def _finite(text: str) -> float:
+    if not isfinite(number := float(text)):
+        raise ValueError(f"{text[:20]} is not a finite number")
+    return number

@@ -1,0 +1,1 @@
+"""The runtime API of job functions. Start with ``context``."""

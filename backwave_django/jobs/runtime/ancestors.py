@@ -1,0 +1,117 @@
+"""The jobs that a job function may read: the ancestors of its job."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
+from uuid import UUID
+
+from backwave_django.core.errors import NotAnAncestor
+from backwave_django.jobs import ports
+from backwave_django.jobs.handles import JobHandle
+from backwave_django.jobs.validators import is_task, task_names
+
+if TYPE_CHECKING:
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.jobs.framework import Task
+    from backwave_django.jobs.ports import JobRecord
+
+R_co = TypeVar("R_co", covariant=True)
+
+#: The ways in which a job function can name an ancestor.
+Ancestor: TypeAlias = "JobHandle | OfType[Any] | Task[..., Any] | UUID | str"
+
+_HINT = "only a job that it waits for has surely ended: name it with after=..."
+
+
+class OfType(Protocol[R_co]):
+    """A lookup of the only ancestor with a given job type."""
+
+    @property
+    def wire_name(self) -> str:
+        """The name that its jobs are stored under."""
+
+    @property
+    def aliases(self) -> tuple[str, ...]:
+        """Names that jobs may still be stored under."""
+
+    def __call__(self, *args: Any, **kwargs: Any) -> R_co:
+        """Run the job function."""
+
+
+class StoredAncestors:
+    """The ancestors of a job that a pump runs. Each lookup takes one or two round trips."""
+
+    def __init__(self, job: LeasedJob) -> None:
+        self._job = job
+
+    def parents(self) -> tuple[JobHandle, ...]:
+        """Return the direct parents, as read now."""
+        found = ports.get_ports().ancestors.parents(self._job.job_id)
+        return tuple(JobHandle(record.id).set_record(record) for record in found)
+
+    def find(self, wanted: Ancestor) -> JobHandle:
+        """Return an ancestor, as read now. Raises ``NotAnAncestor``."""
+        record = self._find(wanted)
+        return JobHandle(record.id).set_record(record)
+
+    def _find(self, wanted: Ancestor) -> JobRecord:
+        if isinstance(wanted, JobHandle):
+            return self._by_id(wanted.id, f"job {wanted.id}")
+        if isinstance(wanted, UUID):
+            return self._by_id(wanted, f"job {wanted}")
+        if isinstance(wanted, str):
+            return self._by_name(wanted)
+        if is_task(wanted):
+            return self._by_type(task_names(wanted))
+        return self._by_type((wanted.wire_name, *wanted.aliases))
+
+    def _by_id(self, job_id: UUID, what: str) -> JobRecord:
+        record = ports.get_ports().ancestors.ancestor(self._job.job_id, job_id)
+        if record is None:
+            raise NotAnAncestor(
+                f"{what} is not an ancestor of this {self._job.wire_name} job {self._job.job_id}; "
+                f"{_HINT}"
+            )
+        return record
+
+    def _by_name(self, name: str) -> JobRecord:
+        if self._job.workflow is not None:
+            step = ports.get_ports().ancestors.step(self._job.workflow, name)
+            if step is not None:
+                return self._by_id(step, f"step {name!r}, job {step},")
+        return self._by_type((name,))
+
+    def _by_type(self, wire_names: tuple[str, ...]) -> JobRecord:
+        found = ports.get_ports().ancestors.ancestors_of(self._job.job_id, wire_names)
+        if len(found) == 1:
+            return found[0]
+        if found:
+            raise NotAnAncestor(
+                f"more than one ancestor of this job is a {wire_names[0]}: name the step, or read "
+                "ctx.parents"
+            )
+        raise NotAnAncestor(
+            f"no ancestor of this {self._job.wire_name} job is a step or a job type "
+            f"{wire_names[0]!r}; {_HINT}"
+        )
+
+
+class NoAncestors:
+    """The lookups of a job function that is called directly: it may read any job by ID."""
+
+    def __init__(self, job: LeasedJob) -> None:
+        self._job = job
+
+    def parents(self) -> tuple[JobHandle, ...]:
+        """Return nothing, because a direct call has no parents."""
+        return ()
+
+    def find(self, wanted: Ancestor) -> JobHandle:
+        """Return a job by its id, as read now. Raises ``JobGone`` and ``NotAnAncestor``."""
+        if isinstance(wanted, JobHandle | UUID):
+            job_id = wanted.id if isinstance(wanted, JobHandle) else wanted
+            return JobHandle(job_id).refresh()
+        raise NotAnAncestor(
+            f"{self._job.wire_name} was called as plain Python and waited for nothing: pass "
+            "output_of the handle of a job"
+        )

@@ -1,0 +1,142 @@
+"""A pump's stop signals to a running job function, and the waits that they interrupt."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from backwave_django.core.driver.commands import CancelReason
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+    from datetime import timedelta
+
+T = TypeVar("T")
+
+#: Most job functions never wait, so the condition of one is made when it first does.
+_making_conditions: Final = threading.Lock()
+
+
+class Signals:
+    """Requests of a pump to a running job function. The pump's thread sets them.
+
+    ``stopping`` is true while the pump shuts down. ``cancel_reason`` is why the function must stop
+    now. ``timed_out`` is true after the timeout. ``interrupt`` is called with each reason to stop,
+    if it is set.
+    """
+
+    __slots__ = (
+        "_changed",
+        "_ends_at",
+        "_shielded",
+        "_sleepers",
+        "cancel_reason",
+        "interrupt",
+        "stopping",
+        "timed_out",
+    )
+
+    def __init__(self) -> None:
+        self.stopping = False
+        self.cancel_reason: CancelReason | None = None
+        self.timed_out = False
+        self.interrupt: Callable[[CancelReason], None] | None = None
+        self._changed: threading.Condition | None = None
+        self._sleepers: tuple[Callable[[], None], ...] = ()
+        self._ends_at = 0.0
+        self._shielded: tuple[asyncio.Task[Any], ...] = ()
+
+    def stop(self, max_wait: timedelta) -> None:
+        """Signal that the pump is shutting down, and stops waiting after ``max_wait``."""
+        self._ends_at = time.perf_counter() + max_wait.total_seconds()
+        self.stopping = True
+        self._wake()
+
+    @property
+    def max_wait(self) -> float:
+        """How many seconds the job function has left while the pump shuts down."""
+        return max(self._ends_at - time.perf_counter(), 0.0)
+
+    def cancel(self, reason: CancelReason) -> None:
+        """Ask the job function to stop. Later reasons do not replace the first one."""
+        if self.cancel_reason is None:
+            self.cancel_reason = reason
+        self._wake()
+        if reason is CancelReason.TIMEOUT:
+            self.timed_out = True
+        if self.interrupt is not None:
+            self.interrupt(reason)
+
+    def wait(self, seconds: float) -> str:
+        """Wait for ``seconds``. Return an empty text, or why the job function must stop instead."""
+        until = time.perf_counter() + seconds
+        with _making_conditions:
+            changed = self._changed = self._changed or threading.Condition()
+        # The condition exists before the flags are read, and a setter looks for it after setting
+        # its flag. So the second thread always sees the first one's write.
+        with changed:
+            return changed.wait_for(lambda: self._end(until), timeout=seconds)
+
+    async def asleep(self, seconds: float) -> str:
+        """``wait`` for async job functions. Other tasks run meanwhile."""
+        until = time.perf_counter() + seconds
+        loop, changed = asyncio.get_running_loop(), asyncio.Event()
+
+        def wake() -> None:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(changed.set)
+
+        # Register before reading the flags, as in ``wait``.
+        self._sleepers = (*self._sleepers, wake)
+        try:
+            while not (reason := self._end(until)) and time.perf_counter() < until:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(until - time.perf_counter()):
+                        await changed.wait()
+                changed.clear()
+        finally:
+            self._sleepers = tuple(each for each in self._sleepers if each is not wake)
+        return reason
+
+    async def shield(self, call: Coroutine[Any, Any, T]) -> T:
+        """Await ``call``. A shutdown does not cancel it, because repeating it may be costly."""
+        task = asyncio.ensure_future(call)
+        self._shielded = (*(each for each in self._shielded if not each.done()), task)
+        while not task.done():
+            try:
+                await asyncio.wait({task})
+            except asyncio.CancelledError:
+                await self._finish(task, cancel=not self.stopping)
+                raise
+        return task.result()
+
+    async def finish_shielded(self) -> None:
+        """Wait for the shielded calls that a job function has left behind when it raised."""
+        for task in self._shielded:
+            await self._finish(task, cancel=False)
+
+    async def _finish(self, task: asyncio.Task[Any], *, cancel: bool) -> None:
+        """Wait for the end of ``task``. Any stop request but a shutdown's cancels it."""
+        while not task.done():
+            if cancel or self.timed_out or self.cancel_reason not in {None, CancelReason.DRAIN}:
+                task.cancel()
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait({task})
+        if not task.cancelled():
+            task.exception()  # The caller raises its own exception, so asyncio need not log this.
+
+    def _end(self, until: float) -> str:
+        """Return why the job function must stop before ``until``, or an empty text."""
+        if self.cancel_reason is not None:
+            return f"stop requested: {self.cancel_reason}"
+        return "the pump is shutting down" if self.stopping and until > self._ends_at else ""
+
+    def _wake(self) -> None:
+        if self._changed is not None:
+            with self._changed:
+                self._changed.notify_all()
+        for wake in self._sleepers:
+            wake()

@@ -1,0 +1,207 @@
+"""Rows in chunks, each of which is committed with the position after it.
+
+A loop gives each row once, across attempts, or it is refused before its first chunk. So each loop
+has a position of its own, and each position has a digest that tells whether it belongs to the rows
+that a later attempt passes.
+"""
+
+from __future__ import annotations
+
+from datetime import date, time, timedelta
+from decimal import Decimal
+from itertools import islice
+from pathlib import PurePath
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from uuid import UUID
+from zlib import crc32
+
+from django.db.models import Model, QuerySet
+from django.db.models.expressions import Col
+from django.db.models.lookups import Exact, IsNull
+from django.db.models.query import ModelIterable
+from django.db.models.sql.where import WhereNode
+
+from backwave_django.core.bounds import MAX_ANSWER_NAME_CHARS
+from backwave_django.core.errors import InvalidOption, UsageError
+from backwave_django.core.jobs.checkpoints import LOOP_PREFIX, POSITION
+from backwave_django.core.texts import is_storable
+from backwave_django.jobs.runtime.checkpoints import DIGEST
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from contextlib import AbstractContextManager
+
+    from backwave_django.jobs.runtime.checkpoints import Checkpoints
+
+#: Chunks, each with the position after it.
+_Pages: TypeAlias = "Iterator[tuple[list[Any], dict[str, Any]]]"
+
+#: The keys of positions: how many rows were read, or the primary key of the last one.
+_ROWS: Final = "rows"
+_AFTER: Final = "after"
+_NAMED: Final = f"{LOOP_PREFIX}name="
+_MAX_NAME_CHARS: Final = MAX_ANSWER_NAME_CHARS - len(_NAMED)
+#: Values whose text is the same in each process.
+_PLAIN: Final = (str, bytes, int, float, Decimal, date, time, timedelta, UUID, PurePath)
+_OTHER_ROWS: Final = (
+    "chunks() got other rows than in the attempt that saved its position: pass the same rows in "
+    "the same order, give each loop a name=, or requeue the job from the beginning"
+)
+
+
+class ChunkLoops:
+    """The ``ctx.chunks()`` loops of one attempt. Those without a name are known by their order."""
+
+    def __init__(self, checkpoints: Checkpoints) -> None:
+        self._checkpoints = checkpoints
+        self._names: set[str] = set()
+        self._unnamed = 0
+        self._open = False
+
+    def begin(
+        self, rows: Iterable[Any], size: int, *, name: str | None
+    ) -> Iterator[AbstractContextManager[list[Any]]]:
+        """Return blocks that give up to ``size`` rows each, from the saved position on."""
+        if type(size) is not int or size < 1:
+            raise InvalidOption("size", size, "must be a whole number, 1 or more")
+        saved_as = self._next_unnamed() if name is None else self._checked_name(name)
+        position, digest = self._checkpoints.position_and_digest(saved_as)
+        if isinstance(rows, QuerySet):
+            ordered, after = _order_by_key(rows), _read_position(position, _AFTER)
+            source = _digest_queryset(rows)
+            if name is None and digest not in {None, source}:
+                raise UsageError(_OTHER_ROWS)
+            pages = _read_by_key(ordered, size, after=after, digest=source)
+        else:
+            done = _read_position(position, _ROWS) or 0
+            if isinstance(rows, set | frozenset):
+                rows = _sort(rows, is_unchecked=bool(done) and digest is None)
+            pages = _read_counted(rows, size, done=done, saved_digest=digest)
+        return self._blocks(pages, name=saved_as)
+
+    def _next_unnamed(self) -> str:
+        self._unnamed += 1
+        return POSITION if self._unnamed == 1 else f"{LOOP_PREFIX}{self._unnamed}"
+
+    def _checked_name(self, name: object) -> str:
+        if type(name) is not str or not 0 < len(name) <= _MAX_NAME_CHARS or not is_storable(name):
+            hint = f"must be a text of 1 to {_MAX_NAME_CHARS} characters"
+            raise InvalidOption("name", name, hint)
+        if name in self._names:
+            hint = "was used before in this attempt; give each loop a name of its own"
+            raise InvalidOption("name", name, hint)
+        self._names.add(name)
+        return f"{_NAMED}{name}"
+
+    def _blocks(self, pages: _Pages, *, name: str) -> Iterator[AbstractContextManager[list[Any]]]:
+        if self._open:
+            # A later attempt skips saved chunks of the outer loop, with their unfinished inner one.
+            raise UsageError("loops of chunks() cannot be nested: make the outer one a plain loop")
+        self._open = True
+        try:
+            for chunk, position in pages:
+                yield self._checkpoints.checkpoint(position, chunk, name=name)
+                self._checkpoints.check_used()
+        finally:
+            self._open = False
+
+
+def _read_position(position: object, kind: str) -> Any:
+    """Return where to begin, or ``None``. Refuses a position that something else saved."""
+    if position is None:
+        return None
+    if not isinstance(position, dict) or position.keys() != {kind}:
+        source = "a queryset" if kind == _AFTER else "an iterable that is not a queryset"
+        raise UsageError(
+            f"position {position!r} was not saved by chunks() over {source}: "
+            "requeue the job from the beginning, or declare upcast_position()"
+        )
+    return position[kind]
+
+
+def _sort(rows: Iterable[Any], *, is_unchecked: bool) -> list[Any]:
+    """Return the items of a set in an order that each process finds."""
+    if is_unchecked:
+        raise UsageError(
+            "chunks() cannot continue a set whose order was not saved: "
+            "requeue the job from the beginning"
+        )
+    try:
+        return sorted(rows, key=lambda row: row.pk if isinstance(row, Model) else row)
+    except TypeError as error:
+        raise UsageError(f"chunks() cannot sort this set ({error}): pass a list") from error
+
+
+def _read_counted(rows: Iterable[Any], size: int, *, done: int, saved_digest: int | None) -> _Pages:
+    left = iter(rows)
+    count = digest = 0
+    for row in islice(left, done):
+        count, digest = count + 1, _extend_digest(digest, row)
+    if count < done:
+        raise UsageError(
+            f"{done:,} rows were processed, but there are only {count:,}: "
+            "chunks() needs the same rows in the same order in each attempt"
+        )
+    if saved_digest not in {None, digest}:
+        raise UsageError(_OTHER_ROWS)
+    while chunk := list(islice(left, size)):
+        for row in chunk:
+            count, digest = count + 1, _extend_digest(digest, row)
+        yield chunk, {_ROWS: count, DIGEST: digest}
+
+
+def _order_by_key(rows: QuerySet[Any]) -> QuerySet[Any]:
+    """Return the queryset in the order of its primary key, if a filter on that can continue it."""
+    query = rows.query
+    has_window = any(each.contains_over_clause for each in query.annotations.values())
+    for is_refused, problem in (
+        (query.is_sliced, "a sliced queryset: use filter() instead"),
+        (query.combinator, f"a {query.combinator}(): use filter(pk__in=...) instead"),
+        (query.distinct_fields, "distinct() on fields: use filter(pk__in=...) instead"),
+        (query.select_for_update, "select_for_update(): lock the rows inside `with chunk`"),
+        (has_window, "a window function, because each chunk would compute it anew: pass a list"),
+    ):
+        if is_refused:
+            raise UsageError(f"chunks() cannot continue {problem}")
+    if not issubclass(rows._iterable_class, ModelIterable):  # noqa: SLF001 - no public API
+        raise UsageError("chunks() needs model instances: leave out values() and values_list()")
+    return (rows if query.standard_ordering else rows.reverse()).order_by("pk")
+
+
+def _read_by_key(ordered: QuerySet[Any], size: int, *, after: Any, digest: int) -> _Pages:
+    while found := list((ordered if after is None else ordered.filter(pk__gt=after))[: size + 1]):
+        chunk = found[:size]
+        after = chunk[-1].pk
+        if len(found) > size and found[size].pk == after:
+            # A join gives several rows for one key, and the next chunk begins after all of them.
+            chunk = [*(row for row in chunk if row.pk != after), *ordered.filter(pk=after)]
+        yield chunk, {_AFTER: after, DIGEST: digest}
+
+
+def _digest_queryset(rows: QuerySet[Any]) -> int:
+    """Return a digest of the model, and of its filters with ``=`` and ``isnull``.
+
+    Other filters, such as "older than now", may differ in each attempt.
+    """
+    filters = sorted(_fixed_filters(rows.query.where, is_negated=False))
+    return _extend_digest(0, " ".join((rows.model._meta.label, *filters)))  # noqa: SLF001 - Django's API
+
+
+def _fixed_filters(node: object, *, is_negated: bool) -> Iterator[str]:
+    if isinstance(node, WhereNode):
+        for child in node.children:
+            yield from _fixed_filters(child, is_negated=is_negated != node.negated)
+    elif isinstance(node, Exact | IsNull) and (value := _identity(node.rhs)):
+        column = node.lhs.target.column if isinstance(node.lhs, Col) else ""
+        yield f"{'not ' if is_negated else ''}{column} {node.lookup_name} {value}"
+
+
+def _extend_digest(digest: int, row: object) -> int:
+    return crc32(f"{_identity(row)}\0".encode(errors="replace"), digest)
+
+
+def _identity(row: object) -> str:
+    """Return the text that identifies a row. It is empty for compound rows, which may change."""
+    if isinstance(row, Model):
+        return "" if row._state.adding else str(row.pk)  # noqa: SLF001 - Django's API
+    return str(row) if isinstance(row, _PLAIN) else ""

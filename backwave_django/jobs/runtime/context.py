@@ -1,0 +1,372 @@
+"""The context of an attempt: what a job function can read and do while it runs."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Sized
+from contextvars import ContextVar
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast, overload
+
+from asgiref.sync import sync_to_async
+
+from backwave_django.compat.deprecation import old_keyword, warn
+from backwave_django.core.durations import as_timeout
+from backwave_django.core.signals import Cancelled
+from backwave_django.core.texts import object_in
+from backwave_django.jobs.payload.codec import decode, encode_output
+from backwave_django.jobs.runtime.ancestors import NoAncestors, StoredAncestors
+from backwave_django.jobs.runtime.chunks import ChunkLoops
+from backwave_django.jobs.tags import encode_tags, validate_tags
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+    from contextlib import AbstractContextManager
+    from datetime import datetime
+    from uuid import UUID
+
+    import svcs
+
+    from backwave_django.core.durations import Duration
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.states import JobState
+    from backwave_django.jobs.framework import Task, TaskResult
+    from backwave_django.jobs.handles import JobHandle
+    from backwave_django.jobs.runtime.ancestors import Ancestor, OfType
+    from backwave_django.jobs.runtime.cancellation import Signals
+    from backwave_django.jobs.runtime.checkpoints import Checkpoints
+    from backwave_django.jobs.tags import TagValue
+
+T = TypeVar("T")
+P = ParamSpec("P")
+Row = TypeVar("Row")
+
+
+class JobContext:
+    """The context of one attempt: information about the job, and actions for its function."""
+
+    def __init__(
+        self,
+        job: LeasedJob,
+        *,
+        max_attempts: int,
+        signals: Signals,
+        services: Callable[[], svcs.Container],
+        progress: Callable[[int, int | None, str], None],
+        stored: bool = True,
+        pump_id: UUID | None = None,
+        lease_left: Callable[[], timedelta] | None = None,
+        checkpoints: Callable[[], Checkpoints],
+    ) -> None:
+        self._job = job
+        self._ancestors = StoredAncestors(job) if stored else NoAncestors(job)
+        self._signals = signals
+        self._open_services = services
+        self._container: svcs.Container | None = None
+        self._progress = progress
+        self._lease_left = lease_left
+        self._open_checkpoints = checkpoints
+        self._known_checkpoints: Checkpoints | None = None
+        self._loops: ChunkLoops | None = None
+        self._added_tags: dict[str, TagValue] = {}
+        self._output: object = None
+        #: ``output`` as it is stored.
+        self.stored_output: str | None = None
+        self.max_attempts: Final = max_attempts
+        #: The pump that runs the attempt; ``None`` in a function that is called as plain Python.
+        self.pump_id: Final = pump_id
+        #: The attempt as Django's tasks see it; ``None`` unless the job is a task.
+        self.task_result: TaskResult[..., Any] | None = None
+
+    def __repr__(self) -> str:
+        return f"<JobContext of {self.wire_name} {self.job_id}, attempt {self.attempt}>"
+
+    @property
+    def job_id(self) -> UUID:
+        """The ID of the job."""
+        return self._job.job_id
+
+    @property
+    def wire_name(self) -> str:
+        """The wire name under which the job was stored."""
+        return self._job.wire_name
+
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt; 1 is the first."""
+        return self._job.attempt
+
+    @property
+    def queue(self) -> str:
+        """The queue that the job was claimed from."""
+        return self._job.queue
+
+    @property
+    def due_at(self) -> datetime:
+        """When this attempt became due."""
+        return self._job.due_at
+
+    @property
+    def deadline(self) -> datetime | None:
+        """When the job must have started, or ``None``."""
+        return self._job.deadline
+
+    @property
+    def scheduled_for(self) -> datetime | None:
+        """The scheduled time of this run, or ``None`` if no schedule enqueued the job."""
+        return self._job.scheduled_for
+
+    @property
+    def lease_token(self) -> int:
+        """A number that grows each time a pump starts this job.
+
+        Pass it to other systems, so that they can refuse a call with a lower token than the last
+        one. Such a call comes from an attempt that another pump has replaced.
+        """
+        return self._job.run
+
+    @property
+    def lease_left(self) -> timedelta:
+        """How long no other pump will run this job, as far as this process knows.
+
+        The value shrinks only while the database cannot be reached. At zero, another pump may have
+        taken over the job. If you call the function directly, the value is ``timedelta.max``.
+        """
+        return timedelta.max if self._lease_left is None else self._lease_left()
+
+    @property
+    def tags(self) -> Mapping[str, TagValue]:
+        """The tags of the job, including those that this attempt has added."""
+        return {**object_in(json.loads(self._job.tags)), **self._added_tags}
+
+    @property
+    def services(self) -> svcs.Container:
+        """The services of this attempt: ``ctx.services.get(T)``. They are closed when it ends."""
+        if self._container is None:
+            self._container = self._open_services()
+        return self._container
+
+    async def close_services(self) -> None:
+        """Close the services of async factories, in the event loop that opened them."""
+        if self._container is not None:
+            await self._container.aclose()
+
+    @property
+    def leased(self) -> LeasedJob:
+        """The leased job, as one value to pass on."""
+        return self._job
+
+    @property
+    def signals(self) -> Signals:
+        """The pump's stop signals for this attempt, as one value to pass on."""
+        return self._signals
+
+    @property
+    def stopping(self) -> bool:
+        """Whether the pump is shutting down. The job function may still continue for a while."""
+        return self._signals.stopping
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether this attempt must stop now, for example because of a cancellation."""
+        return self._signals.cancel_reason is not None
+
+    def raise_if_cancelled(self) -> None:
+        """Raise ``Cancelled`` if this attempt must stop."""
+        reason = self._signals.cancel_reason
+        if reason is not None:
+            raise Cancelled(f"stop requested: {reason}")
+
+    @old_keyword("timeout", new="duration")
+    def wait(self, duration: Duration) -> None:
+        """Wait like ``time.sleep``, but raise ``Cancelled`` as soon as the attempt must stop.
+
+        ``duration`` is a ``timedelta`` or a number of seconds. If the pump shuts down and the wait
+        would take too long, this also raises ``Cancelled``. The job then runs again later, without
+        using an attempt. In async functions, use ``await ctx.asleep(duration)``.
+        """
+        seconds = as_timeout(duration, option="duration").total_seconds()
+        if _runs_event_loop():
+            warn(
+                "ctx.wait() in an async job, where it blocks all other async jobs,",
+                "use `await ctx.asleep(duration)`",
+            )
+        reason = self._signals.wait(seconds)
+        if reason:
+            raise Cancelled(reason)
+
+    async def asleep(self, duration: Duration) -> None:
+        """``wait`` for async job functions: like ``asyncio.sleep``, with the rules of ``wait``."""
+        seconds = as_timeout(duration, option="duration").total_seconds()
+        reason = await self._signals.asleep(seconds)
+        if reason:
+            raise Cancelled(reason)
+
+    def progress(self, done: int, total: int | None = None, message: str = "") -> None:
+        """Report progress, which handles and the admin see within a second, and after the end."""
+        self._progress(done, total, message)
+
+    def track(
+        self, rows: Iterable[Row], *, total: int | None = None, message: str = ""
+    ) -> Iterator[Row]:
+        """Yield ``rows`` and report progress after each one.
+
+        Without ``total``, ``len(rows)`` is used if possible. Raises ``Cancelled`` to stop.
+        """
+        if total is None and isinstance(rows, Sized):
+            total = len(rows)
+        for done, row in enumerate(rows, start=1):
+            self.raise_if_cancelled()
+            yield row
+            self.progress(done, total, message)
+
+    @property
+    def position(self) -> Any:
+        """The position that was saved last, or ``None`` to start from the beginning."""
+        return self._checkpoints.position()
+
+    def checkpoint(self, position: object) -> AbstractContextManager[None]:
+        """Save ``position`` together with what the ``with`` block writes to the jobs' database.
+
+        Neither is saved if the block fails, or if another pump has taken over the job. To stop the
+        attempt, this raises ``Cancelled`` after the commit. A later attempt continues from there.
+        Raises ``InsideTransaction`` inside ``transaction.atomic()``.
+        """
+        return self._checkpoints.checkpoint(position, None)
+
+    def chunks(
+        self, rows: Iterable[Row], size: int = 500, *, name: str | None = None
+    ) -> Iterator[AbstractContextManager[list[Row]]]:
+        """Yield ``rows`` in chunks, each of which is a checkpoint.
+
+        Use it as ``for chunk in ctx.chunks(rows): with chunk as found:``. A later attempt continues
+        after the last chunk that was saved. A queryset is read in the order of its primary key. Any
+        other iterable must give the same rows in the same order in each attempt.
+
+        Each loop has its own position. Give loops a ``name`` if a later attempt may run other
+        loops, or the same ones in another order.
+        """
+        self._loops = self._loops or ChunkLoops(self._checkpoints)
+        return self._loops.begin(rows, size, name=name)
+
+    def remember(self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Return ``call(*args, **kwargs)``, and store the answer under ``name``.
+
+        Later attempts get the stored answer instead of making the call. If the process dies after
+        the call and before the answer is stored, the call is made again.
+        """
+        saved = self._checkpoints.known_answer(name)
+        if saved is not None:
+            return cast("T", decode(saved.value))
+        with self._checkpoints.calling(name):
+            answer = call(*args, **kwargs)
+        self._checkpoints.keep_answer(name, answer)
+        return answer
+
+    async def aposition(self) -> Any:
+        """``position`` for async job functions."""
+        return await sync_to_async(lambda: self.position)()
+
+    async def acheckpoint(self, position: object) -> None:
+        """Save ``position`` alone. To save rows with it, call a function with ``sync_to_async``."""
+
+        def save() -> None:
+            with self.checkpoint(position):
+                pass
+
+        await self._signals.shield(sync_to_async(save)())
+
+    async def aremember(
+        self, name: str, call: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """``remember`` for async job functions and async calls."""
+        saved = await sync_to_async(lambda: self._checkpoints.known_answer(name))()
+        if saved is not None:
+            return cast("T", decode(saved.value))
+
+        async def call_and_store() -> T:
+            with self._checkpoints.calling(name):
+                answer = await call(*args, **kwargs)
+            await sync_to_async(self._checkpoints.keep_answer)(name, answer)
+            return answer
+
+        return await self._signals.shield(call_and_store())
+
+    @property
+    def _checkpoints(self) -> Checkpoints:
+        if self._known_checkpoints is None:
+            self._known_checkpoints = self._open_checkpoints()
+        return self._known_checkpoints
+
+    def add_tags(self, tags: Mapping[str, TagValue] | None = None, /, **more: TagValue) -> None:
+        """Add tags to the job, or replace those with the same name, even if the attempt fails.
+
+        Raises ``InvalidOption`` or ``PayloadTooLarge``, and then adds nothing.
+        """
+        added = {**self._added_tags, **validate_tags({**(tags or {}), **more})}
+        encode_tags({**self.tags, **added})
+        self._added_tags = added
+
+    def collected_tags(self) -> dict[str, TagValue] | None:
+        """Return what ``add_tags`` added, or ``None`` when that is nothing."""
+        return dict(self._added_tags) or None
+
+    @property
+    def output(self) -> Any:
+        """The output that the job function has set so far, or ``None``.
+
+        The output is kept even if the attempt fails. If the function returns a value, that replaces
+        it. Setting raises ``UnserializableValue`` or ``PayloadTooLarge``, and then changes nothing.
+        """
+        return self._output
+
+    @output.setter
+    def output(self, value: object) -> None:
+        self.stored_output = encode_output(value)
+        self._output = value
+
+    @property
+    def parents(self) -> tuple[JobHandle, ...]:
+        """The jobs that this one waited for, in the order of ``after=``."""
+        return self._ancestors.parents()
+
+    @overload
+    def output_of(self, job: JobHandle[T] | OfType[T] | Task[..., T]) -> T | None: ...
+    @overload
+    def output_of(self, job: UUID | str) -> Any: ...
+    def output_of(self, job: Ancestor) -> Any:
+        """Return the output of an ancestor: a job that this one waited for.
+
+        This includes the jobs that its parents waited for. Pass a handle, a job ID or the name of a
+        step. You can also pass a job type, task or wire name if only one ancestor has it. Raises
+        ``NotAnAncestor`` for other jobs, because they may not have ended.
+        """
+        return self._ancestors.find(job).output
+
+    def state_of(self, job: Ancestor) -> JobState:
+        """Return the state of an ancestor. ``job`` is the same as for ``output_of``."""
+        return self._ancestors.find(job).state
+
+    async def aoutput_of(self, job: Ancestor) -> Any:
+        """``output_of`` for async job functions."""
+        return (await sync_to_async(self._ancestors.find)(job)).output
+
+
+current_context: Final[ContextVar[JobContext | None]] = ContextVar(
+    "backwave_current_context", default=None
+)
+
+
+def current() -> JobContext | None:
+    """Return the context of the running job function, or ``None`` outside job functions."""
+    return current_context.get()
+
+
+def _runs_event_loop() -> bool:
+    """Return whether the calling thread runs an event loop, which a blocking call would stop."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True

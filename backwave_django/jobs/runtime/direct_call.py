@@ -1,0 +1,81 @@
+"""The context of a job function that is called directly, like any function."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.jobs.ids import instant_of, new_id
+from backwave_django.jobs.runtime import services
+from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.checkpoints import Checkpoints, NoCheckpointStore
+from backwave_django.jobs.runtime.context import JobContext, current
+from backwave_django.jobs.tags import NO_TAGS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    import svcs
+
+
+@contextmanager
+def local_attempt(wire_name: str, *, queue: str) -> Iterator[JobContext]:
+    """Yield the context of an attempt without a pump, and close its services at the end.
+
+    Inside another job, it shares that job's signals, so a stop request reaches both.
+    """
+    opened: list[svcs.Container] = []
+
+    def open_services() -> svcs.Container:
+        opened.append(services.new_container())
+        return opened[0]
+
+    outer = current()
+    signals = Signals() if outer is None else outer.signals
+    try:
+        yield JobContext(
+            _make_unstored_job(wire_name, queue=queue),
+            max_attempts=1,
+            signals=signals,
+            services=open_services,
+            progress=_ignore_progress,
+            stored=False,
+            checkpoints=lambda: Checkpoints(NoCheckpointStore(), signals),
+        )
+    finally:
+        for container in opened:
+            container.close()
+
+
+def _ignore_progress(_done: int, _total: int | None, _message: str) -> None:
+    """Ignore the progress of a direct call."""
+
+
+def _make_unstored_job(wire_name: str, *, queue: str) -> LeasedJob:
+    job_id = new_id()
+    now = instant_of(job_id)
+    return LeasedJob(
+        lease_id=new_id(),
+        job_id=job_id,
+        wire_name=wire_name,
+        queue=queue,
+        run=1,
+        spent=0,
+        payload="{}",
+        payload_version=1,
+        tags=NO_TAGS,
+        due_at=now,
+        deadline=None,
+        limit_key=None,
+        unroutable_since=None,
+        schedule=None,
+        scheduled_for=None,
+        workflow=None,
+        trace=None,
+        retry="",
+        created_at=now,
+        own_timeout_seconds=None,
+        expires_at=now,
+        priority=0,
+    )

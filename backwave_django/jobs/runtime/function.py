@@ -1,0 +1,187 @@
+"""The code of a job type: a function, an async function, or a class with ``run``."""
+
+from __future__ import annotations
+
+import inspect
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
+
+from asgiref.sync import async_to_sync
+
+from backwave_django.core.errors import InvalidDeclaration
+from backwave_django.jobs.runtime import services
+from backwave_django.jobs.runtime.context import current_context
+from backwave_django.jobs.runtime.injection import constructor_injections, parameters_of
+from backwave_django.jobs.runtime.parameters import Parameters
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from backwave_django.jobs.runtime.context import JobContext
+
+T = TypeVar("T")
+
+#: Makes the first argument of a function out of the attempt and the other arguments.
+First: TypeAlias = "Callable[[JobContext, tuple[Any, ...], Mapping[str, Any]], object]"
+
+
+class Guard(Protocol):
+    """Wraps the author's code, and nothing else, while it runs."""
+
+    def run(self, call: Callable[[], T]) -> T:
+        """Return what ``call`` returns, on this thread."""
+        ...
+
+    async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Await ``call()`` in this task, and return its result."""
+        ...
+
+
+class JobFunction:
+    """A job function and how to call it. Raises ``InvalidDeclaration`` for invalid code.
+
+    With ``first``, callers do not pass the first argument of the function.
+    """
+
+    def __init__(self, code: Any, *, first: First | None = None) -> None:
+        called = _find_callable(code)
+        self._first = first
+        self.code: Final = code
+        self.called: Final = called
+        self.cls: Final[type[Any] | None] = code if inspect.isclass(code) else None
+        self.label: Final = f"{code.__module__}.{code.__qualname__}"
+        self.is_async: Final = inspect.iscoroutinefunction(called)
+        bound = self.cls is not None or first is not None
+        self.parameters: Final = Parameters(called, label=self.label, bound=bound)
+        self._constructor: Final = (
+            {} if self.cls is None else constructor_injections(self.cls, label=self.label)
+        )
+
+    def call(
+        self,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        ctx: JobContext,
+        guard: Guard | None = None,
+    ) -> Any:
+        """Call the job function, with ``current()`` returning ``ctx`` inside it."""
+        token = current_context.set(ctx)
+        try:
+            called = self._callable(ctx, args, kwargs)
+            filled = self.parameters.fill(kwargs, ctx)
+            if guard is None:
+                return called(*args, **filled)
+            return guard.run(lambda: called(*args, **filled))
+        finally:
+            current_context.reset(token)
+
+    async def acall(
+        self,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        ctx: JobContext,
+        guard: Guard | None = None,
+    ) -> Any:
+        """``call`` for async functions. It closes the services in the loop that opened them."""
+        token = current_context.set(ctx)
+        try:
+            called = await self._acallable(ctx, args, kwargs)
+            filled = await self.parameters.afill(kwargs, ctx)
+            if guard is None:
+                return await called(*args, **filled)
+            return await guard.arun(lambda: called(*args, **filled))
+        finally:
+            await ctx.close_services()
+            current_context.reset(token)
+
+    def run(
+        self,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        ctx: JobContext,
+        guard: Guard | None = None,
+    ) -> Any:
+        """Run the job function to its end on this thread, async or not."""
+        if self.is_async:
+            return async_to_sync(self.acall)(args, kwargs, ctx, guard)
+        result = self.call(args, kwargs, ctx, guard)
+        if inspect.iscoroutine(result):
+            # An async function under a decorator that is not.
+            return async_to_sync(_await_guarded)(result, guard)
+        return result
+
+    def _callable(
+        self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> Callable[..., Any]:
+        if self.cls is None:
+            return self._function(ctx, args, kwargs)
+        if self.cls in services.registry():
+            with services.making_instances():
+                return self._run_of(ctx.services.get(self.cls))
+        filled = {name: injection.fill(ctx) for name, injection in self._constructor.items()}
+        return self._run_of(self.cls(**filled))
+
+    async def _acallable(
+        self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> Callable[..., Any]:
+        if self.cls is None:
+            return self._function(ctx, args, kwargs)
+        if self.cls in services.registry():
+            with services.making_instances():
+                return self._run_of(await ctx.services.aget(self.cls))
+        filled = {n: await injection.afill(ctx) for n, injection in self._constructor.items()}
+        return self._run_of(self.cls(**filled))
+
+    def _function(
+        self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> Callable[..., Any]:
+        function: Callable[..., Any] = self.code
+        if self._first is None:
+            return function
+        return partial(function, self._first(ctx, args, kwargs))
+
+    @staticmethod
+    def _run_of(instance: Any) -> Callable[..., Any]:
+        method: Callable[..., Any] = instance.run
+        return method
+
+
+async def _await_guarded(coroutine: Any, guard: Guard | None) -> Any:
+    try:
+        return await coroutine if guard is None else await guard.arun(lambda: coroutine)
+    finally:
+        coroutine.close()  # a guard may have kept it from starting
+
+
+def _find_callable(code: Any) -> Callable[..., Any]:
+    """Return the function to call: ``code`` itself, or the ``run`` method of a class."""
+    if inspect.isclass(code):
+        called = inspect.getattr_static(code, "run", None)
+        if not inspect.isfunction(called):
+            raise InvalidDeclaration(f"{code.__qualname__}: a job class needs a method run(self)")
+    elif inspect.isfunction(code):
+        called = code
+        _refuse_method(code)
+    else:
+        raise InvalidDeclaration(
+            f"{code!r} cannot be a job: decorate a function, or a class with a method run(self)"
+        )
+    if inspect.isgeneratorfunction(called) or inspect.isasyncgenfunction(called):
+        raise InvalidDeclaration(
+            f"{called.__qualname__} is a generator, and calling it runs nothing: "
+            "use a loop, and return a value"
+        )
+    return called
+
+
+def _refuse_method(function: Callable[..., Any]) -> None:
+    place = function.__qualname__.rpartition(".")[0]
+    if place and not place.endswith("<locals>") and _first_of(function) == "self":
+        raise InvalidDeclaration(
+            f"{function.__qualname__} is a method and would run without self: "
+            "decorate a function, or a class with a method run(self)"
+        )
+
+
+def _first_of(function: Callable[..., Any]) -> str:
+    return next((parameter.name for parameter in parameters_of(function)), "")

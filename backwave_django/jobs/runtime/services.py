@@ -1,0 +1,135 @@
+"""The service registry of this process, and the container of one attempt.
+
+svcs is imported when services are first used: its imports take 3 MB, and many projects have none.
+"""
+
+from __future__ import annotations
+
+import atexit
+import threading
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final
+
+from django.core.signals import setting_changed
+from django.utils.module_loading import import_string
+
+from backwave_django.conf import get_config
+from backwave_django.core.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    import svcs
+
+_making: Final = ContextVar("backwave_making_instances", default=False)
+
+
+class _RegistryCache:
+    """Builds the registry when it is first needed, once."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._registry: svcs.Registry | None = None
+        self._builder: int | None = None
+
+    def registry(self) -> svcs.Registry:
+        # Factories and values may be expensive to register twice: the others wait.
+        if self._registry is None:
+            if self._builder == threading.get_ident():
+                raise ConfigurationError(
+                    'The function in BACKWAVE["SERVICES"] uses services, or runs a job.',
+                    "Register a factory: it is called in an attempt, when all are registered.",
+                )
+            with self._lock:
+                if self._registry is None:
+                    self._builder = threading.get_ident()
+                    try:
+                        self._registry = _build()
+                    finally:
+                        self._builder = None
+        return self._registry
+
+    def close(self) -> None:
+        with self._lock:
+            registry, self._registry = self._registry, None
+        if registry is not None:
+            registry.close()
+
+
+def _build() -> svcs.Registry:
+    import svcs  # noqa: PLC0415 - see above
+
+    class Registry(svcs.Registry):
+        """Accepts a job type in place of the class that it was made of."""
+
+        def register_factory(self, svc_type: Any, factory: Any, **options: Any) -> None:
+            super().register_factory(_class_of(svc_type), _class_of(factory), **options)
+
+        def register_value(self, svc_type: Any, value: object, **options: Any) -> None:
+            super().register_value(_class_of(svc_type), value, **options)
+
+    registry = Registry()
+    path = get_config().services
+    if path is not None:
+        with making_instances():
+            _registrar(path)(registry)
+    return registry
+
+
+def _class_of(subject: Any) -> Any:
+    """Return the class of a job type that was made of one, and anything else as it is."""
+    return getattr(subject, "job_class", None) or subject
+
+
+@contextmanager
+def making_instances() -> Iterator[None]:
+    """Let calls of job types that are classes make instances, as the author wrote it."""
+    token = _making.set(True)
+    try:
+        yield
+    finally:
+        _making.reset(token)
+
+
+def makes_instances() -> bool:
+    """Return whether such a call makes an instance here. Elsewhere it runs the job."""
+    return _making.get()
+
+
+def _registrar(path: str) -> Any:
+    try:
+        return import_string(path)
+    except ImportError as error:
+        raise ConfigurationError(
+            f'BACKWAVE["SERVICES"] = {path!r} cannot be imported: {error}.',
+            "Set the dotted path of a function that takes an svcs registry.",
+        ) from error
+
+
+_store: Final = _RegistryCache()
+atexit.register(_store.close)
+
+
+def registry() -> svcs.Registry:
+    """Return the registry that ``BACKWAVE["SERVICES"]`` filled. It lives as long as the process.
+
+    Raises ``ConfigurationError`` when the function cannot be imported; what the function itself
+    raises passes through, and the next call tries again.
+    """
+    return _store.registry()
+
+
+def new_container() -> svcs.Container:
+    """Return an empty container over the registry. The caller must close it."""
+    import svcs  # noqa: PLC0415 - see above
+
+    return svcs.Container(registry())
+
+
+def _forget(*, setting: str, **_: object) -> None:
+    if setting == "BACKWAVE":
+        _store.close()
+
+
+setting_changed.connect(_forget)

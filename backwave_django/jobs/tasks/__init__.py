@@ -1,0 +1,1 @@
+"""Django's tasks as job types. Start with ``adapter``."""

@@ -1,0 +1,161 @@
+"""Adapts Django's tasks: declares job options on them, and finds their job types.
+
+This module needs no task framework. Only a project that has tasks loads one.
+"""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import replace
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, ParamSpec, TypedDict, TypeVar, Unpack
+
+from backwave_django.core.errors import InvalidDeclaration, InvalidOption
+from backwave_django.jobs.declare.decorators import build_declaration
+from backwave_django.jobs.declare.job_type import Declaration, JobType
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.validators import DECLARATION, is_task, task_names
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from backwave_django.core.durations import Duration
+    from backwave_django.core.jobs.retries import Retry
+    from backwave_django.jobs.declare.decorators import Exceptions
+    from backwave_django.jobs.declare.job_type import RetryDelay
+    from backwave_django.jobs.enqueue.about import AboutFunction
+    from backwave_django.jobs.enqueue.limits import Limit
+    from backwave_django.jobs.enqueue.shares import Share
+    from backwave_django.jobs.framework import Task
+    from backwave_django.jobs.tags import TagValue
+
+    Function = TypeVar("Function", bound=Callable[..., Any])
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class TaskOptions(TypedDict, total=False):
+    """The options of ``job_options``: those of ``@backwave.job`` that ``@task`` does not have."""
+
+    retry: Retry | None
+    retry_on: Exceptions | None
+    give_up_on: Exceptions
+    retry_delay: RetryDelay | None
+    timeout: Duration | None
+    timeout_mode: str
+    limit: Limit | None
+    share: Share | None
+    aliases: Sequence[str]
+    tags: Mapping[str, TagValue] | None
+    version: int | None
+    schedulable: bool
+    atomic: bool
+    at_most_once: bool
+    own_process: bool
+    memory_limit: int
+    about: AboutFunction | None
+
+
+def job_options(
+    wire_name: str | None = None, /, **options: Unpack[TaskOptions]
+) -> Callable[[Function], Function]:
+    """Declare the options that ``@task`` lacks. Put this below ``@task``, on the function.
+
+    Takes the wire name and the options of ``@backwave.job``. Raises what that does.
+    """
+    given: Mapping[str, Any] = options
+    for option, instead in (("queue", "queue_name"), ("priority", "priority")):
+        if option in given:
+            raise InvalidOption(option, given[option], f"set it with @task({instead}=...)")
+    declaration = build_declaration(wire_name, **options)
+
+    def declare(function: Function) -> Function:
+        if is_task(function):
+            raise InvalidDeclaration("@job_options goes below @task, on the function")
+        declare_on(function, declaration)
+        return function
+
+    return declare
+
+
+def job_of(task: Task[P, R]) -> JobType[P, R]:
+    """Return the job type of a task, with all that job types can do.
+
+    ``job_of(charge).options(unique="charge:42").enqueue(42)``. Raises ``InvalidOption`` for a task
+    that ``using()`` has changed: options of single jobs go to ``options()``.
+    """
+    if not is_task(task):
+        raise InvalidDeclaration(f"{task!r} is not a task: decorate a function with @task")
+    found = declared_job(task)
+    for option, value, default in (
+        ("queue", task.queue_name, found.queue),
+        ("priority", task.priority, found.priority),
+        ("due_at", task.run_after, None),
+    ):
+        if value != default:
+            hint = f"pass it to job_of(task).options({option}=...) instead of task.using(...)"
+            raise InvalidOption(option, value, hint)
+    return found
+
+
+def declared_job(task: Task[P, R]) -> JobType[P, R]:
+    """Return the job type of a task's function, whatever ``using()`` has changed."""
+    # Here, because it loads the task framework.
+    from backwave_django.jobs.tasks.job_type import TaskJob  # noqa: PLC0415
+
+    wire_name = task_names(task)[0]
+    known = registry.declared(wire_name)
+    if isinstance(known, TaskJob) and known.task.func is task.func:
+        return known
+    decorated = _find_original_task(task)
+    declaration = replace(
+        declared_on(task.func) or Declaration(),
+        wire_name=wire_name,
+        queue=decorated.queue_name,
+        priority=decorated.priority,
+    )
+    made: TaskJob[P, R] = TaskJob(decorated, declaration)
+    registry.add(made)
+    return made
+
+
+def _find_original_task(task: Task[P, R]) -> Task[P, R]:
+    """Return the task that the decorator made, if it exists yet, not a copy from ``using()``."""
+    found: Any = getattr(sys.modules.get(task.func.__module__), task.func.__name__, None)
+    same: Task[P, R] = found if getattr(found, "func", None) is task.func else task
+    return same
+
+
+def as_job(thing: Any) -> Any:
+    """Return the job type of a task, and anything else as it is."""
+    return job_of(thing) if is_task(thing) else thing
+
+
+def task_at(path: str) -> JobType[..., Any] | None:
+    """Return the job type of the task with this dotted path, or ``None`` if there is no task.
+
+    Imports the module. Its exceptions propagate, unless the module does not exist.
+    """
+    module_name, _, name = path.rpartition(".")
+    if not module_name:
+        return None
+    try:
+        module = import_module(module_name)
+    except ModuleNotFoundError as error:
+        if error.name is not None and f"{module_name}.".startswith(f"{error.name}."):
+            return None
+        raise
+    found: object = getattr(module, name, None)
+    return declared_job(found) if is_task(found) else None
+
+
+def declare_on(function: Callable[..., Any], declaration: Declaration) -> None:
+    """Store the declaration of ``job_options`` on the function of a task."""
+    setattr(function, DECLARATION, declaration)
+
+
+def declared_on(function: Callable[..., Any]) -> Declaration | None:
+    """Return the declaration of ``job_options`` on a task's function, or ``None``."""
+    found: Declaration | None = getattr(function, DECLARATION, None)
+    return found

@@ -1,0 +1,97 @@
+"""Django's tasks as job types."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+
+from backwave_django.jobs import ports
+from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.framework import TaskResultStatus, framework_of_task
+from backwave_django.jobs.payload.codec import call_as_given, encode_call
+from backwave_django.jobs.tasks.results import (
+    finish,
+    keep_return_value,
+    result_from_history,
+    result_of_attempt,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import datetime
+
+    from django.dispatch import Signal
+
+    from backwave_django.jobs.declare.job_type import Declaration
+    from backwave_django.jobs.framework import Task, TaskContext, TaskResult
+    from backwave_django.jobs.runtime.context import JobContext
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class TaskJob(JobType[P, R]):
+    """A job type that runs the function of ``task``.
+
+    If the task takes a context, that is filled in, and callers do not pass it.
+    """
+
+    def __init__(self, task: Task[P, R], declaration: Declaration) -> None:
+        first = self._context if task.takes_context else None
+        super().__init__(task.func, declaration, first=first)
+        self.task = task
+        self.listener = TaskSignals(task)
+
+    def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
+        """Return the arguments as they are stored, with how many were passed by position."""
+        call = self.parameters.bind(self.wire_name, args, kwargs)
+        return encode_call(
+            call.args, call.kwargs, names=self.parameters.ordered, positional=len(args)
+        )
+
+    def _context(
+        self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> TaskContext[..., Any]:
+        # No pump has begun a function that is called as plain Python.
+        result = ctx.task_result or result_of_attempt(self.task, ctx, args, kwargs, at=ctx.due_at)
+        context: TaskContext[..., Any] = framework_of_task(self.task).base.TaskContext(
+            task_result=result
+        )
+        return context
+
+
+class TaskSignals:
+    """Sends the signals of Django's tasks. A receiver that fails is logged, and changes nothing."""
+
+    def __init__(self, task: Task[..., Any]) -> None:
+        self._task = task
+        self._signals = framework_of_task(task).signals
+
+    def began(self, ctx: JobContext, *, at: datetime) -> None:
+        """Send ``task_started``, for each attempt."""
+        ctx.task_result = self._result(ctx, at=at)
+        self._send(self._signals.task_started, ctx.task_result)
+
+    def succeeded(self, ctx: JobContext, value: object, *, at: datetime) -> None:
+        """Send ``task_finished``."""
+        if ctx.task_result is not None:
+            keep_return_value(ctx.task_result, value)
+            finish(ctx.task_result, status=TaskResultStatus.SUCCESSFUL, at=at)
+            self._send(self._signals.task_finished, ctx.task_result)
+
+    def failed(self, ctx: JobContext, *, at: datetime) -> None:
+        """Send ``task_finished``, whose receivers find the exception in ``sys.exc_info()``."""
+        if ctx.task_result is not None:
+            finish(ctx.task_result, status=TaskResultStatus.FAILED, at=at)
+            self._send(self._signals.task_finished, ctx.task_result)
+
+    def _result(self, ctx: JobContext, *, at: datetime) -> TaskResult[..., Any]:
+        # The lease knows all about a first attempt. Only a task that looks at its context can see
+        # what came of earlier ones, so others need no connection to the database.
+        if self._task.takes_context and ctx.leased.run > 1:
+            history = ports.get_ports().jobs.history(ctx.job_id)
+            if history is not None:
+                return result_from_history(self._task, history, backend=self._task.backend)
+        return result_of_attempt(self._task, ctx, *call_as_given(ctx.leased.payload), at=at)
+
+    def _send(self, signal: Signal, result: TaskResult[..., Any]) -> None:
+        signal.send_robust(type(self._task.get_backend()), task_result=result)

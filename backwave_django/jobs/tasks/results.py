@@ -1,0 +1,249 @@
+"""Jobs as the results of Django's tasks."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import asdict, fields
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+
+from backwave_django.core.jobs.outcomes import SPENDING, OutcomeKind
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.jobs.framework import (
+    TaskError,
+    TaskResultStatus,
+    framework_of_task,
+    normalize_json,
+)
+from backwave_django.jobs.payload.codec import call_as_given, decode
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from datetime import datetime
+
+    from backwave_django.jobs.framework import Task, TaskResult
+    from backwave_django.jobs.handles import JobHandle
+    from backwave_django.jobs.ports import JobHistory, JobRecord, PastAttempt
+    from backwave_django.jobs.runtime.context import JobContext
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+#: Any other state maps to ``FAILED``, the only other status that tasks have.
+_STATUS: Final = {
+    JobState.SCHEDULED: TaskResultStatus.READY,
+    JobState.AWAITING: TaskResultStatus.READY,
+    JobState.LEASED: TaskResultStatus.RUNNING,
+    JobState.SUCCEEDED: TaskResultStatus.SUCCESSFUL,
+}
+#: Ends of attempts that count as attempts of the task.
+_COUNTED: Final = SPENDING | {OutcomeKind.SUCCEEDED, OutcomeKind.CANCELLED, OutcomeKind.LAPSED}
+#: Attempts that end without an exception, and without success.
+_SILENT: Final = {
+    # Earlier releases stored no failure with it.
+    OutcomeKind.LAPSED: ("JobLost", "the attempt ended with its process"),
+    OutcomeKind.CANCELLED: ("Cancelled", "the attempt was cancelled"),
+}
+#: Why a task failed if no attempt has a failure. The history may also be switched off.
+_REASONS: Final = {
+    Cause.FAILED: ("BackwaveError", "no attempts left"),
+    Cause.GAVE_UP: ("GiveUp", "its failure is not retried"),
+    Cause.TIMED_OUT: ("JobTimedOut", "it ran longer than its timeout"),
+    Cause.CRASHED: ("JobCrashed", "it killed its own process"),
+    Cause.LAPSED: ("JobLost", "its process was lost too often"),
+    Cause.INTERRUPTED: ("JobLost", "it was interrupted, and must not start twice"),
+    Cause.OUTPUT_REFUSED: ("UnserializableValue", "its output could not be stored"),
+    Cause.EXPIRED: ("JobExpired", "its deadline passed"),
+    Cause.UNDECODABLE: ("BackwaveError", "its payload cannot be decoded"),
+    Cause.UNROUTABLE: ("UnknownJobType", "no pump could run it"),
+    Cause.OPERATOR: ("Cancelled", "cancelled by an operator"),
+    Cause.PARENT: ("Cancelled", "a job that it waited for did not succeed"),
+    Cause.SUPERSEDED: ("Cancelled", "a job with the same unique key replaced it"),
+    Cause.JOB: ("Cancelled", "cancelled by the task itself"),
+}
+
+
+def result_of_enqueue(
+    task: Task[P, R],
+    handle: JobHandle,
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    *,
+    backend: str,
+) -> TaskResult[P, R]:
+    """Return the result of a task whose job was enqueued just now, through ``backend``."""
+    return _result(
+        task,
+        backend=backend,
+        id=str(handle.id),
+        status=TaskResultStatus.READY,
+        enqueued_at=handle.created_at,
+        args=list(args),
+        kwargs=dict(kwargs),
+    )
+
+
+def result_from_history(
+    task: Task[..., Any], history: JobHistory, *, backend: str
+) -> TaskResult[..., Any]:
+    """Return the result of ``task`` from the database, as read through ``backend``."""
+    record = history.record
+    status = _STATUS.get(record.state, TaskResultStatus.FAILED)
+    attempts = [attempt for attempt in history.attempts if attempt.kind in _COUNTED]
+    begun = [attempt.started_at for attempt in attempts]
+    begun += [] if history.leased_at is None else [history.leased_at]
+    args, kwargs = call_as_given(history.payload)
+    result = _result(
+        _as_enqueued(task, record, backend=backend),
+        backend=backend,
+        id=str(record.id),
+        status=status,
+        enqueued_at=record.created_at,
+        started_at=begun[0] if begun else None,
+        last_attempted_at=begun[-1] if begun else None,
+        finished_at=_finished_at(attempts, record),
+        args=_plain(args),
+        kwargs=_plain(kwargs),
+        errors=_errors(attempts, history, status),
+        worker_ids=_worker_ids(attempts, history),
+    )
+    if record.output is not None and status is TaskResultStatus.SUCCESSFUL:
+        keep_return_value(result, decode(record.output))
+    return result
+
+
+def result_of_attempt(
+    task: Task[..., Any],
+    ctx: JobContext,
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    *,
+    at: datetime,
+) -> TaskResult[..., Any]:
+    """Return the result of an attempt that begins now, as far as its lease knows.
+
+    Earlier attempts are counted, but not described: that would need the database.
+    """
+    job = ctx.leased
+    return _result(
+        copy_unvalidated(task, queue_name=job.queue, priority=-job.priority),
+        backend=task.backend,
+        id=str(job.job_id),
+        status=TaskResultStatus.RUNNING,
+        enqueued_at=job.created_at,
+        started_at=at,
+        last_attempted_at=at,
+        args=_plain(list(args)),
+        kwargs=_plain(dict(kwargs)),
+        worker_ids=[*([""] * job.spent), str(ctx.pump_id or "")],
+    )
+
+
+def finish(
+    result: TaskResult[..., Any], *, status: TaskResultStatus, at: datetime
+) -> TaskResult[..., Any]:
+    """Note the end of a running attempt in its result, and return that."""
+    # Results are frozen for their readers. Django's own backends write them this way.
+    object.__setattr__(result, "status", type(result.status)(status))
+    object.__setattr__(result, "finished_at", at)
+    return result
+
+
+def keep_return_value(result: TaskResult[..., Any], value: object) -> None:
+    """Keep what the function returned: as plain JSON if that can hold it, else as it is."""
+    with suppress(TypeError, ValueError):  # of a date, which jobs can keep and JSON cannot
+        value = normalize_json(value)
+    object.__setattr__(result, "_return_value", value)
+
+
+def _result(
+    task: Task[P, R], *, status: TaskResultStatus, errors: Sequence[TaskError] = (), **values: Any
+) -> TaskResult[P, R]:
+    """Return a result that is made of the classes of the task's own framework."""
+    base = framework_of_task(task).base
+    nothing = dict.fromkeys(("started_at", "last_attempted_at", "finished_at"))
+    result: TaskResult[P, R] = base.TaskResult(
+        task=task,
+        status=base.TaskResultStatus(status),
+        errors=[base.TaskError(**asdict(error)) for error in errors],
+        **{**nothing, "worker_ids": [], **values},
+    )
+    return result
+
+
+def _as_enqueued(task: Task[..., Any], record: JobRecord, *, backend: str) -> Task[..., Any]:
+    # A retry changes the due time, so only a job that never started still has the requested one.
+    delayed = record.run == 0 and record.due_at != record.created_at
+    return copy_unvalidated(
+        task,
+        backend=backend,
+        queue_name=record.queue,
+        priority=record.priority,
+        run_after=record.due_at if delayed else None,
+    )
+
+
+def copy_unvalidated(task: Task[P, R], **changes: object) -> Task[P, R]:
+    """Return a copy without validation, because its queue may no longer be served."""
+    copy: Task[P, R] = object.__new__(type(task))
+    for field in fields(task):
+        value = changes.get(field.name, getattr(task, field.name))
+        object.__setattr__(copy, field.name, value)
+    return copy
+
+
+def _finished_at(attempts: Sequence[PastAttempt], record: JobRecord) -> datetime | None:
+    if record.terminal_at is None or not attempts:
+        return record.terminal_at
+    # The job ends by the clock of the database, an attempt by that of its pump.
+    return max(record.terminal_at, attempts[-1].finished_at)
+
+
+def _worker_ids(attempts: Sequence[PastAttempt], history: JobHistory) -> list[str]:
+    """Return the pump of each attempt; empty where no history was kept."""
+    record = history.record
+    ids = [str(attempt.pump_id or "") for attempt in attempts]
+    ended = record.spent + (record.state is JobState.SUCCEEDED)
+    unknown = [""] * (ended - len(ids))
+    now = [str(history.pump_id or "")] if record.state is JobState.LEASED else []
+    return [*unknown, *ids, *now]
+
+
+def _errors(
+    attempts: Sequence[PastAttempt], history: JobHistory, status: TaskResultStatus
+) -> list[TaskError]:
+    errors = [error for attempt in attempts if (error := _error(attempt)) is not None]
+    if errors or status is not TaskResultStatus.FAILED:
+        return errors
+    # Callers read the last error of a task that has failed, so there must be one.
+    last = _error(history.attempts[-1]) if history.attempts else None
+    cause = history.record.cause
+    assert cause is not None, "terminal-stamped: a job that ended has a cause"
+    return [last or _reason(*_REASONS[cause])]
+
+
+def _error(attempt: PastAttempt) -> TaskError | None:
+    if attempt.failure is None:
+        silent = _SILENT.get(attempt.kind)
+        return None if silent is None else _reason(*silent)
+    name = attempt.failure.error_class
+    return TaskError(
+        exception_class_path=name if "." in name else f"builtins.{name}",
+        traceback=attempt.failure.traceback or f"{name}: {attempt.failure.message}",
+    )
+
+
+def _reason(name: str, text: str) -> TaskError:
+    path = f"backwave_django.{name}"
+    return TaskError(exception_class_path=path, traceback=f"{path}: {text}")
+
+
+def _plain(value: Any) -> Any:
+    """Return arguments as results can hold them. Values that JSON lacks become text."""
+    if isinstance(value, dict):
+        return {key: _plain(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_plain(item) for item in value]
+    try:
+        return normalize_json(value)
+    except (TypeError, ValueError):
+        return str(value)

@@ -1,0 +1,139 @@
+"""Validates names, keys, retry options and actors, and derives the names of jobs and tasks."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
+
+from django.apps import apps
+
+from backwave_django.core.actions import Actor
+from backwave_django.core.bounds import MAX_ACTOR_CHARS, MAX_QUEUE_CHARS, MAX_WIRE_NAME_CHARS
+from backwave_django.core.errors import InvalidDeclaration, InvalidOption
+from backwave_django.core.jobs.retries import MAX_ATTEMPTS, Retry
+from backwave_django.core.settings.validators import whole
+from backwave_django.core.texts import is_storable, trim
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from typing_extensions import TypeIs
+
+    from backwave_django.jobs.framework import Task
+
+_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]*", re.ASCII)
+#: The modules of an app that every process imports to find jobs.
+JOB_MODULES: Final = ("jobs", "tasks")
+_LETTERS: Final = "letters, digits, '_', '.', ':' and '-', with a letter, digit or '_' first"
+
+
+def check_wire_name(name: object) -> str:
+    """Return ``name`` if it can be a wire name; else raise ``InvalidOption``."""
+    return _validate_name("wire name", name, cap=MAX_WIRE_NAME_CHARS, example="orders.send_receipt")
+
+
+def check_queue(name: object) -> str:
+    """Return ``name`` if it can be a queue's; else raise ``InvalidOption``."""
+    return _validate_name("queue", name, cap=MAX_QUEUE_CHARS, example="default")
+
+
+def check_key(option: str, key: object, *, cap: int) -> str:
+    """Return ``key`` if it can be a unique key or limit key; else raise ``InvalidOption``."""
+    if not isinstance(key, str) or not 1 <= len(key) <= cap:
+        raise InvalidOption(option, key, f"must be a text of 1 to {cap} characters")
+    if not is_storable(key):
+        raise InvalidOption(option, key, "must not contain NUL or lone surrogates")
+    return str(key)
+
+
+def as_name(option: str, value: object, *, hint: str) -> str | None:
+    """Return a text, number or UUID as a text, and ``None`` as it is; else raise with ``hint``."""
+    if value is None:
+        return None
+    if isinstance(value, bool) or not isinstance(value, str | int | UUID):
+        raise InvalidOption(option, value, hint)
+    return str(value)
+
+
+def _validate_name(what: str, name: object, *, cap: int, example: str) -> str:
+    text = trim(name) if isinstance(name, str) else ""
+    if len(text) <= cap and _NAME.fullmatch(text):
+        return text
+    raise InvalidOption(what, name, f"must be at most {cap} {_LETTERS}, such as {example!r}")
+
+
+def is_found(module: str) -> bool:
+    """Return whether every process imports this module, because jobs are looked for there."""
+    app = apps.get_containing_app_config(module)
+    if app is None:
+        return False
+    return module.removeprefix(f"{app.name}.").partition(".")[0] in JOB_MODULES
+
+
+def derive_wire_name(body: Callable[..., Any]) -> str:
+    """Return "app_label.name" for a job function that was declared without a name.
+
+    The app is the installed one that holds the job function's module. Raises ``InvalidDeclaration``
+    when there is none, and ``AppRegistryNotReady`` while Django is still loading apps.
+    """
+    name = body.__name__
+    if "." in body.__qualname__ or not name.isidentifier():
+        raise InvalidDeclaration(
+            f"{body.__module__}.{body.__qualname__} is not at the top level of its module: "
+            f'give it a wire name, @backwave.job("app.{name.strip("<>")}")'
+        )
+    app = apps.get_containing_app_config(body.__module__)
+    if app is None:
+        raise InvalidDeclaration(
+            f"{body.__module__}.{name} is not in an installed app: "
+            f'give it a wire name, @backwave.job("app.{name}"), or add its app to INSTALLED_APPS'
+        )
+    return check_wire_name(f"{app.label}.{name}")
+
+
+#: Where ``job_options`` leaves its declaration: on the function, which every task backend keeps.
+DECLARATION: Final = "backwave_declaration"
+
+
+def is_task(thing: object) -> TypeIs[Task[..., Any]]:
+    """Return whether this is a Django task, built in or from the backport."""
+    return inspect.isfunction(getattr(thing, "func", None)) and hasattr(thing, "get_backend")
+
+
+def task_names(task: Task[..., Any]) -> tuple[str, ...]:
+    """Return the wire name of a task, which is its dotted path unless declared, and its aliases."""
+    declared = getattr(task.func, DECLARATION, None)
+    aliases = () if declared is None else declared.aliases
+    given = None if declared is None else declared.wire_name
+    return (check_wire_name(task.module_path) if given is None else given, *aliases)
+
+
+def check_retry(value: object) -> Retry:
+    """Return ``value`` if it is a retry policy; else raise ``InvalidOption``."""
+    if isinstance(value, Retry):
+        return value
+    raise InvalidOption("retry", value, "must be a backwave.Retry(max_attempts=...)")
+
+
+def check_attempts(value: object) -> int:
+    """Return ``value`` if it can be a number of attempts; else raise ``InvalidOption``."""
+    return whole(maximum=MAX_ATTEMPTS)(value, "max_attempts")
+
+
+def check_exceptions(option: str, value: object) -> tuple[type[BaseException], ...]:
+    """Return one exception class, or a sequence of them, as a tuple; else ``InvalidOption``."""
+    listed = value if isinstance(value, tuple | list) else (value,)
+    if all(isinstance(each, type) and issubclass(each, BaseException) for each in listed):
+        return tuple(listed)
+    raise InvalidOption(option, value, "must be a tuple of exception classes, such as (OSError,)")
+
+
+def actor_of(actor: object, reason: object) -> Actor:
+    """Return the actor of a call. Raises ``InvalidOption`` before the call reaches the store."""
+    if not (isinstance(actor, str) and 1 <= len(actor) <= MAX_ACTOR_CHARS and is_storable(actor)):
+        raise InvalidOption("actor", actor, f"must be a name of 1 to {MAX_ACTOR_CHARS} characters")
+    if not (isinstance(reason, str) and is_storable(reason)):
+        raise InvalidOption("reason", reason, "must be a text without NUL or lone surrogates")
+    return Actor(name=actor, source="code", reason=reason)

@@ -1,0 +1,332 @@
+"""``workflow``, ``chain`` and ``parallel``: graphs of jobs that are inserted atomically."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from functools import partial
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeAlias,
+    TypeVar,
+    overload,
+)
+
+from asgiref.sync import sync_to_async
+from django.core.exceptions import SynchronousOnlyOperation
+
+from backwave_django import telemetry
+from backwave_django.core.bounds import MAX_STEP_CHARS, MAX_WORKFLOW_CHARS
+from backwave_django.core.errors import InvalidOption, WorkflowClosed
+from backwave_django.core.jobs.job import EdgeMode
+from backwave_django.core.jobs.workflows import NewWorkflow
+from backwave_django.jobs import ports
+from backwave_django.jobs.enqueue.options import validate_after
+from backwave_django.jobs.enqueue.signatures import Signature
+from backwave_django.jobs.handles import JobHandle, WorkflowHandle
+from backwave_django.jobs.ids import new_id
+from backwave_django.jobs.tasks.adapter import as_job
+from backwave_django.jobs.validators import check_key
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Mapping, Sequence
+    from types import TracebackType
+    from uuid import UUID
+
+    from backwave_django.core.jobs.job import NewJob
+    from backwave_django.jobs.framework import Task
+
+    After: TypeAlias = "JobHandle | UUID | Sequence[JobHandle | UUID]"
+    Part: TypeAlias = "Signature | Graph"
+    Handles: TypeAlias = "tuple[JobHandle, ...]"
+
+P = ParamSpec("P")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+_STEP_HINT = "pass a job type, its options, or a call: flow.add(charge.s(42), after=ok)"
+_PART_HINT: Final = "pass calls, chains and groups: chain(fetch.s(1), parse.s())"
+
+
+class Callee(Protocol[P, R_co]):
+    """A job type, or one with options."""
+
+    def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R_co]:
+        """Return a call to enqueue later."""
+        ...
+
+
+class Workflow:
+    """A group of jobs that depend on each other. Add steps inside a ``with`` block.
+
+    All steps are enqueued together at the end of the block, inside the current transaction. If the
+    block raises an exception, nothing is enqueued. ``async with`` works too.
+    """
+
+    def __init__(self, name: str) -> None:
+        self.name = check_key("name", name, cap=MAX_WORKFLOW_CHARS)
+        self.id = new_id()
+        self._jobs: list[NewJob] = []
+        self._handles: list[JobHandle] = []
+        self._named: dict[str, JobHandle] = {}
+        self._open: bool | None = None
+
+    def __repr__(self) -> str:
+        return f"<workflow {self.name!r} {self.id}>"
+
+    def __enter__(self) -> Self:
+        if self._open is not None:
+            raise WorkflowClosed(f"{self!r} was entered before; make another one")
+        self._open = True
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._open = False
+        if kind is None and self._jobs:
+            self._insert()
+
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        await sync_to_async(self.__exit__)(kind, error, trace)
+
+    @property
+    def handle(self) -> WorkflowHandle:
+        """The handle that reads, cancels and retries the workflow after it was enqueued."""
+        return WorkflowHandle(self.id)
+
+    @property
+    def steps(self) -> Mapping[str, JobHandle]:
+        """The steps that have a name."""
+        return dict(self._named)
+
+    @overload
+    def add(
+        self,
+        step: Signature[R],
+        /,
+        *,
+        after: After = (),
+        after_mode: EdgeMode | str = EdgeMode.ON_SUCCESS,
+        name: str | None = None,
+    ) -> JobHandle[R]: ...
+    @overload
+    def add(
+        self, step: Callee[P, R] | Task[P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> JobHandle[R]: ...
+    @overload
+    def add(
+        self, step: Callee[..., R] | Task[..., R], /, *args: Any, after: After, **kwargs: Any
+    ) -> JobHandle[R]: ...
+    def add(self, step: Any, /, *args: Any, **kwargs: Any) -> JobHandle[Any]:
+        """Add one step and return its handle. Pass the handle to later steps as ``after``.
+
+        There are two forms. ``flow.add(charge, order_id, after=ok)`` takes a job type and its
+        arguments. ``flow.add(charge.s(order_id), after=ok, name="pay")`` takes a call, which type
+        checkers understand, and can give the step a name for ``ctx.output_of("pay")``. ``after``
+        can also name jobs outside the workflow.
+
+        Raises ``InvalidOption``, and what ``enqueue`` raises.
+        """
+        if not self._open:
+            raise WorkflowClosed(f"{self!r} takes steps inside its `with` block only")
+        if isinstance(step, Signature):
+            return self._add(step, *args, **kwargs)
+        step = as_job(step)
+        if not callable(getattr(step, "s", None)):
+            raise InvalidOption("step", step, _STEP_HINT)
+        given = "after" in kwargs
+        after = kwargs.pop("after", ())
+        call = step.s(*args, **kwargs)
+        if given and call.caller.takes("after"):
+            raise InvalidOption(
+                "after", after, f"{call} has a parameter with this name; {_STEP_HINT}"
+            )
+        return self._add(call, after=after)
+
+    def _add(
+        self,
+        call: Signature[R],
+        *,
+        after: object = (),
+        after_mode: EdgeMode | str = EdgeMode.ON_SUCCESS,
+        name: str | None = None,
+    ) -> JobHandle[R]:
+        mode = _mode(after_mode)
+        if name is not None and check_key("name", name, cap=MAX_STEP_CHARS) in self._named:
+            raise InvalidOption("name", name, "another step of this workflow has this name")
+        parents = tuple((parent, mode) for parent in validate_after(after))
+        job = call.new_job()
+        job = replace(job, workflow=self.id, parents=(*parents, *job.parents))
+        handle: JobHandle[R] = JobHandle(job.id)
+        self._jobs.append(job)
+        self._handles.append(handle)
+        if name is not None:
+            self._named[name] = handle
+        return handle
+
+    def _insert(self) -> None:
+        intake = ports.get_ports().intake
+        steps = {name: handle.id for name, handle in self._named.items()}
+        new = NewWorkflow(id=self.id, name=self.name, steps=steps)
+        try:
+            answers = telemetry.send(self._jobs, partial(intake.start_workflow, new))
+        except SynchronousOnlyOperation:
+            raise SynchronousOnlyOperation(
+                f"inserting {self!r} from async code would block the event loop; use "
+                "`async with backwave.workflow(...)`, or await the aenqueue of a chain"
+            ) from None
+        for handle, answer in zip(self._handles, answers, strict=True):
+            handle.set_enqueued(answer)
+
+
+def workflow(name: str) -> Workflow:
+    """Create a workflow: ``with backwave.workflow("checkout") as flow: ...``.
+
+    The name has 1 to 200 characters and does not have to be unique. Raises ``InvalidOption``.
+    """
+    return Workflow(name)
+
+
+def _mode(value: object) -> EdgeMode:
+    if isinstance(value, str) and value in set(EdgeMode):
+        return EdgeMode(value)
+    choices = ", ".join(repr(mode.value) for mode in EdgeMode)
+    raise InvalidOption("after_mode", value, f"must be one of {choices}")
+
+
+class Graph:
+    """Calls that run one after the other, or side by side. It may be part of another one.
+
+    It does not change, and may be enqueued any number of times.
+    """
+
+    def __init__(self, parts: tuple[Part, ...], *, side_by_side: bool) -> None:
+        self._parts = parts
+        self._side_by_side = side_by_side
+
+    def __repr__(self) -> str:
+        written: list[str] = []
+        left: list[Part | str] = [self]
+        while left:
+            part = left.pop()
+            if isinstance(part, Graph):
+                written.append("parallel(" if part._side_by_side else "chain(")  # noqa: SLF001 - the same class
+                separated = [each for inner in part._parts for each in (", ", inner)][1:]  # noqa: SLF001 - the same class
+                left.extend((")", *reversed(separated)))
+            else:
+                written.append(part if isinstance(part, str) else repr(part))
+        return "".join(written)
+
+    def then(self, *parts: Part) -> Graph:
+        """Return this, followed by ``parts`` one after the other, each after all before it."""
+        return Graph((self, *_validate_part(parts)), side_by_side=False)
+
+    def place(self, flow: Workflow, after: tuple[JobHandle, ...] = ()) -> tuple[JobHandle, ...]:
+        """Add the calls to ``flow``, and return the handles that the next step waits for."""
+        # Each ``then`` nests one level deeper, so recursion would end after a few hundred.
+        placing, ends = [self._placing(after)], None
+        while placing:
+            try:
+                part, parents = placing[-1].send(ends)  # type: ignore[arg-type]  # None starts it
+            except StopIteration as done:
+                placing.pop()
+                ends = after = done.value
+                continue
+            if isinstance(part, Graph):
+                placing.append(part._placing(parents))  # noqa: SLF001 - the same class
+                ends = None
+            else:
+                ends = (flow.add(part, after=parents),)
+        return after
+
+    def _placing(self, after: Handles) -> Generator[tuple[Part, Handles], Handles, Handles]:
+        """Yield each part with its parents, receive its last steps, and return those of all."""
+        if not self._side_by_side:
+            for part in self._parts:
+                after = yield part, after
+            return after
+        ends: list[JobHandle] = []
+        for part in self._parts:
+            ends.extend((yield part, after))
+        return tuple(dict.fromkeys(ends)) or after
+
+    def enqueue(self, *, name: str | None = None) -> WorkflowHandle:
+        """Insert all jobs or none, in the transaction that is open on the jobs' database.
+
+        ``name`` is for people. Without one, the workflow is named after its first call. A graph
+        without calls inserts nothing.
+        """
+        with Workflow(name or self._name()) as flow:
+            self.place(flow)
+        return flow.handle
+
+    async def aenqueue(self, *, name: str | None = None) -> WorkflowHandle:
+        """``enqueue`` for async code."""
+        return await sync_to_async(self.enqueue)(name=name)
+
+    def _name(self) -> str:
+        """Return the first call's wire name, and how many calls follow."""
+        first, *others = self.calls() or (None,)
+        if first is None:
+            return "nothing"
+        more = f" + {len(others)}" if others else ""
+        return first.wire_name[: MAX_WORKFLOW_CHARS - len(more)] + more
+
+    def calls(self) -> tuple[Signature, ...]:
+        """Return every call, in the order in which they are inserted."""
+        found: list[Signature] = []
+        left: list[Part] = [self]
+        while left:
+            part = left.pop()
+            if isinstance(part, Graph):
+                left.extend(reversed(part._parts))  # noqa: SLF001 - the same class
+            else:
+                found.append(part)
+        return tuple(found)
+
+
+def chain(*parts: Part | Iterable[Part]) -> Graph:
+    """Return calls that run one after the other. Each starts when the one before succeeded.
+
+    Example: ``chain(fetch.s(1), parse.s(), store.s()).enqueue()``. Outputs are not passed on as
+    arguments. Read them with ``ctx.output_of(fetch)``. Raises ``InvalidOption``.
+    """
+    return Graph(_validate_part(parts), side_by_side=False)
+
+
+def parallel(*parts: Part | Iterable[Part]) -> Graph:
+    """Return calls that can run at the same time. ``then`` adds calls that wait for all of them.
+
+    Example: ``parallel(resize.s(i) for i in ids).then(publish.s()).enqueue()``. Raises
+    ``InvalidOption``.
+    """
+    return Graph(_validate_part(parts), side_by_side=True)
+
+
+def _validate_part(parts: Iterable[Any]) -> tuple[Part, ...]:
+    found: list[Part] = []
+    for part in parts:
+        if isinstance(part, Signature | Graph):
+            found.append(part)
+        elif isinstance(part, Iterable) and not isinstance(part, str | bytes):
+            found.extend(_validate_part(part))
+        else:
+            raise InvalidOption("part", part, _PART_HINT)
+    return tuple(found)

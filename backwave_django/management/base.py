@@ -1,0 +1,153 @@
+"""The base class of the commands, and their shared options, argument types and output."""
+
+from __future__ import annotations
+
+import getpass
+from argparse import ArgumentTypeError
+from datetime import UTC, datetime
+from difflib import get_close_matches
+from typing import TYPE_CHECKING, Any
+
+from django.core.management.base import BaseCommand, CommandError
+
+from backwave_django import monitor
+from backwave_django.core.actions import Actor
+from backwave_django.core.bounds import MAX_ACTOR_CHARS
+from backwave_django.core.errors import InvalidOption, StoreError
+from backwave_django.core.texts import printable, same_word, trim
+from backwave_django.jobs.ids import read_id
+from backwave_django.management.terminal import TerminalCommand
+from backwave_django.store.database.faults import translate_errors
+
+if TYPE_CHECKING:
+    from argparse import ArgumentParser
+    from collections.abc import Sequence
+    from datetime import timedelta
+    from uuid import UUID
+
+
+class DatabaseCommand(TerminalCommand):
+    """A command that reports a database error or a refused value in one line."""
+
+    #: The exit code after a database error.
+    outage_code = 1
+
+    def execute(self, *args: Any, **options: Any) -> Any:
+        """Run the checks and the command."""
+        try:
+            return translate_errors(super().execute)(*args, **options)
+        except StoreError as error:
+            text = f"Cannot use the database: {printable(' '.join(str(error).split()))}"
+            raise CommandError(text, returncode=self.outage_code) from error
+        except InvalidOption as error:
+            raise CommandError(str(error)) from error
+        except UnicodeEncodeError as error:
+            raise CommandError(f"{error.object!a} is not valid {error.encoding}") from error
+
+
+def add_actor_arguments(parser: ArgumentParser) -> None:
+    """Add the options that name the actor and the reason."""
+    parser.add_argument(
+        "--reason",
+        default="",
+        help="The reason, for the operator log.",
+    )
+    parser.add_argument(
+        "--actor",
+        default="",
+        help="Your name, for the operator log. Default: the user that runs this process.",
+    )
+
+
+def actor_from(options: dict[str, Any]) -> Actor:
+    """Return the actor that the options name."""
+    name = trim(options["actor"]) or _user()
+    return Actor(name=name[:MAX_ACTOR_CHARS], source="command", reason=options["reason"].strip())
+
+
+def _user() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError, ImportError):
+        return "unknown"  # a container's user may have no name
+
+
+def job_id(text: str) -> UUID:
+    """Return ``text`` as the id of a job, for argparse."""
+    try:
+        return read_id(text, option="job")
+    except InvalidOption as error:
+        raise ArgumentTypeError(f"{text!r} is not a job ID: {error.hint}") from None
+
+
+def span(text: str) -> timedelta:
+    """Return a duration such as ``30m``, ``4h``, ``1d`` or a number of seconds, for argparse."""
+    try:
+        return monitor.parse_duration(text, option="span")
+    except InvalidOption as error:
+        raise ArgumentTypeError(f"{text!r} is not a duration: {error.hint}") from None
+
+
+def instant(text: str) -> datetime:
+    """Return a date and time, for argparse. It is naive unless it names its zone."""
+    hint = "use 2027-03-01T14:30, or add an offset: +02:00"
+    try:
+        if found := monitor.read_time(text, option="time"):
+            return found
+    except InvalidOption as error:
+        hint = error.hint
+    raise ArgumentTypeError(f"{text!r} is not a date and time: {hint}")
+
+
+def assume_utc(command: BaseCommand, option: str, at: datetime) -> datetime:
+    """Return a naive time as UTC, and warn if the project's time zone has another offset."""
+    if at.tzinfo is not None:
+        return at
+    at = at.replace(tzinfo=UTC)
+    if (there := monitor.local(at)).utcoffset():
+        command.stderr.write(
+            f"{option} was read as UTC, which is {there:%Y-%m-%d %H:%M} in {there.tzinfo}. "
+            f"For local time, add the zone: '{at:%Y-%m-%d %H:%M} {there.tzinfo}'."
+        )
+    return at
+
+
+def add_queue_check(parser: ArgumentParser) -> None:
+    """Add the option that skips the check of a queue's name."""
+    parser.add_argument(
+        "--new-queue",
+        action="store_true",
+        help="The queue is not in use yet. Accept its name even if it looks like a typing error.",
+    )
+
+
+def queue_from(command: BaseCommand, options: dict[str, Any], *, undo: bool = False) -> str:
+    """Return the queue that the options name. Refuses a likely typing error.
+
+    To ``undo`` a pause, limit or window, a name counts as it was stored, however wrong it is.
+    """
+    text = options["queue"]
+    name = trim(text)
+    view = monitor.queue_view(text, clock=monitor.database_clock()) if undo else None
+    if view is not None and (view.paused or "operator" in view.sources.values()):
+        return str(text)
+    if options.get("new_queue") or not name or name.endswith("*"):
+        return name
+    in_use = monitor.queues_in_use()
+    if found := same_word(name, in_use):
+        return found
+    problem = f"No group, job type or waiting job has the queue {name!r}."
+    for near in get_close_matches(name, in_use, n=1, cutoff=0.8):
+        otherwise = "" if undo else " If not, pass --new-queue."
+        raise CommandError(f"{problem} Did you mean {near!r}?{otherwise}")
+    command.stderr.write(problem)
+    return name
+
+
+def print_alerts(command: BaseCommand, alerts: Sequence[monitor.Alert]) -> None:
+    """Print each alert with its remedy."""
+    for alert in alerts:
+        style = command.style.ERROR if alert.severe else command.style.WARNING
+        command.stdout.write(style(f"{'!!' if alert.severe else '! '} {alert.text}"))
+        if alert.remedy:
+            command.stdout.write(f"   {alert.remedy}")

@@ -1,0 +1,144 @@
+"""The selection of jobs for commands: by id, or by conditions."""
+
+from __future__ import annotations
+
+from argparse import Action, ArgumentError
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from django.core.management.base import CommandError
+
+from backwave_django import monitor, operations
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.jobs.states import CANCELLABLE, TERMINAL, JobState
+from backwave_django.management.base import actor_from, add_actor_arguments, assume_utc, job_id
+from backwave_django.management.results import act_and_report, check_changed, format_job_count
+
+if TYPE_CHECKING:
+    from argparse import ArgumentParser, Namespace
+
+    from django.core.management.base import BaseCommand
+
+
+#: Jobs that a dry run names.
+MAX_NAMED: Final = 20
+_OPTIONS: Final = {name: f"--{name.replace('_', '-')}" for name in monitor.CONDITIONS}
+_HELP: Final = {
+    "state": "The state of the jobs: dead-lettered, scheduled, cancelled, ...",
+    "timing": "Scheduled jobs that are due, delayed or retrying.",
+    "type": "The job type, or the beginning of several: mail.*",
+    "queue": "The queue of the jobs.",
+    "error": "The exception that the last attempt raised: SMTPServerDisconnected",
+    "fingerprint": "How the last attempt failed, as backwave_failures prints it.",
+    "about": "What the jobs are about: shop.order:42",
+    "tag": "A tag and its value: tenant=acme",
+    "schedule": "The schedule that enqueued the jobs.",
+    "workflow": "The id of the workflow of the jobs.",
+    "pump": "The host on which an attempt ran, or one process of it: web-1 or web-1:310",
+    "limit_key": "The limit key of the jobs.",
+    "since": "When the jobs ended, or were enqueued if they have not: 30m, 2h, 1d ago, or a "
+    "date and time, 2027-03-01T14:30, in UTC unless you add an offset or a zone.",
+    "until": "The latest time at which the jobs ended or were enqueued. Same format as --since.",
+}
+
+
+class _Once(Action):
+    """Refuses a repeated condition, because argparse would drop all but the last."""
+
+    def __call__(
+        self, _parser: ArgumentParser, namespace: Namespace, values: Any, _option: Any = None
+    ) -> None:
+        if getattr(namespace, self.dest) not in {None, values}:
+            raise ArgumentError(self, "was given twice: pass each condition once")
+        setattr(namespace, self.dest, values)
+
+
+def add_job_arguments(parser: ArgumentParser) -> None:
+    """Add the options that select jobs, and those for the actor and the reason."""
+    parser.add_argument("job", nargs="*", type=job_id, metavar="JOB_ID", help="The ID of a job.")
+    group = parser.add_argument_group("conditions", "Act on all jobs that meet all of these.")
+    for name, option in _OPTIONS.items():
+        group.add_argument(option, action=_Once, help=_HELP[name])
+    group.add_argument(
+        "--dry-run", action="store_true", help="Print which jobs match, and change nothing."
+    )
+    add_actor_arguments(parser)
+
+
+def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) -> None:
+    """Act on the chosen jobs and print the results. Fails if any job was left as it is.
+
+    ``how`` are the options of the operation.
+    """
+    texts = {name: options[name] for name in _OPTIONS if options[name] is not None}
+    if bool(texts) == bool(options["job"]) or (options["job"] and options["dry_run"]):
+        raise CommandError(f"choose jobs either by id or by {', '.join(_OPTIONS.values())}")
+    how["actor"] = actor_from(options)
+    if options["job"]:
+        ids, now = dict.fromkeys(options["job"]), monitor.database_clock()
+        check_changed(act_and_report(command, action, ids, now=now, **how))
+        return
+    wanted = _filter(command, texts)
+    selection = monitor.Selection(wanted, states=operations.target_states(action, wanted.state))
+    if options["dry_run"]:
+        _kinds, jobs = selection.survey(count=MAX_NAMED, samples=MAX_NAMED)
+        for job in jobs:
+            command.stdout.write(f"{job.pk} {job.wire_name} {job.state}")
+        command.stdout.write(f"Found {format_job_count(_count(selection))}. Nothing was changed.")
+        return
+    if action == "delete":
+        wanted = _cancel_before_delete(command, wanted, selection, options)
+        selection = monitor.Selection(wanted, states=operations.target_states(action, wanted.state))
+    counts = act_and_report(
+        command, action, selection.ids(), chosen=wanted.texts, now=wanted.now, **how
+    )
+    if action == "delete":
+        _print_unfinished(command, monitor.Selection(wanted, states=frozenset(JobState) - TERMINAL))
+    check_changed(counts)
+
+
+def _filter(command: BaseCommand, texts: dict[str, str]) -> monitor.JobConditions:
+    try:
+        wanted = monitor.JobConditions(texts, monitor.database_clock())
+    except InvalidOption as error:
+        raise CommandError(f"{_OPTIONS[error.option]}={error.value}: {error.hint}") from None
+    for name in ("since", "until"):
+        if at := monitor.read_time(texts.get(name, ""), option=name):
+            assume_utc(command, _OPTIONS[name], at)
+    return wanted
+
+
+def _count(selection: monitor.Selection) -> int:
+    return sum(1 for _id in selection.ids())
+
+
+def _cancel_before_delete(
+    command: BaseCommand,
+    wanted: monitor.JobConditions,
+    ended: monitor.Selection,
+    options: dict[str, Any],
+) -> monitor.JobConditions:
+    """Cancel the waiting jobs, if they are to be deleted too; return the filter as of then."""
+    states = CANCELLABLE if options["include_waiting"] else frozenset[JobState]()
+    waiting = monitor.Selection(wanted, states=states)
+    _check_number(_count(ended) + _count(waiting), options["number"])
+    if not states:
+        return wanted
+    # The log does not get the conditions: they may name a customer whose data is deleted.
+    actor = actor_from(options)
+    act_and_report(command, "cancel", waiting.ids(), chosen={}, actor=actor, now=wanted.now)
+    return replace(wanted, now=monitor.database_clock())
+
+
+def _check_number(count: int, number: int | None) -> None:
+    """Raise ``CommandError`` unless ``--number`` confirms how many jobs are about to change."""
+    if number != count:
+        raise CommandError(f"Found {format_job_count(count)}. To confirm, pass --number {count}")
+
+
+def _print_unfinished(command: BaseCommand, selection: monitor.Selection) -> None:
+    """Print how many jobs meet the conditions and stay, because they have not ended."""
+    number = _count(selection)
+    if number:
+        more = format_job_count(number, "unfinished job")
+        command.stdout.write(f"Left {more} alone. Cancel such jobs, then repeat the command.")

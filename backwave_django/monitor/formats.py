@@ -1,0 +1,136 @@
+"""Parsing and formatting of durations and instants."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Final
+
+from django.utils import timezone
+from django.utils.dateparse import parse_datetime
+from django.utils.formats import date_format
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy, ngettext
+
+from backwave_django.core.cron import read_zone, zone_of
+from backwave_django.core.durations import ABOVE_ZERO, as_duration
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.texts import trim
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from datetime import tzinfo
+
+    from django_stubs_ext import StrPromise
+
+MINUTE = 60
+HOUR = 60 * MINUTE
+DAY = 24 * HOUR
+#: A date and time, and then the name of a time zone.
+_ZONED: Final = re.compile(r"(.*\d) ([a-z][\w/+-]{2,})", re.IGNORECASE)
+#: From here on tenths of a second are noise.
+WHOLE_FROM = 10
+
+_UNITS: tuple[tuple[int, Callable[[int], str], int, StrPromise], ...] = (
+    (
+        DAY,
+        lambda count: ngettext("%(count)d day", "%(count)d days", count),
+        HOUR,
+        gettext_lazy("%(count)d h"),
+    ),
+    (HOUR, lambda _count: _("%(count)d h"), MINUTE, gettext_lazy("%(count)d min")),
+    (MINUTE, lambda _count: _("%(count)d min"), 1, gettext_lazy("%(count)d s")),
+)
+
+
+def parse_duration(text: str, *, option: str) -> timedelta:
+    """Return a duration above zero, such as 90 (seconds) or 4h. Raises ``InvalidOption``."""
+    return as_duration(text, option=option, minimum=ABOVE_ZERO)
+
+
+def read_time(text: str, *, option: str) -> datetime | None:
+    """Parse a date and time, or return ``None``. It is naive unless the text names a zone.
+
+    Raises ``InvalidOption`` for a time zone that does not exist.
+    """
+    plain = " ".join(trim(text).split())
+    zoned = _ZONED.fullmatch(plain)
+    try:
+        found = parse_datetime((zoned[1] if zoned else plain).upper())
+    except ValueError:
+        return None
+    if found is None or zoned is None or found.tzinfo is not None:
+        return found
+    # The admin shows the short name of its own zone, such as JST.
+    for fold in (0, 1):
+        shown = found.replace(tzinfo=timezone.get_current_timezone(), fold=fold)
+        if shown.tzname() == zoned[2].upper():
+            return shown.replace(tzinfo=timezone.get_fixed_timezone(shown.utcoffset() or 0))
+    try:
+        zone = zone_of(read_zone(zoned[2]))
+    except InvalidOption:
+        hint = f"{zoned[2]} is not a time zone: use Europe/Zurich, or an offset, +02:00"
+        raise InvalidOption(option, text, hint) from None
+    return _in_zone(found, zone, option=option)
+
+
+def read_instant(text: str, *, option: str, now: datetime, zone: tzinfo = UTC) -> datetime:
+    """Parse an instant: a date and a time in ``zone``, or how long ago.
+
+    Raises ``InvalidOption`` for anything else, and for an instant outside the calendar.
+    """
+    found = read_time(text, option=option)
+    if found is not None:
+        return _in_zone(found, found.tzinfo or zone, option=option)
+    try:
+        return now - parse_duration(re.sub(r"(?i)\sago$", "", trim(text)), option=option)
+    except (InvalidOption, OverflowError):
+        hint = "use how long ago, 30m, 4h or 1d, or a date and time, 2027-03-01T14:30"
+        raise InvalidOption(option, text, hint) from None
+
+
+def _in_zone(wall: datetime, zone: tzinfo, *, option: str) -> datetime:
+    first, second = (wall.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
+    if first.utcoffset() != second.utcoffset():
+        hint = f"clocks in {zone} skip or repeat this time: add an offset, {first.isoformat()}"
+        raise InvalidOption(option, wall.isoformat(), hint)
+    try:
+        first.astimezone(UTC)
+    except OverflowError:
+        raise InvalidOption(option, wall.isoformat(), "must be from year 1 to 9999") from None
+    return first
+
+
+def local(at: datetime) -> datetime:
+    """Return an instant in the user's time zone; in UTC if that zone has no such date."""
+    try:
+        return timezone.localtime(at)
+    except OverflowError:  # the year 9999 ends earlier in UTC than in the west
+        return at
+
+
+def format_instant(at: datetime, *, now: datetime) -> str:
+    """Return how far away an instant is, with the local time: ``in 3 min (07:33)``.
+
+    The date is given for another day only. Times are as the locale writes them.
+    """
+    today = local(at).date() == local(now).date()
+    absolute = date_format(local(at), "TIME_FORMAT" if today else "DATETIME_FORMAT")
+    words = {"time": absolute, "distance": format_duration(abs(at - now))}
+    if at > now:
+        return _("in %(distance)s (%(time)s)") % words
+    return _("%(distance)s ago (%(time)s)") % words
+
+
+def format_duration(length: timedelta) -> str:
+    """Return a duration in its two largest units."""
+    seconds = length.total_seconds()
+    if seconds < MINUTE:
+        whole = seconds >= WHOLE_FROM or seconds == int(seconds)
+        return _("%(seconds)s s") % {"seconds": f"{seconds:.{0 if whole else 1}f}"}
+    for size, large, part, small in _UNITS:
+        if seconds >= size:
+            count, rest = int(seconds // size), int(seconds % size // part)
+            text = large(count) % {"count": count}
+            return f"{text} {small % {'count': rest}}" if rest else text
+    raise AssertionError("a minute is the smallest unit of the table")

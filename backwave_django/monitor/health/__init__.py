@@ -1,0 +1,1 @@
+"""Alerts, metrics and checks of the whole system. Start with ``alerts``."""

@@ -1,0 +1,285 @@
+"""Problems that need an operator, each with what to do about it."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from datetime import timedelta
+from typing import TYPE_CHECKING, NamedTuple
+
+from django.utils.http import urlencode
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from backwave_django.conf import get_config
+from backwave_django.models import Lease
+from backwave_django.monitor import remedies
+from backwave_django.monitor.failures import failures
+from backwave_django.monitor.formats import format_duration, format_instant
+from backwave_django.monitor.jobs.explain import paused_text
+from backwave_django.monitor.limits import unreadable
+from backwave_django.monitor.pumps import (
+    GroupHealth,
+    PumpLiveness,
+    group_health,
+    missed_pumps,
+    pump_views,
+)
+from backwave_django.monitor.queues import queue_views
+from backwave_django.monitor.schedules import ScheduleStatus, schedule_views
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+    from datetime import datetime
+
+    from backwave_django.monitor.failures import FailureRow
+    from backwave_django.monitor.pumps import PumpView
+    from backwave_django.monitor.queues import QueueView
+    from backwave_django.monitor.schedules import ScheduleView
+
+#: Stop counting expired leases at this number.
+MAX_LEASES = 1_000
+#: A type is failing while its last failure is no older than this. Before, it "failed".
+JUST_NOW = timedelta(minutes=10)
+#: Failures that have an alert each. The first page and the page of failures have the others.
+MAX_FAILURES = 5
+#: Queues without a pump that have an alert each. More of them have one together.
+MAX_QUEUES = 3
+
+
+class Alert(NamedTuple):
+    """A problem and its remedy. ``severe`` is true if work is not being done.
+
+    ``about`` is the kind and the key of one thing, as in the operator log: a queue, a pump or a
+    schedule; of several queues without a key. For ``jobs``, the key has the conditions that select
+    them, as in a URL.
+    """
+
+    code: str
+    text: str
+    remedy: str
+    severe: bool = True
+    about: tuple[str, str] | None = None
+
+
+class AlertInputs(NamedTuple):
+    """The data from which alerts are derived, for callers that show it too."""
+
+    queues: Sequence[QueueView]
+    pumps: Sequence[PumpView]
+    schedules: Sequence[ScheduleView]
+    failing: Sequence[FailureRow]
+
+
+def read_alert_inputs(*, clock: datetime) -> AlertInputs:
+    """Read the queues, pumps and schedules, and the job types that fail."""
+    pumps = pump_views(clock=clock)
+    return AlertInputs(
+        queues=queue_views(clock=clock, pumps=pumps),
+        pumps=pumps,
+        schedules=schedule_views(clock=clock),
+        failing=failures(now=clock),
+    )
+
+
+def alerts(*, clock: datetime, seen: AlertInputs | None = None) -> tuple[Alert, ...]:
+    """Return the problems, severe ones first. ``clock`` is the database's time."""
+    seen = seen or read_alert_inputs(clock=clock)
+    found = [
+        *_lost_pump_alerts(seen.pumps, clock),
+        *_failure_alerts([row for row in seen.failing if not row.is_acknowledged], clock),
+        *_queue_alerts(seen.queues),
+        *_limit_alerts(),
+        *_pump_alerts(seen.pumps, clock),
+        *_lease_alerts(clock),
+        *_schedule_alerts(seen.schedules, clock),
+    ]
+    return tuple(sorted(found, key=lambda alert: not alert.severe))
+
+
+def _queue_alerts(queues: Iterable[QueueView]) -> Iterator[Alert]:
+    unserved: defaultdict[str | None, list[QueueView]] = defaultdict(list)
+    for view in queues:
+        if view.unserved:
+            unserved[remedies.group_for(view.name)].append(view)
+        elif view.paused and view.counts.due and view.switches is not None:
+            text = ngettext(
+                "%(paused)s %(due)s job is due.",
+                "%(paused)s %(due)s jobs are due.",
+                view.counts.due.number,
+            )
+            paused = paused_text(view.switches, clock=view.clock)
+            text %= {"paused": paused, "due": view.counts.due}
+            remedy = _("Resume the queue when it can work again: %(command)s")
+            remedy %= {"command": remedies.command("backwave_resume", view.name)}
+            yield Alert("paused", text, remedy, severe=False, about=("queue", view.name))
+    for group, views in unserved.items():
+        start = _("Start a pump: %(command)s") % {"command": remedies.start_command(group)}
+        yield from _unserved_alerts(views, start if group else remedies.no_group_remedy())
+
+
+def _unserved_alerts(views: Sequence[QueueView], remedy: str) -> Iterator[Alert]:
+    """Yield an alert for each queue that one pump would serve, or one for all if they are many."""
+    if len(views) > MAX_QUEUES:
+        text = _(
+            "Jobs are due in %(count)d queues, but no pump serves them. The first are %(queues)s."
+        )
+        named = ", ".join(view.name for view in views[:MAX_QUEUES])
+        words = {"count": len(views), "queues": named}
+        yield Alert("unserved", text % words, remedy, about=("queue", ""))
+        return
+    for view in views:
+        text = ngettext(
+            "%(due)s job is due in queue %(queue)s, but no pump serves it.",
+            "%(due)s jobs are due in queue %(queue)s, but no pump serves it.",
+            view.counts.due.number,
+        )
+        words = {"queue": view.name, "due": view.counts.due}
+        yield Alert("unserved", text % words, remedy, about=("queue", view.name))
+
+
+def _limit_alerts() -> Iterator[Alert]:
+    for text, command in unreadable():
+        words = {"command": f"python manage.py {command}"}
+        yield Alert("unreadable", text, _("Set a valid value: %(command)s") % words)
+
+
+def _failure_alerts(types: Sequence[FailureRow], clock: datetime) -> Iterator[Alert]:
+    for each in types[:MAX_FAILURES]:
+        dead = each.dead._replace(number=each.dead.number - each.quarantined.number)
+        words = {
+            "type": each.wire_name,
+            "error": each.error.rpartition(".")[2],
+            "dead": dead,
+            "quarantined": each.quarantined,
+            "retrying": each.retrying,
+            "first": format_instant(each.first_at, now=clock),
+            "last": format_duration(clock - each.last_at),
+        }
+        if each.quarantined:
+            text = ngettext(
+                "Pumps could not run %(type)s. %(quarantined)s job is quarantined.",
+                "Pumps could not run %(type)s. %(quarantined)s jobs are quarantined.",
+                each.quarantined.number,
+            )
+            about, command = _requeue(each, "quarantined")
+            then = _("Finally, requeue the jobs: %(command)s") % {"command": command}
+            remedy = f"{remedies.unknown_type_remedy(each.wire_name)} {then}"
+            yield Alert("quarantined", text % words, remedy, severe=False, about=about)
+        text = " ".join(_failure_sentences(each, dead=dead.number, clock=clock)) % words
+        if dead:
+            about, command = _requeue(each, "dead-lettered")
+            remedy = _("Fix the cause, then requeue the jobs: %(command)s") % {"command": command}
+            yield Alert("failing", text, remedy, severe=False, about=about)
+        elif each.retrying:
+            remedy = _("Fix the cause. The jobs are retried automatically.")
+            yield Alert(
+                "retrying", text, remedy, severe=False, about=_requeue(each, "scheduled")[0]
+            )
+
+
+def _failure_sentences(row: FailureRow, *, dead: int, clock: datetime) -> Iterator[str]:
+    if not row.error:
+        yield _("%(type)s failed.")
+    elif clock - row.last_at < JUST_NOW:
+        yield _("%(type)s is failing with %(error)s.")
+    else:
+        yield _("%(type)s failed with %(error)s.")
+    if dead:
+        yield ngettext(
+            "%(dead)s job was dead-lettered %(last)s ago.",
+            "%(dead)s jobs were dead-lettered, the first %(first)s, the last %(last)s ago.",
+            dead,
+        )
+    if row.retrying:
+        yield ngettext(
+            "%(retrying)s job is waiting for its next attempt.",
+            "%(retrying)s jobs are waiting for their next attempt.",
+            row.retrying.number,
+        )
+
+
+def _requeue(row: FailureRow, state: str) -> tuple[tuple[str, str], str]:
+    """Return the jobs of a failure in one state, as ``Alert.about`` and as a command."""
+    chosen = {"type": row.wire_name, "fingerprint": row.fingerprint, "state": state}
+    options = (word for name, value in chosen.items() for word in (f"--{name}", value))
+    return ("jobs", urlencode(chosen)), remedies.command("backwave_requeue", *options)
+
+
+def _pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
+    health = group_health(pumps)
+    for view in missed_pumps(pumps, PumpLiveness.HALTED):
+        about = ("pump", str(view.pump.pk))
+        text = _("Pump %(pump)s halted: %(problem)s")
+        words = {"pump": view.pump, "problem": view.pump.problem or "-"}
+        severe = health[view.pump.group] is GroupHealth.HALTED
+        remedy = _("Fix the problem, then restart the pump: %(command)s")
+        remedy %= {"command": remedies.start_command(view.pump.group)}
+        yield Alert("halted", text % words, remedy, severe=severe, about=about)
+    for view in pumps:
+        about = ("pump", str(view.pump.pk))
+        words = {
+            "pump": view.pump,
+            "silent": format_duration(view.silent),
+            "problem": view.pump.problem or "-",
+            "end": format_instant(view.expires_at, now=clock),
+        }
+        if view.pulse is PumpLiveness.DEGRADED:
+            text = _("Pump %(pump)s is getting database errors: %(problem)s") % words
+            remedy = _("Check the database. The pump retries automatically.")
+            yield Alert("degraded", text, remedy, about=about)
+        elif view.pulse is PumpLiveness.LATE:
+            text = _("No heartbeat from pump %(pump)s for %(silent)s. The leases expire %(end)s.")
+            remedy = _("Check that its process is running. If it has ended, run: %(command)s")
+            remedy %= {"command": remedies.start_command(view.pump.group)}
+            yield Alert("late", text % words, remedy, severe=False, about=about)
+
+
+def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
+    """Yield alerts for pumps that vanished, unless another one has replaced them since."""
+    lost: defaultdict[str, list[PumpView]] = defaultdict(list)
+    for view in missed_pumps(pumps, PumpLiveness.GONE):
+        lost[view.pump.group].append(view)
+    for group, views in lost.items():
+        text = ngettext(
+            "Pump %(pump)s is gone. Its last heartbeat was %(seen)s.",
+            "%(count)d pumps of group %(group)s are gone. Their last heartbeat was %(seen)s.",
+            len(views),
+        )
+        last = max(views, key=lambda view: view.pump.seen_at).pump
+        words = {"pump": last, "count": len(views), "group": group}
+        words["seen"] = format_instant(last.seen_at, now=clock)
+        remedy = _("Find out why its process ended, then start it again: %(command)s")
+        remedy %= {"command": remedies.start_command(group)}
+        about = ("pump", str(last.pk))
+        yield Alert("gone", text % words, remedy, severe=False, about=about)
+
+
+def _lease_alerts(clock: datetime) -> Iterator[Alert]:
+    expired = Lease.objects.using(get_config().database).filter(expires_at__lte=clock)
+    count = len(expired.values_list("pk")[:MAX_LEASES])
+    if count:
+        text = ngettext(
+            "%(count)d expired lease has not been recovered yet.",
+            "%(count)d expired leases have not been recovered yet.",
+            count,
+        )
+        remedy = _("A running pump recovers them. If none is running, start one: %(command)s")
+        remedy %= {"command": remedies.start_command()}
+        yield Alert("lapsed", text % {"count": count}, remedy, severe=False)
+
+
+def _schedule_alerts(schedules: Iterable[ScheduleView], clock: datetime) -> Iterator[Alert]:
+    for view in schedules:
+        about = ("schedule", view.schedule.name)
+        words = {"schedule": view.schedule.name, "problem": view.problem}
+        if view.standing is ScheduleStatus.ERROR:
+            text = _("Schedule %(schedule)s has an error: %(problem)s") % words
+            remedy = _("Fix the problem. The schedule then continues automatically.")
+            yield Alert("schedule", text, remedy, about=about)
+        elif view.standing is ScheduleStatus.OVERDUE and view.schedule.next_at is not None:
+            words["at"] = format_instant(view.schedule.next_at, now=clock)
+            text = _("Schedule %(schedule)s is overdue. It was due %(at)s.") % words
+            remedy = _("Start a pump that knows job type %(name)s: %(command)s")
+            command = remedies.start_command(remedies.group_for(view.schedule.queue))
+            remedy %= {"name": view.schedule.wire_name, "command": command}
+            yield Alert("overdue", text, remedy, about=about)

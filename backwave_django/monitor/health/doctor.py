@@ -1,0 +1,145 @@
+"""A thorough check for problems, which is slower than the alerts and runs on demand."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+from django.core.checks import run_checks
+from django.db.models import Exists, OuterRef, Q
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from backwave_django.conf import get_config
+from backwave_django.core.jobs.states import JobState
+from backwave_django.models import Dependency, Job, Lease
+from backwave_django.models.choices import TERMINAL_STATES
+from backwave_django.monitor.database import connection, database_clock
+from backwave_django.monitor.formats import format_duration
+from backwave_django.monitor.health.alerts import Alert, alerts
+from backwave_django.monitor.health.migrations import find_unapplied
+from backwave_django.monitor.health.preflight import find_stranded
+from backwave_django.store.opening import DjangoExecutor
+from backwave_django.store.upkeep.purge import past_retention
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from datetime import datetime
+
+    from django.db.models import Model, QuerySet
+
+#: Clocks may differ by this much before it is worth an alert.
+CLOCK_TOLERANCE = timedelta(seconds=2)
+#: Purges run every minute. Rows this late mean that they do not keep up, or do not run.
+PURGE_TOLERANCE = timedelta(hours=1)
+#: Stop counting inconsistent rows at this number.
+MOST = 100
+
+
+def examine(*, node_clock: datetime) -> tuple[Alert, ...]:
+    """Return all problems found. ``node_clock`` is this machine's time."""
+    unmigrated = tuple(_migration_alerts())
+    if unmigrated:
+        return unmigrated  # the other checks need the tables
+    clock = database_clock()
+    return (
+        *_settings(),
+        *_clock_alerts(clock, node_clock),
+        *alerts(clock=clock),
+        *_stranded_alerts(),
+        *_consistency_alerts(),
+        *_retention_alerts(clock),
+    )
+
+
+def _migration_alerts() -> Iterator[Alert]:
+    for name in find_unapplied(connection()):
+        text = _("Migration %(name)s is not applied.") % {"name": name}
+        remedy = f"python manage.py migrate backwave --database {connection().alias}"
+        yield Alert("migration", text, remedy)
+
+
+def _settings() -> Iterator[Alert]:
+    for message in run_checks(tags=["backwave"]):
+        severe = message.is_serious()
+        yield Alert(str(message.id), str(message.msg), str(message.hint or ""), severe)
+
+
+def _clock_alerts(clock: datetime, node_clock: datetime) -> Iterator[Alert]:
+    offset = node_clock - clock
+    if abs(offset) > CLOCK_TOLERANCE:
+        text = _("This machine's clock and the database's differ by %(span)s.")
+        remedy = _(
+            "Synchronize both clocks, for example with NTP. Leases use the database's clock."
+        )
+        yield Alert("clock", text % {"span": format_duration(abs(offset))}, remedy, severe=False)
+
+
+def _stranded_alerts() -> Iterator[Alert]:
+    try:
+        found, _read = find_stranded()
+    except Exception as error:  # an upcaster is the project's code
+        text = _("The waiting jobs could not be checked: %(error)r") % {"error": error}
+        yield Alert("stranded", text, "python manage.py backwave_preflight", severe=False)
+        return
+    remedy = _("Run pumps with the right code, or add an alias, a default or an upcaster.")
+    for each, count in found.most_common():
+        if each.schedule:
+            text = _("This code cannot run schedule %(schedule)s with %(wire_name)s: %(problem)s")
+        else:
+            text = ngettext(
+                "This code cannot run %(count)s job of %(wire_name)s: %(problem)s",
+                "This code cannot run %(count)s jobs of %(wire_name)s: %(problem)s",
+                count,
+            )
+        words = {**each._asdict(), "count": f"{count:,}"}
+        # Not severe, because pumps of another release or project may know these jobs.
+        yield Alert("stranded", text % words, remedy, severe=False)
+
+
+def _consistency_alerts() -> Iterator[Alert]:
+    alias = get_config().database
+    job_of_lease = Job.objects.filter(pk=OuterRef("job_id"), state=JobState.LEASED.value)
+    lease_of_job = Lease.objects.filter(job_id=OuterRef("pk"))
+    live_parent = Job.objects.filter(pk=OuterRef("parent_id")).exclude(state__in=TERMINAL_STATES)
+    yield from _found(
+        "leaseless",
+        Job.objects.using(alias).filter(~Exists(lease_of_job), state=JobState.LEASED.value),
+        _("Running jobs without a lease: %(count)s."),
+        _("Start a pump if none is running. It makes these jobs due again."),
+    )
+    yield from _found(
+        "orphan_lease",
+        Lease.objects.using(alias).filter(~Exists(job_of_lease)),
+        _("Leases without a running job: %(count)s."),
+        _("Start a pump if none is running. It deletes leases whose jobs were deleted."),
+    )
+    yield from _found(
+        "dead_edge",
+        Dependency.objects.using(alias).filter(~Exists(live_parent), Q(settled=False)),
+        _("Open dependencies on parents that have ended or were deleted: %(count)s."),
+        _("Start a pump if none is running. It closes them within a minute."),
+    )
+
+
+def _found(code: str, rows: QuerySet[Model], text: str, remedy: str) -> Iterator[Alert]:
+    count = len(rows.values_list("pk")[: MOST + 1])
+    if count:
+        shown = f"{MOST}+" if count > MOST else str(count)
+        yield Alert(code, text % {"count": shown}, remedy, severe=False)
+
+
+def _retention_alerts(clock: datetime) -> Iterator[Alert]:
+    config = get_config()
+    late = clock - PURGE_TOLERANCE
+    old, _clock = past_retention(DjangoExecutor(config.database), config.retention, now=late)
+    for each in old:
+        if each.queue:
+            text = _("Queue %(queue)s has %(state)s jobs older than RETENTION allows.")
+            remedy = _("Start a pump, or run: %(command)s")
+            words = {
+                "queue": each.queue,
+                "state": each.kind,
+                "command": "python manage.py backwave_purge",
+            }
+            yield Alert("purge", text % words, remedy % words, severe=False)

@@ -1,0 +1,209 @@
+"""Metrics for monitoring systems: the pumps, their backlog, and how attempts ended.
+
+All numbers come from the database, so that any process answers for all pumps, also when none runs.
+Their labels are names from code and settings: states, queues, groups and job types.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from backwave_django.conf import get_config
+from backwave_django.core.jobs.attempt_counts import ALL_TIME, STEPS, UNKNOWN_TYPE
+from backwave_django.core.jobs.outcomes import NOT_STARTED
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.models import AttemptCount, Pump
+from backwave_django.monitor.database import database_clock, statement_timeout
+from backwave_django.monitor.health.openmetrics import Metric, MetricSample, histogram, written
+from backwave_django.monitor.pumps import ENDED, GroupHealth, group_health, pump_views
+from backwave_django.monitor.queues import queue_views
+from backwave_django.monitor.stats.counts import job_counts, type_counts
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from datetime import datetime
+
+    from backwave_django.monitor.pumps import PumpView
+    from backwave_django.monitor.queues import QueueView
+
+_STEPS: Final = range(len(STEPS) + 1)
+#: These are added up over the running pumps of each group.
+_OF_PUMPS: Final[tuple[tuple[str, str, Callable[[Pump], float]], ...]] = (
+    ("pumps", "Running pumps.", lambda _pump: 1),
+    ("slots", "Slots of running pumps.", lambda pump: pump.pool_size),
+    ("slots_in_use", "Slots that run a job.", lambda pump: pump.executing),
+    ("database_calls_per_second", "Database calls of pumps.", lambda pump: pump.call_rate),
+    (
+        "database_load",
+        "Pumps that are in a database call, on average.",
+        lambda pump: pump.call_share,
+    ),
+    ("notifications_per_second", "Wake-up notifications received.", lambda pump: pump.hint_rate),
+)
+
+
+def metrics_text() -> str:
+    """Return all metrics as an OpenMetrics document. Raises ``StatementTimeout`` after 3 s."""
+    with statement_timeout():
+        clock = database_clock()
+        queues = queue_views(clock=clock)
+        pumps = pump_views(clock=clock)
+        found = [
+            *_jobs(queues, clock),
+            _types(),
+            *_pump_metrics(pumps),
+            _slots_wanted_metric(queues),
+            *_attempts(),
+        ]
+    return written(found)
+
+
+def slots_wanted(queues: Iterable[QueueView]) -> dict[str, int]:
+    """Return for each group how many slots its queues could use now.
+
+    These are the running jobs and the due ones, as far as pauses, windows and limits let them run.
+    Groups that share a queue both want its slots.
+    """
+    wanted = {queue.name: _wanted(queue) for queue in queues}
+    return {
+        group.name: sum(wanted.get(queue, 0) for queue in group.queues)
+        for group in get_config().groups.values()
+    }
+
+
+def _wanted(queue: QueueView) -> int:
+    running, due = queue.counts.running.number, queue.counts.due.number
+    if not _is_open(queue):
+        return running
+    limit = queue.cap.number
+    return running + due if limit is None else max(running, min(running + due, limit))
+
+
+def _is_open(queue: QueueView) -> bool:
+    return not queue.paused and queue.opens_at is None
+
+
+def _slots_wanted_metric(queues: Iterable[QueueView]) -> Metric:
+    samples = [
+        MetricSample({"group": name}, number) for name, number in slots_wanted(queues).items()
+    ]
+    meaning = "Slots that the group could use now, for running and for due jobs."
+    return Metric("backwave_slots_wanted", "gauge", meaning, samples)
+
+
+def _jobs(queues: Sequence[QueueView], clock: datetime) -> Iterator[Metric]:
+    states = [MetricSample({"state": state}, count.number) for state, count in job_counts().items()]
+    yield Metric("backwave_jobs", "gauge", "Jobs in each state. Stops at 10000.", states)
+    lanes = [
+        MetricSample({"queue": queue.name, "state": state}, getattr(queue.counts, state).number)
+        for queue in queues
+        for state in ("due", "later", "running")
+    ]
+    meaning = "Jobs of each queue that have not ended. Stops at 10000."
+    yield Metric("backwave_queue_jobs", "gauge", meaning, lanes)
+    opened = [MetricSample({"queue": queue.name}, int(_is_open(queue))) for queue in queues]
+    meaning = "1 unless the queue is paused or closed."
+    yield Metric("backwave_queue_open", "gauge", meaning, opened)
+    ages = [
+        MetricSample(
+            {"queue": queue.name}, max((clock - oldest).total_seconds(), 0) if oldest else 0
+        )
+        for queue in queues
+        for oldest in [queue.counts.oldest_due]
+    ]
+    meaning = "How long the oldest due job of each queue has been due."
+    yield Metric("backwave_oldest_due_seconds", "gauge", meaning, ages)
+
+
+def _pump_metrics(pumps: Iterable[PumpView]) -> Iterator[Metric]:
+    yield Metric(
+        "backwave_group_health",
+        "gauge",
+        "1 for the health that the group has: healthy, degraded, halted or stopped.",
+        [
+            MetricSample({"group": group, "health": health}, int(health is found))
+            for group, found in group_health(pumps).items()
+            for health in GroupHealth
+        ],
+    )
+    running = [view.pump for view in pumps if view.pulse not in ENDED]
+    groups = sorted({*get_config().groups, *(pump.group for pump in running)})
+    for name, meaning, value in _OF_PUMPS:
+        samples = [
+            MetricSample(
+                {"group": group}, sum(value(pump) for pump in running if pump.group == group)
+            )
+            for group in groups
+        ]
+        yield Metric(f"backwave_{name}", "gauge", meaning, samples)
+
+
+def _types() -> Metric:
+    counts: Counter[tuple[str, str]] = Counter()
+    for state, wire_name, number in type_counts():
+        counts[wire_name if registry.declared(wire_name) else UNKNOWN_TYPE, state] += number
+    samples = [
+        MetricSample({"type": name, "state": state}, n) for (name, state), n in counts.items()
+    ]
+    meaning = "Waiting, running and dead-lettered jobs by type. Incomplete above 10000 in a state."
+    return Metric("backwave_type_jobs", "gauge", meaning, samples)
+
+
+class _Durations:
+    """How long the attempts of one job type in one queue waited, or ran."""
+
+    def __init__(self) -> None:
+        self.steps: Counter[int] = Counter()
+        self.seconds = 0.0
+
+    def add(self, step: int, number: int, seconds: float) -> None:
+        self.steps[step] += number
+        self.seconds += seconds
+
+
+class _Total(NamedTuple):
+    """A row of the counts of all time."""
+
+    wire_name: str
+    queue: str
+    kind: str
+    wait_step: int
+    run_step: int
+    number: int
+    wait_seconds: float
+    run_seconds: float
+
+
+def _attempts() -> Iterator[Metric]:
+    rows = AttemptCount.objects.using(get_config().database).filter(period=ALL_TIME)
+    ends: Counter[tuple[str, str, str]] = Counter()
+    waits: defaultdict[tuple[str, str], _Durations] = defaultdict(_Durations)
+    runs: defaultdict[tuple[str, str], _Durations] = defaultdict(_Durations)
+    for row in map(_Total._make, rows.order_by("wire_name", "queue").values_list(*_Total._fields)):
+        place = (row.wire_name, row.queue)
+        ends[*place, row.kind] += row.number
+        if row.kind not in NOT_STARTED:
+            waits[place].add(row.wait_step, row.number, row.wait_seconds)
+            runs[place].add(row.run_step, row.number, row.run_seconds)
+    yield Metric(
+        "backwave_attempts",
+        "counter",
+        "Attempts that ended, by outcome.",
+        [
+            MetricSample({"type": name, "queue": queue, "outcome": kind}, number, "_total")
+            for (name, queue, kind), number in ends.items()
+        ],
+    )
+    for name, meaning, spans in (
+        ("backwave_attempt_wait_seconds", "How long jobs were due before an attempt began.", waits),
+        ("backwave_attempt_run_seconds", "How long attempts took.", runs),
+    ):
+        yield Metric(name, "histogram", meaning, list(_histograms(spans)))
+
+
+def _histograms(spans: dict[tuple[str, str], _Durations]) -> Iterator[MetricSample]:
+    for (name, queue), span in spans.items():
+        numbers = [span.steps[step] for step in _STEPS]
+        labels = {"type": name, "queue": queue}
+        yield from histogram(labels, steps=STEPS, numbers=numbers, total=span.seconds)

@@ -1,0 +1,62 @@
+"""The text form in which Prometheus and others read metrics: OpenMetrics 1.0."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from backwave_django.core.texts import printable
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+CONTENT_TYPE: Final = "application/openmetrics-text; version=1.0.0; charset=utf-8"
+_ESCAPED: Final = str.maketrans({"\\": r"\\", '"': r"\""})
+
+
+class MetricSample(NamedTuple):
+    """One number. ``suffix`` is what the format adds to the name of a counter or histogram."""
+
+    labels: Mapping[str, str]
+    value: float
+    suffix: str = ""
+
+
+class Metric(NamedTuple):
+    """A metric with its samples. ``kind`` is ``gauge``, ``counter`` or ``histogram``."""
+
+    name: str
+    kind: str
+    meaning: str
+    samples: Iterable[MetricSample]
+
+
+def histogram(
+    labels: Mapping[str, str], *, steps: Iterable[float], numbers: Iterable[int], total: float
+) -> Iterator[MetricSample]:
+    """Iterate over the samples of a histogram; ``numbers`` has one more value than ``steps``."""
+    count = 0
+    for bound, number in zip((*steps, float("inf")), numbers, strict=True):
+        count += number
+        le = "+Inf" if bound == float("inf") else repr(float(bound))
+        yield MetricSample({**labels, "le": le}, count, "_bucket")
+    yield MetricSample(labels, count, "_count")
+    yield MetricSample(labels, total, "_sum")
+
+
+def written(metrics: Iterable[Metric]) -> str:
+    """Return metrics as one document."""
+    return "\n".join([*_lines(metrics), "# EOF", ""])
+
+
+def _escape(text: str) -> str:
+    """Escape a text. The format has an escape for the line feed, but no other control character."""
+    return r"\n".join(printable(line).translate(_ESCAPED) for line in text.split("\n"))
+
+
+def _lines(metrics: Iterable[Metric]) -> Iterator[str]:
+    for metric in metrics:
+        yield f"# TYPE {metric.name} {metric.kind}"
+        yield f"# HELP {metric.name} {_escape(metric.meaning)}"
+        for labels, value, suffix in metric.samples:
+            pairs = ",".join(f'{name}="{_escape(text)}"' for name, text in labels.items())
+            yield f"{metric.name}{suffix}{{{pairs}}} {value}"

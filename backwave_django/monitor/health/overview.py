@@ -1,0 +1,121 @@
+"""The data of the overview page, read in a bounded number of bounded statements."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from django.utils.translation import ngettext
+
+from backwave_django.conf import get_config
+from backwave_django.core.jobs.states import JobState
+from backwave_django.models import Job, Lease, OperatorAction
+from backwave_django.monitor.health.alerts import alerts, read_alert_inputs
+from backwave_django.monitor.pumps import hide_problems
+from backwave_django.monitor.queues import worst_first
+from backwave_django.monitor.stats.counts import Capped, job_counts
+from backwave_django.monitor.stats.job_types import last_day
+from backwave_django.monitor.stats.last_hour import activity
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+    from datetime import datetime
+
+    from backwave_django.monitor.failures import FailureRow
+    from backwave_django.monitor.health.alerts import Alert
+    from backwave_django.monitor.pumps import PumpView
+    from backwave_django.monitor.queues import QueueView
+    from backwave_django.monitor.schedules import ScheduleView
+    from backwave_django.monitor.stats.attempts import Runs
+    from backwave_django.monitor.stats.last_hour import LastHour
+
+#: Rows of each list.
+MOST: Final = 5
+#: Operator actions that are looked through for marks.
+MAX_ACTIONS: Final = 50
+
+
+class Mark(NamedTuple):
+    """Something that may explain a change in the numbers."""
+
+    at: datetime
+    text: str
+    #: Where the text is from: ``log`` or ``pump``.
+    source: str = "log"
+
+
+class Overview(NamedTuple):
+    """The state of the whole system. Each list is cut to its first rows."""
+
+    clock: datetime
+    alerts: tuple[Alert, ...]
+    counts: Mapping[JobState, Capped]
+    activity: LastHour
+    #: The last 24 hours, newest first. They are read only if there is no alert.
+    day: Sequence[Runs]
+    marks: Sequence[Mark]
+    due: Capped
+    oldest_due: datetime | None
+    failures: Sequence[FailureRow]
+    queues: Sequence[QueueView]
+    pumps: Sequence[PumpView]
+    running: Sequence[Lease]
+    schedules: Sequence[ScheduleView]
+    actions: Sequence[OperatorAction]
+
+
+def overview(*, clock: datetime, sensitive: bool = True) -> Overview:
+    """Return the state of the whole system at ``clock``, the database's time.
+
+    Without ``sensitive``, the alerts do not quote the errors of pumps.
+    """
+    alias = get_config().database
+    seen = read_alert_inputs(clock=clock)
+    if not sensitive:
+        hide_problems(seen.pumps)
+    active = [view for view in seen.schedules if view.next_at is not None]
+    oldest = (view.counts.oldest_due for view in seen.queues)
+    log = OperatorAction.objects.using(alias).filter(part_of__isnull=True)
+    actions = list(log.order_by("-id")[:MAX_ACTIONS])
+    ended = activity(clock=clock)
+    due = [view.counts.due for view in seen.queues]
+    problems = alerts(clock=clock, seen=seen)
+    return Overview(
+        clock=clock,
+        alerts=problems,
+        counts=job_counts(),
+        activity=ended,
+        day=() if problems else last_day(clock=clock),
+        marks=sorted(_marks(actions, seen.pumps, since=ended.since)),
+        due=Capped(sum(each.number for each in due), more=any(each.more for each in due)),
+        oldest_due=min(filter(None, oldest), default=None),
+        failures=sorted(seen.failing, key=lambda row: row.is_acknowledged)[:MOST],
+        queues=worst_first(seen.queues)[:MOST],
+        pumps=[view for view in seen.pumps if view.claims],
+        running=_longest_running(alias),
+        schedules=sorted(active, key=lambda view: view.next_at or clock)[:MOST],
+        actions=actions[:MOST],
+    )
+
+
+def _marks(
+    actions: Sequence[OperatorAction], pumps: Sequence[PumpView], *, since: datetime
+) -> Iterator[Mark]:
+    """Yield operator actions on queues, and the starts of pumps, which indicate deploys."""
+    for action in actions:
+        if action.target_kind == "queue" and action.at >= since:
+            yield Mark(action.at, str(action))
+    starts = Counter(view.pump.started_at.replace(second=0, microsecond=0) for view in pumps)
+    for at, number in starts.items():
+        if at >= since:
+            text = ngettext("%(count)d pump started", "%(count)d pumps started", number)
+            yield Mark(at, text % {"count": number}, "pump")
+
+
+def _longest_running(alias: str) -> list[Lease]:
+    """Return the jobs that have been running longest, each as its lease."""
+    leases = list(Lease.objects.using(alias).defer("log").order_by("acquired_at")[:MOST])
+    jobs = Job.objects.using(alias).only("wire_name", "queue").in_bulk([x.job_id for x in leases])
+    for lease in leases:
+        lease.job = jobs.get(lease.job_id, Job(pk=lease.job_id))
+    return leases

@@ -1,0 +1,146 @@
+"""Whether this code can run the jobs and schedules that a database holds, before it is deployed."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from django.db import transaction
+
+from backwave_django.conf import get_config
+from backwave_django.core import bounds
+from backwave_django.core.jobs.checkpoints import LOOP_PREFIX, POSITION
+from backwave_django.core.jobs.states import JobState
+from backwave_django.core.signals import SavedByNewerVersion
+from backwave_django.jobs.declare.registry import CannotRun, declared_limits, route
+from backwave_django.jobs.payload.codec import decode
+from backwave_django.jobs.runtime.checkpoints import check_version
+from backwave_django.models import Checkpoint, Job, Limit, Schedule
+from backwave_django.monitor.database import connection
+from backwave_django.monitor.health.migrations import find_unapplied
+from backwave_django.monitor.jobs.selection import segments_of
+from backwave_django.monitor.pagination import walk
+from backwave_django.store.databases import database_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from uuid import UUID
+
+#: The columns of a stored call. The tables may still be those of the release before.
+_CALL: Final = ("wire_name", "payload", "payload_version")
+#: The maximum number of distinct problems. Each damaged payload may have one of its own.
+MAX_PROBLEMS: Final = 100
+
+
+class Stranded(NamedTuple):
+    """Waiting jobs, or a schedule, that this code cannot run, and why."""
+
+    wire_name: str
+    problem: str
+    #: The name of the schedule; empty for jobs.
+    schedule: str = ""
+
+
+def find_stranded() -> tuple[Counter[Stranded], int]:
+    """Return the problems that would strand jobs, with their counts, and how many jobs were read.
+
+    Only reads, in short steps, and needs no migration of this release.
+    """
+    found: Counter[Stranded] = Counter()
+    read = 0
+    tables = connection().introspection.table_names()
+    if Job._meta.db_table not in tables:  # noqa: SLF001 - public in Django
+        return found, read  # the first deploy
+    for calls in _iter_waiting():
+        read += len(calls)
+        saved = _read_checkpoints(calls) if Checkpoint._meta.db_table in tables else {}  # noqa: SLF001 - as above
+        for job in calls:
+            problem = _problem(job, saved.get(job.pk, ()))
+            if problem is None:
+                continue
+            each = Stranded(job.wire_name, problem)
+            if each not in found and len(found) >= MAX_PROBLEMS:
+                each = Stranded(job.wire_name, "other problems")
+            found[each] += 1
+    with _read_only():
+        # Migrate updates or retires those that code declares.
+        by_hand = Schedule.objects.using(get_config().database).filter(owner=None, retired_at=None)
+        for schedule in by_hand.only("name", *_CALL):
+            problem = _problem(schedule)
+            if problem is not None:
+                found[Stranded(schedule.wire_name, problem, schedule.name)] += 1
+    return found, read
+
+
+def limits_that_gain_a_rate() -> list[str]:
+    """Return the operators' limits without a rate to which ``migrate`` adds that of the code.
+
+    Before migration 0011, such a limit also removed the declared rate.
+    """
+    if Limit._meta.db_table not in connection().introspection.table_names():  # noqa: SLF001 - as above
+        return []
+    if "0011_one_kind_of_limit" not in find_unapplied(connection()):
+        return []
+    known = declared_limits()
+    rated = [key.removesuffix("*") for key, cap in known.limits.caps.items() if cap.rate]
+    rated += [""] * any(cap.rate for cap in known.by_job_type.values())
+    rows = Limit.objects.using(get_config().database).filter(rate=None).exclude(source="code")
+    return [
+        key
+        for key in rows.order_by("key").values_list("key", flat=True)
+        if any(key.startswith(each) or each.startswith(key.removesuffix("*")) for each in rated)
+    ]
+
+
+def _iter_waiting() -> Iterator[list[Job]]:
+    for state in (JobState.LEASED, JobState.SCHEDULED, JobState.AWAITING):
+        for segment in segments_of(state):
+            rows = Job.objects.using(get_config().database).only(*_CALL, *segment.columns)
+            steps = walk(rows.filter(segment.condition), segment, size=bounds.MAX_BATCH)
+            while True:
+                with _read_only():
+                    step = next(steps, None)
+                if step is None:
+                    break
+                yield step
+
+
+def _read_checkpoints(jobs: list[Job]) -> dict[UUID, list[Checkpoint]]:
+    """Return the positions and answers that ``jobs`` have saved."""
+    saved: dict[UUID, list[Checkpoint]] = {}
+    rows = Checkpoint.objects.using(get_config().database).filter(job__in=jobs)
+    with _read_only():
+        for row in rows.only("job", "name", "value", "version"):
+            saved.setdefault(row.job_id, []).append(row)
+    return saved
+
+
+def _problem(call: Job | Schedule, saved: Iterable[Checkpoint] = ()) -> str | None:
+    routed = route(call.wire_name, call.payload, call.payload_version)
+    if isinstance(routed, CannotRun):
+        return getattr(routed.error, "problem", "unknown type")
+    job_type, _call = routed
+    for each in saved:
+        is_position = each.name == POSITION or each.name.startswith(LOOP_PREFIX)
+        try:
+            check_version(each.version, known=job_type.version)
+            value = decode(each.value)
+            if is_position:
+                job_type.position_from(value, each.version)
+        except SavedByNewerVersion as error:
+            return str(error)
+        except Exception as error:  # an upcaster is the project's code
+            what = "position" if is_position else "answer"
+            return f"reading a saved {what} of version {each.version} raised {type(error).__name__}"
+    return None
+
+
+@contextmanager
+def _read_only() -> Iterator[None]:
+    here = connection()
+    with transaction.atomic(using=here.alias):
+        if read_only := database_of(here.alias).read_only:
+            with here.cursor() as cursor:
+                cursor.execute(read_only)
+        yield

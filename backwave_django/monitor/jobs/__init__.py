@@ -1,0 +1,1 @@
+"""Single jobs and selections of them. Start with ``details``."""

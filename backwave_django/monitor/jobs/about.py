@@ -1,0 +1,41 @@
+"""The jobs that are about one subject, such as an order."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from backwave_django.conf import get_config
+from backwave_django.core.jobs.states import JobState
+from backwave_django.models import Job
+from backwave_django.monitor.jobs.claim_context import ClaimContext
+from backwave_django.monitor.jobs.details import SENSITIVE_JOB
+from backwave_django.monitor.jobs.explain import headline, iter_reasons
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from datetime import datetime
+
+#: Jobs that are shown. The list of jobs has all of them.
+MAX_SHOWN: Final = 10
+
+
+class JobAbout(NamedTuple):
+    """A job with the one reason to read first; there is none for a job that succeeded."""
+
+    job: Job
+    reason: str
+
+
+def jobs_about(text: str, *, clock: datetime) -> Sequence[JobAbout]:
+    """Return the jobs about a subject that have not ended, then those that ended last."""
+    jobs = Job.objects.using(get_config().database).filter(about=text).defer(*SENSITIVE_JOB)
+    ordered = jobs.order_by("-terminal_at", "-pk")  # the index has this order, also for NULL
+    alive = list(ordered.filter(terminal_at__isnull=True)[:MAX_SHOWN])
+    ended = ordered.filter(terminal_at__isnull=False)
+    found = [*alive, *ended[: MAX_SHOWN - len(alive)]]
+    around = ClaimContext(alive, clock=clock)
+
+    def reason(job: Job) -> str:
+        return "" if job.state == JobState.SUCCEEDED else headline(iter_reasons(job, clock, around))
+
+    return [JobAbout(job, reason(job)) for job in found]

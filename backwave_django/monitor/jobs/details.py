@@ -1,0 +1,161 @@
+"""Everything about one job that a page or a command shows."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from django.db.models import Exists
+from django.db.models.functions import Left
+
+from backwave_django.conf import get_config
+from backwave_django.core.jobs.states import JobState
+from backwave_django.models import (
+    Checkpoint,
+    Dependency,
+    FormerPump,
+    Job,
+    Lease,
+    OperatorAction,
+    Outcome,
+    Pump,
+)
+from backwave_django.monitor.jobs.checkpoints import SavedValues, saved_values
+from backwave_django.monitor.jobs.explain import headline, iter_reasons, why
+from backwave_django.monitor.pumps import PumpView, view
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from datetime import datetime, timedelta
+    from uuid import UUID
+
+    from backwave_django.jobs.ports import Reason
+
+#: These limits keep the page fast for a job that was requeued for months.
+MAX_OUTCOMES = 100
+MAX_ACTIONS = 50
+MAX_EDGES = 50
+#: Characters of a payload that a list reads.
+SHORT_PAYLOAD = 4_000
+#: Columns that only some users may see.
+SENSITIVE_OUTCOME = ("message", "traceback", "log")
+SENSITIVE_JOB = ("payload", "output")
+
+
+class AttemptDetail(NamedTuple):
+    """One outcome with the pump that produced it, if that is still known."""
+
+    outcome: Outcome
+    pump: Pump | FormerPump | None
+
+    @property
+    def ran_for(self) -> timedelta | None:
+        """How long the job function ran."""
+        if self.outcome.started_at is None:
+            return None
+        return self.outcome.finished_at - self.outcome.started_at
+
+
+class Relative(NamedTuple):
+    """A parent or a child. ``job`` is ``None`` when it was purged."""
+
+    id: UUID
+    job: Job | None
+    mode: str
+    settled: bool
+
+
+class JobDetail(NamedTuple):
+    """One job. ``attempts`` and ``actions`` are newest first and may be cut."""
+
+    job: Job
+    reasons: tuple[Reason, ...]
+    lease: Lease | None
+    pump: PumpView | None
+    attempts: tuple[AttemptDetail, ...]
+    actions: tuple[OperatorAction, ...]
+    parents: tuple[Relative, ...]
+    children: tuple[Relative, ...]
+    saved: SavedValues
+
+    @property
+    def headline(self) -> str:
+        """The one reason to read first."""
+        return headline(self.reasons)
+
+
+def read_job(
+    job_id: UUID, *, clock: datetime, values: bool = False, failures: bool = False
+) -> JobDetail | None:
+    """Return the job, or ``None``. ``clock`` is the database's time.
+
+    Payload and output are read only if ``values``. Messages, tracebacks and logs are read only if
+    ``failures``. Data that is not shown stays in the database.
+    """
+    alias = get_config().database
+    actions = OperatorAction.objects.using(alias).filter(target_kind="job", target=str(job_id))
+    # Most jobs have none of these, which saves a query for each.
+    jobs = Job.objects.using(alias).annotate(
+        has_actions=Exists(actions),
+        has_parents=Exists(Dependency.objects.filter(child_id=job_id)),
+        has_children=Exists(Dependency.objects.filter(parent_id=job_id)),
+        has_saved=Exists(Checkpoint.objects.filter(job_id=job_id)),
+    )
+    job = (jobs if values else jobs.defer(*SENSITIVE_JOB)).filter(pk=job_id).first()
+    if job is None:
+        return None
+    lease = _lease(job_id, log=failures) if job.state == JobState.LEASED else None
+    attempts = _attempts(job_id, failures=failures)
+    pumps = _pumps([lease.pump_id if lease else None, *(each.pump_id for each in attempts)])
+    holder = pumps.get(lease.pump_id) if lease is not None else None
+    return JobDetail(
+        job=job,
+        reasons=why(job, clock=clock) if job.has_saved else tuple(iter_reasons(job, clock)),
+        lease=lease,
+        pump=view(holder, clock=clock) if isinstance(holder, Pump) else None,
+        attempts=tuple(AttemptDetail(each, pumps.get(each.pump_id)) for each in attempts),
+        actions=tuple(actions.order_by("-id")[:MAX_ACTIONS]) if job.has_actions else (),
+        parents=_relatives(job_id, here="child_id", there="parent_id") if job.has_parents else (),
+        children=_relatives(job_id, here="parent_id", there="child_id") if job.has_children else (),
+        saved=saved_values(job_id) if job.has_saved else SavedValues(None, ()),
+    )
+
+
+def short_payloads(job_ids: Sequence[UUID]) -> dict[UUID, str]:
+    """Return the payloads of those jobs whose payloads are short. Sensitive."""
+    jobs = Job.objects.using(get_config().database).filter(pk__in=job_ids)
+    found = jobs.values_list("pk", Left("payload", SHORT_PAYLOAD + 1))
+    return {job_id: text for job_id, text in found if len(text) <= SHORT_PAYLOAD}
+
+
+def _lease(job_id: UUID, *, log: bool) -> Lease | None:
+    leases = Lease.objects.using(get_config().database).filter(job_id=job_id)
+    return (leases if log else leases.defer("log")).first()
+
+
+def _attempts(job_id: UUID, *, failures: bool) -> list[Outcome]:
+    outcomes = Outcome.objects.using(get_config().database).filter(job_id=job_id)
+    if not failures:
+        outcomes = outcomes.defer(*SENSITIVE_OUTCOME)
+    return list(outcomes.order_by("-id")[:MAX_OUTCOMES])
+
+
+def _pumps(ids: Iterable[UUID | None]) -> dict[UUID | None, Pump | FormerPump]:
+    wanted = {pump_id for pump_id in ids if pump_id is not None}
+    alias = get_config().database
+    found: list[Pump | FormerPump] = [
+        *Pump.objects.using(alias).filter(pk__in=wanted).defer("wire_names")
+    ]
+    found += FormerPump.objects.using(alias).filter(pk__in=wanted - {pump.pk for pump in found})
+    return {pump.pk: pump for pump in found}
+
+
+def _relatives(job_id: UUID, *, here: str, there: str) -> tuple[Relative, ...]:
+    alias = get_config().database
+    edges = Dependency.objects.using(alias).filter(**{here: job_id}).order_by("id")[:MAX_EDGES]
+    ids = [getattr(edge, there) for edge in edges]
+    jobs = Job.objects.using(alias).filter(pk__in=ids).defer(*SENSITIVE_JOB)
+    found = {job.pk: job for job in jobs} if ids else {}
+    return tuple(
+        Relative(other, found.get(other), edge.mode, edge.settled)
+        for other, edge in zip(ids, edges, strict=True)
+    )

@@ -1,0 +1,415 @@
+"""Why a job is not running: every reason, in the order in which a claim checks them.
+
+The first reason that blocks is the decisive one. The others are listed too, so that an operator can
+fix them all together. A job that nothing blocks has one reason, which says what happens next.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+from django.db.models import Exists, OuterRef
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from backwave_django.conf import get_config
+from backwave_django.core.jobs.job import EdgeMode
+from backwave_django.core.jobs.states import REQUEUEABLE, TERMINAL, Cause, JobState
+from backwave_django.core.jobs.workflows import TRIAL_TYPE
+from backwave_django.core.limits.keys import keys_of
+from backwave_django.jobs.declare.registry import declared_limits, registry
+from backwave_django.jobs.ports import Reason
+from backwave_django.jobs.validators import is_found
+from backwave_django.models import Dependency, Job, Lease, Outcome, Queue
+from backwave_django.monitor import remedies
+from backwave_django.monitor.formats import format_duration, format_instant
+from backwave_django.monitor.jobs.checkpoints import saved_at
+from backwave_django.monitor.jobs.claim_context import MAX_HOLDERS, ClaimContext
+from backwave_django.monitor.labels import describe_ending
+from backwave_django.monitor.limits import (
+    closed_text,
+    full_text,
+    opens_at,
+    rate_text,
+    set_by,
+)
+from backwave_django.monitor.pumps import ENDED, PumpView, pump_of
+from backwave_django.monitor.queues import is_paused
+from backwave_django.store.databases import database_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+    from datetime import datetime
+    from uuid import UUID
+
+    from backwave_django.models import Pump
+    from backwave_django.monitor.limits import LimitView
+
+#: Parents that are named before the rest is summed up.
+MAX_PARENTS = 20
+#: Why a job waits until its due time, by how its last attempt ended.
+_DELAY_CAUSES = {
+    "failed": "failed",
+    "timed_out": "failed",
+    "lapsed": "lost",
+    "crashed": "crashed",
+    "snoozed": "snoozed",
+    "unroutable": "unroutable",
+}
+
+
+def why(job: Job, *, clock: datetime) -> tuple[Reason, ...]:
+    """Return the reasons, the decisive one first. ``clock`` is the database's time."""
+    return (*iter_reasons(job, clock), *_explain_position(job, clock))
+
+
+def headline(reasons: Iterable[Reason]) -> str:
+    """Return the one reason to read first. Reasons after it are not evaluated."""
+    first = ""
+    for reason in reasons:
+        if reason.blocks:
+            return reason.text
+        first = first or reason.text
+    return first
+
+
+def iter_reasons(job: Job, clock: datetime, around: ClaimContext | None = None) -> Iterator[Reason]:
+    """Yield the reasons that decide the job's next step. Each one is read lazily."""
+    state = JobState(job.state)
+    if state in TERMINAL:
+        yield from _explain_ended(job)
+        return
+    if state is JobState.AWAITING:
+        yield from _explain_awaiting(job)
+        return
+    if state is JobState.LEASED:
+        yield from _explain_running(job, clock)
+    else:
+        around = around or ClaimContext([job], clock=clock)
+        blocked = False
+        for reason in _explain_scheduled(job, clock, around):
+            blocked = True
+            yield reason
+        if not blocked:
+            yield _explain_unblocked(job, around)
+        yield from _turns(job, clock)
+    yield from _explain_suspect(job, clock)
+
+
+def _explain_position(job: Job, clock: datetime) -> Iterator[Reason]:
+    """Yield where the next attempt begins, if that is not the beginning."""
+    at = saved_at(job.pk) if job.run and job.state != JobState.SUCCEEDED else None
+    if at is None:
+        return
+    if job.state in REQUEUEABLE:
+        text = _("The job saved its position %(time)s. If you requeue it, it continues from there.")
+    else:
+        text = _("The job saved its position %(time)s. The next attempt continues from there.")
+    yield Reason("saved", text % {"time": format_instant(at, now=clock)}, blocks=False)
+
+
+def explain(job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
+    """Return the reasons for the job with this id; nothing when it does not exist."""
+    jobs = Job.objects.using(get_config().database).defer("payload", "output")
+    job = jobs.filter(pk=job_id).first()
+    return () if job is None else why(job, clock=clock)
+
+
+def _explain_ended(job: Job) -> Iterator[Reason]:
+    yield Reason("ended", describe_ending(job, _last_outcome(job)), blocks=False)
+    if job.cause == Cause.PARENT:
+        yield from _cancelled_by_parents(job)
+    if job.state == JobState.QUARANTINED:
+        then = _("Finally, requeue the job: %(command)s") % {"command": _requeue(job.pk)}
+        yield Reason(
+            "quarantined", f"{remedies.unknown_type_remedy(job.wire_name)} {then}", blocks=False
+        )
+    if job.state == JobState.SUCCEEDED and _last_loss(job) is not None:
+        text = _("An earlier attempt was lost with its process. That used no attempt.")
+        yield Reason("lost", text, blocks=False)
+    if job.cause == Cause.SUPERSEDED and job.unique_key is not None:
+        same = Job.objects.using(get_config().database).filter(unique_key=job.unique_key)
+        # Ids grow with time: the next one under the key is the one that took its place.
+        winner = same.filter(pk__gt=job.pk).order_by("pk").values_list("pk", flat=True).first()
+        if winner is not None:
+            text = _("Job %(job)s replaced this one. Both have the unique key %(key)s.")
+            words = {"job": str(winner), "key": job.unique_key}
+            yield Reason("duplicate", text % words, blocks=False)
+
+
+def _requeue(job_id: UUID) -> str:
+    return remedies.command("backwave_requeue", job_id)
+
+
+def _cancelled_by_parents(job: Job) -> Iterator[Reason]:
+    failed = list(_failed_parents(job))
+    yield from failed
+    if not failed and job.wire_name != TRIAL_TYPE:
+        text = _("That parent has been requeued since. Requeue this job too: %(command)s")
+        yield Reason("stranded", text % {"command": _requeue(job.pk)}, blocks=False)
+
+
+def _failed_parents(job: Job) -> Iterator[Reason]:
+    """Yield the parents because of which a job was cancelled."""
+    using = get_config().database
+    edges = Dependency.objects.using(using).filter(child_id=job.pk, mode=EdgeMode.ON_SUCCESS.value)
+    not_failed = Job.objects.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE)
+    failed = edges.filter(~Exists(not_failed)).order_by("id")
+    parents = list(failed.values_list("parent_id", flat=True)[:MAX_PARENTS])
+    found = Job.objects.using(using).only("id", "wire_name", "state", "cause").in_bulk(parents)
+    for parent_id in parents:
+        parent = found.get(parent_id)
+        words = {"parent": str(parent_id)}
+        if parent is None:
+            text = _("Parent job %(parent)s no longer exists.")
+            yield Reason("parent", text % words, blocks=False)
+        else:
+            words |= {"type": parent.wire_name, "state": parent.get_state_display()}
+            text = _("Parent %(type)s %(parent)s did not succeed (%(state)s).")
+            yield Reason("parent", text % words, blocks=False)
+    # A parent that was cancelled because of another one cannot be requeued by itself.
+    causes = {parent.cause for parent in found.values()}
+    can_requeue = len(found) == len(parents) < MAX_PARENTS and Cause.PARENT not in causes
+    if parents and can_requeue and job.wire_name != TRIAL_TYPE:
+        text = _("This job comes back if you requeue what it needs: %(command)s")
+        command = remedies.command("backwave_requeue", *parents)
+        yield Reason("requeue_parents", text % {"command": command}, blocks=False)
+
+
+def _explain_suspect(job: Job, clock: datetime) -> Iterator[Reason]:
+    """Yield what happened to the processes that ran the job. None of this blocks it."""
+    loss = _last_loss(job) if job.lost else None
+    if loss is not None:
+        text = _(
+            "The process that ran this job was lost %(time)s, maybe because of another job. That "
+            "used no attempt. The job runs in a process of its own until an attempt ends "
+            "normally. Async jobs do so from their second loss."
+        )
+        time = format_instant(loss.finished_at, now=clock)
+        yield Reason("lost", text % {"time": time}, blocks=False)
+    if job.crashed:
+        text = _(
+            "This job has killed its own process (%(count)d times in a row). Nothing else was "
+            "running in that process."
+        )
+        yield Reason("crashed", text % {"count": job.crashed}, blocks=False)
+
+
+def _last_loss(job: Job) -> Outcome | None:
+    """Return the last attempt that was lost. A job that ran only once costs no query."""
+    if job.run == 1 and not job.lost:
+        return None
+    outcomes = Outcome.objects.using(get_config().database).filter(job_id=job.pk, kind="lapsed")
+    return outcomes.only("finished_at").order_by("-id").first()
+
+
+def _explain_scheduled(job: Job, clock: datetime, around: ClaimContext) -> Iterator[Reason]:
+    if job.deadline is not None and job.deadline <= clock:
+        text = _("The deadline passed %(time)s. The next sweep ends the job.")
+        yield Reason("deadline", text % {"time": format_instant(job.deadline, now=clock)})
+    if job.due_at > clock:
+        yield Reason("not_due", _describe_not_due(job, clock))
+    yield from _queue_reasons(job.queue, around.queues.get(job.queue), clock)
+    for key in keys_of(job.queue, job.limit_key):
+        yield from _limit_reasons(around.limits[key], clock, around)
+    yield from _pump_reasons(job, around.pumps)
+
+
+def _describe_not_due(job: Job, clock: datetime) -> str:
+    last = _last_outcome(job) if job.run else None
+    delay_cause = _DELAY_CAUSES.get(last.kind) if last is not None else None
+    due = format_instant(job.due_at, now=clock)
+    if last is not None and delay_cause == "failed":
+        text = _("Attempt %(attempt)d failed (%(error)s). The next attempt is due %(time)s.")
+        error = last.error_class or last.kind
+        return text % {"attempt": last.attempt, "error": error, "time": due}
+    if delay_cause in {"lost", "crashed"}:
+        return _("The next attempt is due %(time)s.") % {"time": due}
+    if delay_cause == "snoozed":
+        return _("The job snoozed itself. It is due %(time)s.") % {"time": due}
+    if delay_cause == "unroutable":
+        text = _("No pump has been able to run this job yet. The next try is due %(time)s.")
+        return text % {"time": due}
+    return _("The job is due %(time)s.") % {"time": due}
+
+
+def _queue_reasons(name: str, queue: Queue | None, clock: datetime) -> Iterator[Reason]:
+    if queue is not None and is_paused(queue, now=clock):
+        yield Reason("paused", paused_text(queue, clock=clock))
+    own = None if queue is None else queue.window
+    window = own or declared_limits().windows.get(name)
+    opening = opens_at(window, now=clock)
+    if window is not None and opening is not None:
+        text = closed_text(name, window, opening, clock=clock)
+        origin = _("Set in BACKWAVE.") if own is None else _("Set by an operator.")
+        yield Reason("window", f"{text} {origin}")
+
+
+def paused_text(queue: Queue, *, clock: datetime) -> str:
+    """Return who paused the queue, when and why, and when the pause ends, in short sentences."""
+    sentences = [_("Queue %(queue)s is paused.") % {"queue": queue.name}]
+    if queue.paused_at is not None:
+        words = {"who": queue.paused_by, "when": format_instant(queue.paused_at, now=clock)}
+        text = (
+            _("%(who)s paused it %(when)s.") if queue.paused_by else _("The pause began %(when)s.")
+        )
+        sentences.append(text % words)
+    if queue.pause_reason:
+        sentences.append(_("Reason: “%(reason)s”.") % {"reason": queue.pause_reason})
+    if queue.paused_until is not None:
+        end = format_instant(queue.paused_until, now=clock)
+        sentences.append(_("The pause ends %(end)s.") % {"end": end})
+    return " ".join(sentences)
+
+
+def _limit_reasons(view: LimitView, clock: datetime, around: ClaimContext) -> Iterator[Reason]:
+    cap, number_from, rate_from = view.holding
+    if cap.number is not None and number_from is not None and view.running >= cap.number:
+        text = _append_holders(full_text(view), around.holders(view.key))
+        yield Reason("limit", f"{text} {set_by(view.key, number_from)}")
+    if rate_from is not None and view.next_start is not None:
+        text = rate_text(view, view.next_start, clock=clock)
+        yield Reason("rate", f"{text} {set_by(view.key, rate_from)}")
+
+
+def _append_holders(text: str, holders: Sequence[UUID]) -> str:
+    if not holders:
+        return text
+    named = ", ".join(str(holder) for holder in sorted(holders)[:MAX_HOLDERS])
+    if len(holders) > MAX_HOLDERS:
+        return _("%(text)s Held by %(jobs)s and others.") % {"text": text, "jobs": named}
+    return _("%(text)s Held by %(jobs)s.") % {"text": text, "jobs": named}
+
+
+def _pump_reasons(job: Job, pumps: Sequence[PumpView]) -> Iterator[Reason]:
+    serving = [pump for pump in pumps if pump.serves(job.queue)]
+    if not serving and remedies.group_for(job.queue) is None:
+        text = _("No pump serves queue %(queue)s.") % {"queue": job.queue}
+        yield Reason("no_pump", f"{text} {remedies.no_group_remedy()}")
+    elif not serving:
+        if pumps:
+            text = _("No pump serves queue %(queue)s. Start one: %(command)s")
+        else:
+            text = _("No pump is running. Start one: %(command)s")
+        command = remedies.start_command(remedies.group_for(job.queue))
+        yield Reason("no_pump", text % {"queue": job.queue, "command": command})
+    elif not (
+        any(pump.knows(job.wire_name, job.payload_version) for pump in serving)
+        or _is_found_by_name(job.wire_name)
+    ):
+        text = _("No pump on this queue can run %(type)s version %(version)d.")
+        words = {"type": job.wire_name, "version": job.payload_version}
+        yield Reason("unknown_type", f"{text % words} {_unknown_type_advice(job.wire_name)}")
+
+
+def _is_found_by_name(wire_name: str) -> bool:
+    """Return whether pumps can run a type that they do not list: a task that they import."""
+    try:
+        return registry.resolve(wire_name) is not None
+    except Exception:  # whatever its module raises, the page of its job still opens
+        return False
+
+
+def _unknown_type_advice(wire_name: str) -> str:
+    """Return what to do about a job type that no pump knows."""
+    known = registry.declared(wire_name)
+    if known is None or is_found(known.module):
+        return remedies.unknown_type_remedy(wire_name)
+    text = _(
+        "Pumps do not import %(module)s, which declares it. Import that module in the jobs or "
+        "tasks module of an installed app."
+    )
+    return text % {"module": known.module}
+
+
+def _explain_unblocked(job: Job, around: ClaimContext) -> Reason:
+    """Return why an unblocked job has not started: all slots are busy, or it is next."""
+    serving = [view.pump for view in around.pumps if view.serves(job.queue)]
+    slots = sum(pump.pool_size for pump in serving)
+    running = sum(around.running.get(pump.pk, 0) for pump in serving)
+    if 0 < slots <= running:
+        text = ngettext(
+            "The only slot for queue %(queue)s is busy.",
+            "All %(slots)d slots for queue %(queue)s are busy.",
+            slots,
+        )
+        more = _("Wait, or start another pump: %(command)s")
+        if _must_be_alone(serving[0]):
+            more = _("Wait, or raise POOL_SIZE and restart the pump: %(command)s")
+        command = remedies.start_command(serving[0].group)
+        words = {"slots": slots, "queue": job.queue, "command": command}
+        return Reason("busy", f"{text} {more}" % words)
+    text = _("Nothing blocks this job. It is waiting its turn in queue %(queue)s.")
+    return Reason("claimable", text % {"queue": job.queue}, blocks=False)
+
+
+def _must_be_alone(pump: Pump) -> bool:
+    """Return whether ``runpumps`` refuses a second pump, as it does for atomic jobs on SQLite."""
+    atomic = (each.wire_name in pump.wire_names for each in registry.all() if each.atomic)
+    return database_of(get_config().database).has_one_writer and any(atomic)
+
+
+def _turns(job: Job, clock: datetime) -> Iterator[Reason]:
+    """Yield that other jobs may start first although they became due later."""
+    if job.share and job.due_at <= clock:
+        text = _("Share %(share)s takes turns with the other jobs in queue %(queue)s.")
+        yield Reason("share", text % {"share": job.share, "queue": job.queue}, blocks=False)
+
+
+def _explain_awaiting(job: Job) -> Iterator[Reason]:
+    edges = Dependency.objects.using(get_config().database).filter(child_id=job.pk, settled=False)
+    parents = {edge.parent_id: edge for edge in edges[: MAX_PARENTS + 1]}
+    states = Job.objects.using(get_config().database).filter(pk__in=parents)
+    names = {parent.pk: parent for parent in states.only("id", "wire_name", "state")}
+    for parent_id in list(parents)[:MAX_PARENTS]:
+        parent = names.get(parent_id)
+        words = {"parent": str(parent_id)}
+        if parent is None:
+            text = _("Parent job %(parent)s no longer exists. The next sweep updates this job.")
+        else:
+            words |= {"type": parent.wire_name, "state": parent.get_state_display()}
+            text = _("The job is waiting for parent %(type)s %(parent)s (%(state)s).")
+        yield Reason("parent", text % words)
+    if len(parents) > MAX_PARENTS:
+        yield Reason("parent", _("The job has more parents than are listed here."))
+    if not parents:
+        yield Reason("unsettled", _("All parents have ended. The next sweep updates this job."))
+
+
+def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:
+    lease = Lease.objects.using(get_config().database).filter(job_id=job.pk).defer("log").first()
+    if lease is None:
+        yield Reason("no_lease", _("The job has no lease. The next sweep makes it due again."))
+        return
+    pump = pump_of(lease.pump_id, clock=clock)
+    words = {
+        "pump": pump.pump if pump is not None else lease.pump_id,
+        "length": format_duration(max(clock - lease.acquired_at, timedelta(0))),
+        "end": format_instant(lease.expires_at, now=clock),
+        "left": format_duration(max(lease.expires_at - clock, timedelta(0))),
+    }
+    if lease.expires_at <= clock:
+        text = _(
+            "Pump %(pump)s's lease on this job expired %(end)s. The next sweep ends the attempt."
+        )
+        yield Reason("lapsed", text % words)
+    elif pump is None or pump.pulse in ENDED:
+        text = _(
+            "Pump %(pump)s has stopped. The lease on this job expires %(end)s, then the attempt "
+            "counts as lost."
+        )
+        yield Reason("pump_gone", text % words)
+    else:
+        text = _(
+            "Pump %(pump)s has been running this job for %(length)s. The lease has %(left)s left."
+        )
+        yield Reason("running", text % words, blocks=False)
+    if lease.cancel_requested:
+        text = _("Cancellation requested. The job stops when its code next checks.")
+        yield Reason("cancel_requested", text, blocks=False)
+
+
+def _last_outcome(job: Job) -> Outcome | None:
+    outcomes = Outcome.objects.using(get_config().database).filter(job_id=job.pk)
+    return outcomes.only("kind", "attempt", "error_class").order_by("-id").first()

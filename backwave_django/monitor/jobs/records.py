@@ -1,0 +1,148 @@
+"""Jobs as handles and job functions read them: the record, the history and the ancestors."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+from django.db import connections
+from django.db.models.expressions import RawSQL
+
+from backwave_django.conf import get_config
+from backwave_django.core.jobs.outcomes import Failure, OutcomeKind
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.jobs.ports import JobHistory, JobProgress, JobRecord, PastAttempt
+from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from django.db.models import QuerySet
+
+
+def read_record(job_id: UUID, *, using: str) -> JobRecord | None:
+    """Return the job in its current state on the connection ``using``, or ``None``."""
+    job = Job.objects.using(using).defer("payload").filter(pk=job_id).first()
+    return None if job is None else record_of(job, lease=_lease_of(job, using=using))
+
+
+def read_history(job_id: UUID, *, using: str) -> JobHistory | None:
+    """Return the job with its attempts on the connection ``using``, or ``None``."""
+    job = Job.objects.using(using).filter(pk=job_id).first()
+    if job is None:
+        return None
+    running = job.state == JobState.LEASED
+    # An attempt that has ended since the job was read is still running as far as this answer goes.
+    # Ends without an attempt have no run.
+    outcomes = Outcome.objects.using(using).filter(job_id=job_id, run__lte=job.run - running)
+    lease = _lease_of(job, using=using)
+    return JobHistory(
+        record=record_of(job, lease=lease),
+        payload=job.payload,
+        attempts=tuple(map(_attempt, outcomes.order_by("run").defer("log"))),
+        pump_id=None if lease is None else lease.pump_id,
+        leased_at=None if lease is None else lease.acquired_at,
+    )
+
+
+def _lease_of(job: Job, *, using: str) -> Lease | None:
+    if job.state != JobState.LEASED:
+        return None
+    return Lease.objects.using(using).filter(job_id=job.pk).first()
+
+
+def _attempt(row: Outcome) -> PastAttempt:
+    failure = None
+    if row.error_class is not None:
+        failure = Failure(row.error_class, row.message or "", row.traceback or "")
+    return PastAttempt(
+        kind=OutcomeKind(row.kind),
+        pump_id=row.pump_id,
+        started_at=row.started_at or row.finished_at,
+        finished_at=row.finished_at,
+        failure=failure,
+    )
+
+
+def progress_of(job: Job, *, lease: Lease | None) -> JobProgress | None:
+    """Return the progress of the running attempt, or else the final progress of the last one."""
+    if lease is not None:
+        if lease.progress_done is None:
+            return None
+        return JobProgress(lease.progress_done, lease.progress_total, lease.progress_message or "")
+    try:
+        return JobProgress(*json.loads(job.progress)) if job.progress else None
+    except (ValueError, TypeError):  # the row was edited outside Backwave
+        return None
+
+
+def record_of(job: Job, *, lease: Lease | None = None) -> JobRecord:
+    """Return a row as a record. The ``lease`` knows the progress of a running job."""
+    return JobRecord(
+        id=job.pk,
+        wire_name=job.wire_name,
+        queue=job.queue,
+        state=JobState(job.state),
+        cause=None if job.cause is None else Cause(job.cause),
+        priority=-job.priority,
+        run=job.run,
+        spent=job.spent,
+        due_at=job.due_at,
+        deadline=job.deadline,
+        created_at=job.created_at,
+        terminal_at=job.terminal_at,
+        tags=job.tags,
+        output=job.output,
+        progress=progress_of(job, lease=lease),
+    )
+
+
+_UPWARDS: Final = """
+WITH RECURSIVE up(id) AS (
+  SELECT d.parent_id FROM {edges} d WHERE d.child_id = %s
+  UNION SELECT d.parent_id FROM {edges} d JOIN up ON d.child_id = up.id)
+SELECT up.id FROM up
+"""
+#: A lookup of the only ancestor of a type needs two rows to detect that there is another.
+_MOST: Final = 2
+
+
+class DatabaseAncestors:
+    """Reads edges and jobs on Django's connection of the calling thread."""
+
+    def parents(self, job_id: UUID) -> tuple[JobRecord, ...]:
+        """Return the jobs that this one waited for, in the order in which it named them."""
+        edges = Dependency.objects.using(get_config().database).filter(child_id=job_id)
+        ids = list(edges.order_by("id").values_list("parent_id", flat=True))
+        found = {job.pk: job for job in _jobs().filter(pk__in=ids)}
+        return tuple(record_of(found[parent]) for parent in ids if parent in found)
+
+    def ancestor(self, job_id: UUID, wanted: UUID) -> JobRecord | None:
+        """Return the job ``wanted``, if this one waited for it, directly or through others."""
+        job = _ancestors(job_id).filter(pk=wanted).first()
+        return None if job is None else record_of(job)
+
+    def ancestors_of(self, job_id: UUID, wire_names: Sequence[str]) -> tuple[JobRecord, ...]:
+        """Return ancestors of a type, at most two: enough to tell whether there is only one."""
+        found = _ancestors(job_id).filter(wire_name__in=wire_names)[:_MOST]
+        return tuple(map(record_of, found))
+
+    def step(self, workflow_id: UUID, name: str) -> UUID | None:
+        """Return the job of a named step of a workflow."""
+        flows = Workflow.objects.using(get_config().database).filter(pk=workflow_id)
+        steps = flows.values_list("steps", flat=True).first()
+        found = (steps or {}).get(name)
+        return None if found is None else UUID(found)
+
+
+def _jobs() -> QuerySet[Job]:
+    return Job.objects.using(get_config().database).defer("payload")
+
+
+def _ancestors(job_id: UUID) -> QuerySet[Job]:
+    here = connections[get_config().database]
+    edges = here.ops.quote_name(Dependency._meta.db_table)  # noqa: SLF001 - the documented way to a table's name
+    key = Job._meta.get_field("id").get_db_prep_value(job_id, here)  # noqa: SLF001 - as above
+    upwards = RawSQL(_UPWARDS.format(edges=edges), [key])  # noqa: S611 - no text but a table's name
+    return _jobs().filter(pk__in=upwards)

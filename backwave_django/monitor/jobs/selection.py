@@ -1,0 +1,352 @@
+"""The selection of jobs by conditions, for lists, for actions on many jobs and for commands.
+
+Users write a condition as text, in a URL or as an option. The same text selects the same jobs
+everywhere.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+from datetime import UTC, timedelta
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from django.db.models import BooleanField, OuterRef, Q, Subquery, TextField
+from django.db.models.expressions import RawSQL
+from django.db.models.fields.json import KeyTextTransform
+from django.db.models.functions import Cast
+from django.db.models.lookups import Exact, IsNull
+
+from backwave_django.conf import get_config
+from backwave_django.core import bounds
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.core.texts import same_word, trim
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.about import read_about
+from backwave_django.jobs.ids import first_id_at, read_id
+from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, Pump
+from backwave_django.models.choices import FAILING_STATES, STATE_CHOICES, TERMINAL_STATES
+from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.formats import read_instant, read_time
+from backwave_django.monitor.pagination import Segment, walk
+from backwave_django.store.database.statements import table
+from backwave_django.store.database.time_limits import StatementTimeout
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+    from datetime import datetime, tzinfo
+    from uuid import UUID
+
+    from django.db.models import QuerySet
+
+
+def _is_in(states: Iterable[str]) -> Q:
+    # The states are literals, because SQLite cannot match a partial index to bound values.
+    listed = ", ".join(f"'{state}'" for state in states)
+    condition = f'{table("job")}."state" IN ({listed})'
+    return Q(RawSQL(condition, (), output_field=BooleanField()))  # noqa: S611 - constants
+
+
+HAS_ENDED: Final = _is_in(TERMINAL_STATES)
+#: Jobs whose last attempt may have failed, and that no operator has dealt with.
+MAY_FAIL: Final = _is_in(FAILING_STATES)
+
+
+_CLAIM: Final = ("queue", "priority", "due_at", "id")
+_CLAIM_KEYED: Final = ("queue", "limit_key", "priority", "due_at", "id")
+#: The columns that pagination needs, and those that users see.
+_READ: Final = (*_CLAIM_KEYED, "terminal_at", "wire_name", "state")
+_PID_DIGITS: Final = 10
+#: Jobs that one page of a list looks through for conditions that no index serves.
+REACH: Final = 20_000
+#: How far the clock that made an ID may be ahead of the database's.
+_SKEW: Final = timedelta(minutes=1)
+#: Conditions with an index of their own.
+_INDEXED: Final = frozenset({"about", "workflow", "schedule", "fingerprint"})
+
+
+def segments_of(state: JobState | None) -> Sequence[Segment]:
+    """Return the order of jobs in a state, or of all: one that an index has.
+
+    The conditions repeat those of the partial indexes exactly, because SQLite requires that.
+    """
+    if state is None or state is JobState.LEASED:
+        condition = Q() if state is None else Q(state=state.value)
+        return (Segment(columns=("id",), descending=True, condition=condition),)
+    if state is JobState.AWAITING:
+        waiting = Dependency.objects.filter(settled=False).values("child_id")
+        condition = Q(state=state.value, pk__in=waiting)
+        return (Segment(columns=("id",), descending=True, condition=condition),)
+    if state is JobState.SCHEDULED:
+        return (
+            Segment(columns=_CLAIM, condition=Q(state=state.value, limit_key__isnull=True)),
+            Segment(columns=_CLAIM_KEYED, condition=Q(state=state.value, limit_key__isnull=False)),
+        )
+    ended = HAS_ENDED & Q(state=state.value)
+    return (Segment(columns=("terminal_at", "id"), descending=True, condition=ended),)
+
+
+def _type(text: str) -> Q:
+    start = text.removesuffix("*")
+    return Q(wire_name=text) if start == text else Q(wire_name__startswith=start)
+
+
+def _error(text: str) -> Q:
+    """Match jobs whose last attempt raised this class, by its full name or its last part."""
+    last = Outcome.objects.filter(job_id=OuterRef("pk"), run=OuterRef("run"))
+    named = Q(error_class=text) | Q(error_class__endswith=f".{text}")
+    return ~Q(state=JobState.SUCCEEDED.value) & _has(last.filter(named))
+
+
+def _pump(text: str) -> Q:
+    """Match jobs with an attempt on this host, or in this process of it: ``web-1:310``."""
+    host, _colon, pid = text.rpartition(":")
+    is_process = host and pid.isdecimal() and len(pid) <= _PID_DIGITS
+    named = Q(hostname=host, pid=int(pid)) if is_process else Q(hostname=text)
+    present, former = (model.objects.filter(named).values("pk") for model in (Pump, FormerPump))
+    there = Q(pump_id__in=present) | Q(pump_id__in=former)
+    running = Q(pk__in=Lease.objects.filter(there).values("job_id"))
+    return running | _has(Outcome.objects.filter(there, job_id=OuterRef("pk")))
+
+
+def _has(rows: QuerySet[Any]) -> Q:
+    # This is not EXISTS, because the planner may answer that by reading the whole table.
+    return Q(IsNull(Subquery(rows.values("pk")[:1]), rhs=False))
+
+
+def _tag(text: str) -> Q:
+    name, _equals, value = text.partition("=")
+    if not (name and value):
+        raise InvalidOption("tag", text, "use a name and a value: tenant=acme")
+    return Q(Exact(Cast(KeyTextTransform(name, "tags"), TextField()), value))
+
+
+def _timing(text: str, *, now: datetime) -> Q:
+    """Match the scheduled jobs that are due, delayed or retrying. Each is exactly one of these."""
+    found = {
+        "due": Q(due_at__lte=now),
+        "delayed": Q(due_at__gt=now, fingerprint__isnull=True),
+        "retrying": MAY_FAIL & Q(due_at__gt=now, fingerprint__isnull=False),
+    }
+    if text not in found:
+        raise InvalidOption(TIMING, text, f"must be one of {', '.join(found)}")
+    return Q(state=JobState.SCHEDULED.value) & found[text]
+
+
+STATE: Final = "state"
+TIMING: Final = "timing"
+SINCE: Final = "since"
+UNTIL: Final = "until"
+_READERS: Final[dict[str, Callable[[str], Q]]] = {
+    "type": _type,
+    "queue": lambda text: Q(queue=text),
+    "error": _error,
+    "fingerprint": lambda text: MAY_FAIL & Q(fingerprint=text),
+    "about": lambda text: Q(about=text),
+    "tag": _tag,
+    "schedule": lambda text: Q(schedule=text),
+    "workflow": lambda text: Q(workflow=read_id(text, option="workflow")),
+    "pump": _pump,
+    "limit_key": lambda text: Q(limit_key=text),
+}
+#: The names of all conditions, as URL parameters and as options of commands.
+CONDITIONS: Final = (STATE, *_READERS, TIMING, SINCE, UNTIL)
+
+
+#: The clean form of a condition, if it is more than the text without the blanks around it.
+_CLEANERS: Final[dict[str, Callable[[str], str]]] = {
+    "type": lambda text: same_word(text, dict(registry.known())) or text,
+    "queue": lambda text: same_word(text, get_config().queues | registry.queues()) or text,
+    "fingerprint": str.lower,
+    TIMING: str.lower,
+    "about": read_about,
+    "tag": lambda text: "".join(map(trim, text.partition("="))),
+}
+#: Jobs may have any text here, so the typed form can be another value than the clean form.
+_FREE: Final = frozenset({"type", "queue", "about", "tag", "schedule", "limit_key"})
+
+
+def _normalize(name: str, text: str) -> str:
+    """Return the clean form of a condition, unless jobs have the value exactly as it was typed."""
+    if not trim(text):
+        raise InvalidOption(name, text, "is empty: pass a value, or leave the condition out")
+    clean = _CLEANERS.get(name, str)(trim(text))
+    if clean == text or name not in _FREE:
+        return clean
+    try:
+        with statement_timeout():
+            jobs = Job.objects.using(get_config().database).filter(_READERS[name](text))
+            return text if jobs.exists() else clean
+    except StatementTimeout:
+        raise InvalidOption(name, text, f"use {clean!r}") from None
+
+
+def state_of(text: str) -> JobState:
+    """Return the state that a text names, as it is stored or by its label.
+
+    Raises ``InvalidOption`` that lists the states.
+    """
+    names = {_dashed(word): state for state, label in STATE_CHOICES for word in (state, str(label))}
+    state = names.get(_dashed(text))
+    if state is None:
+        known = ", ".join(str(label) for _state, label in STATE_CHOICES)
+        raise InvalidOption(STATE, text, f"must be one of {known}")
+    return JobState(state)
+
+
+def _dashed(text: str) -> str:
+    return "-".join(text.lower().replace("_", " ").split())
+
+
+@dataclass(frozen=True, slots=True)
+class JobConditions:
+    """Conditions on jobs, as users type them. ``since`` and ``until`` count back from ``now``.
+
+    A time without an offset is in ``zone``. Afterwards, ``texts`` has the clean forms, which select
+    the same jobs in any zone. Raises ``InvalidOption`` for a condition that is empty, unknown or
+    cannot be read.
+    """
+
+    texts: Mapping[str, str]
+    now: datetime
+    zone: tzinfo = UTC
+
+    def __post_init__(self) -> None:
+        for name in self.texts.keys() - set(CONDITIONS):
+            raise InvalidOption(name, self.texts[name], f"use one of {', '.join(CONDITIONS)}")
+        texts = {name: _normalize(name, text) for name, text in self.texts.items()}
+        for name in texts.keys() & {SINCE, UNTIL}:
+            at = read_instant(texts[name], option=name, now=self.now, zone=self.zone)
+            if at.utcoffset() and read_time(texts[name], option=name):
+                texts[name] = at.isoformat()
+        object.__setattr__(self, "texts", texts)
+        self.narrow_to(self.state)  # reads each condition once
+
+    @property
+    def state(self) -> JobState | None:
+        """The state that was asked for, if one was."""
+        text = self.texts.get(STATE)
+        if text:
+            return state_of(text)
+        return JobState.SCHEDULED if TIMING in self.texts else None
+
+    def narrow_to(self, state: JobState | None) -> Q:
+        """Return the conditions on jobs in a state, or in any."""
+        condition = Q() if state is None else Q(state=state.value)
+        for name, read in _READERS.items():
+            if text := self.texts.get(name):
+                condition &= read(text)
+        if text := self.texts.get(TIMING):
+            condition &= _timing(text, now=self.now)
+        for name, than in ((SINCE, "gte"), (UNTIL, "lte")):
+            if at := self._instant(name):
+                ended = Q(**{f"terminal_at__{than}": at})
+                alive = Q(terminal_at__isnull=True, **{f"created_at__{than}": at})
+                either = ended if state in TERMINAL else alive
+                condition &= ended | alive if state is None else either
+        return condition
+
+    def searched(self, *, by_name: bool = False) -> Q | None:
+        """Return the jobs that a list has to look through; ``None`` if an index finds the matches.
+
+        ``by_name`` is true if the list is also narrowed to some job types.
+        """
+        state = self.state
+        if _INDEXED & {*self.texts} or state in {JobState.LEASED, JobState.AWAITING}:
+            return None
+        whole_type = set() if self.texts.get("type", "").endswith("*") else {"type"}
+        served = whole_type if state is None else {STATE, "queue", SINCE, UNTIL}
+        if state is JobState.SCHEDULED:
+            served = {STATE, TIMING, "queue", "limit_key"}
+        unserved = {*self.texts, *(["type"] if by_name else [])} - served
+        # The database takes the index of types for a rare type, and otherwise that of the state.
+        if unserved <= whole_type:
+            return None
+        texts = {name: text for name, text in self.texts.items() if name in served}
+        condition = JobConditions(texts, self.now).narrow_to(state)
+        if state is None and (until := self._instant(UNTIL)):
+            condition &= Q(pk__lt=first_id_at(min(until, self.now) + _SKEW))
+        return condition
+
+    def _instant(self, name: str) -> datetime | None:
+        text = self.texts.get(name)
+        return read_instant(text, option=name, now=self.now) if text else None
+
+
+def ended_by(job_ids: Sequence[UUID], at: datetime) -> Iterator[UUID]:
+    """Yield those of the jobs that had ended at an instant and have not been requeued since."""
+    jobs = Job.objects.using(get_config().database).filter(terminal_at__lte=at)
+    for start in range(0, len(job_ids), bounds.MAX_BATCH):
+        batch = job_ids[start : start + bounds.MAX_BATCH]
+        found = set(jobs.filter(pk__in=batch).values_list("pk", flat=True))
+        yield from (job_id for job_id in batch if job_id in found)
+
+
+class Kind(NamedTuple):
+    """The properties by which a selection counts its jobs."""
+
+    wire_name: str
+    queue: str
+    state: str
+    is_parent: bool = False
+
+
+class Selection:
+    """The jobs of a filter that are in one of some states, as of its instant.
+
+    ``jobs`` are those that the user may see, by default all. Jobs that were enqueued or ended after
+    the filter's instant are left out, so the selection does not grow while an operator acts on it.
+    """
+
+    def __init__(
+        self,
+        wanted: JobConditions,
+        *,
+        states: Collection[JobState],
+        jobs: QuerySet[Job] | None = None,
+    ) -> None:
+        if jobs is None:
+            jobs = Job.objects.using(get_config().database).only(*_READ)
+        chosen = states if wanted.state is None else {wanted.state} & set(states)
+        known = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
+        self._parts = [
+            (jobs.filter(wanted.narrow_to(state), known), segment)
+            for state in JobState
+            if state in chosen
+            for segment in segments_of(state)
+        ]
+
+    def survey(self, *, count: int, samples: int) -> tuple[Counter[Kind], list[Job]]:
+        """Return how many jobs of each kind there are, and some by name.
+
+        They are counted up to ``count`` in all, in a constant number of statements.
+        """
+        kinds: Counter[Kind] = Counter()
+        jobs: list[Job] = []
+        is_parent = _has(Dependency.objects.filter(parent_id=OuterRef("pk")))
+        for rows, segment in self._parts:
+            left = count - kinds.total()
+            if left <= 0:
+                break
+            order = segment.order(backwards=segment.descending)
+            part = (
+                rows.filter(segment.condition).annotate(is_parent=is_parent).order_by(*order)[:left]
+            )
+            for job_id, *values in part.values_list("pk", *Kind._fields):
+                kind = Kind(*values)
+                kinds[kind] += 1
+                if len(jobs) < samples:
+                    jobs.append(
+                        Job(pk=job_id, wire_name=kind.wire_name, queue=kind.queue, state=kind.state)
+                    )
+        return kinds, jobs
+
+    def ids(self) -> Iterator[UUID]:
+        """Yield the jobs, read in bounded steps as they are asked for; parents come first.
+
+        The jobs of a step may be changed before the next step is read.
+        """
+        for part in self._parts:
+            for step in walk(*part, size=bounds.MAX_BATCH):
+                yield from (job.pk for job in step)

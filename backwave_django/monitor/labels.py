@@ -1,0 +1,157 @@
+"""States, causes and retry policies in words."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy, ngettext
+
+from backwave_django.core.durations import stored_duration
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.jobs.states import Cause
+from backwave_django.models.choices import STATE_CHOICES
+from backwave_django.monitor.formats import format_duration
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from django_stubs_ext import StrPromise
+
+    from backwave_django.models import Job, Outcome
+
+CAUSE_LABELS: dict[Cause, StrPromise] = {
+    Cause.SUCCEEDED: gettext_lazy("the job function returned"),
+    Cause.FAILED: gettext_lazy("no attempts left"),
+    Cause.GAVE_UP: gettext_lazy("failure not retried"),
+    Cause.TIMED_OUT: gettext_lazy("timed out, no attempts left"),
+    Cause.CRASHED: gettext_lazy("killed its own process"),
+    Cause.LAPSED: gettext_lazy("lost with its process too often"),
+    Cause.INTERRUPTED: gettext_lazy("interrupted, must not start twice"),
+    Cause.OUTPUT_REFUSED: gettext_lazy("output could not be stored"),
+    Cause.EXPIRED: gettext_lazy("deadline passed"),
+    Cause.UNDECODABLE: gettext_lazy("payload cannot be decoded"),
+    Cause.UNROUTABLE: gettext_lazy("unknown job type, version or arguments"),
+    Cause.OPERATOR: gettext_lazy("cancelled by an operator"),
+    Cause.PARENT: gettext_lazy("a parent did not succeed"),
+    Cause.SUPERSEDED: gettext_lazy("replaced by a job with the same unique key"),
+    Cause.JOB: gettext_lazy("cancelled by its own code"),
+}
+
+KIND_LABELS: dict[OutcomeKind, StrPromise] = {
+    OutcomeKind.SUCCEEDED: gettext_lazy("succeeded"),
+    OutcomeKind.FAILED: gettext_lazy("failed"),
+    OutcomeKind.TIMED_OUT: gettext_lazy("timed out"),
+    OutcomeKind.GAVE_UP: gettext_lazy("gave up"),
+    OutcomeKind.LAPSED: gettext_lazy("lost with its process"),
+    OutcomeKind.CRASHED: gettext_lazy("killed its own process"),
+    OutcomeKind.OUTPUT_REFUSED: gettext_lazy("output refused"),
+    OutcomeKind.CANCELLED: gettext_lazy("cancelled"),
+    OutcomeKind.SNOOZED: gettext_lazy("snoozed"),
+    OutcomeKind.RELEASED: gettext_lazy("released"),
+    OutcomeKind.UNROUTABLE: gettext_lazy("released, unknown job type, version or arguments"),
+    OutcomeKind.UNDECODABLE: gettext_lazy("payload cannot be decoded"),
+    OutcomeKind.EXPIRED: gettext_lazy("deadline passed"),
+}
+
+
+#: Causes that have a sentence of their own, which is clearer than the state and the cause.
+_ENDINGS: dict[Cause, StrPromise] = {
+    Cause.CRASHED: gettext_lazy(
+        "The job is dead-lettered because it killed its own process (%(crashed)d times in a row). "
+        "Nothing else was running in that process."
+    ),
+    Cause.LAPSED: gettext_lazy(
+        "The job is dead-lettered because the process that ran it was lost %(lost)d times in a row."
+    ),
+    Cause.INTERRUPTED: gettext_lazy(
+        "The job is dead-lettered because it was interrupted, and its job type must not start "
+        "twice. Check what it has done before you requeue it."
+    ),
+    Cause.EXPIRED: gettext_lazy("The job's deadline passed before it could finish."),
+    Cause.OPERATOR: gettext_lazy("An operator cancelled the job."),
+    Cause.PARENT: gettext_lazy("The job was cancelled because a parent did not succeed."),
+    Cause.SUPERSEDED: gettext_lazy("A newer job with the same unique key replaced this one."),
+    Cause.JOB: gettext_lazy("The job cancelled itself."),
+}
+
+
+def outcome_label(outcome: Outcome) -> str:
+    """Return what happened and what the job became, in words."""
+    happened = kind_label(outcome.kind)
+    became = state_label(outcome.state)
+    return happened if happened == became else f"{happened} → {became}"
+
+
+def kind_label(kind: str) -> str:
+    """Return the words for how an attempt ended; for a kind unknown to this version, the kind."""
+    return str(KIND_LABELS[OutcomeKind(kind)]) if kind in set(OutcomeKind) else kind
+
+
+def state_label(state: str) -> str:
+    """Return the words for a state; for one that this version does not know, the state."""
+    return str(dict(STATE_CHOICES).get(state, state))
+
+
+def cause_label(cause: str | None) -> str:
+    """Return the words for a cause; for one that this version does not know, the cause."""
+    if not cause:
+        return ""
+    known = _known_cause(cause)
+    return cause if known is None else str(CAUSE_LABELS[known])
+
+
+def _known_cause(stored: str | None) -> Cause | None:
+    try:
+        return Cause(stored or "")
+    except ValueError:
+        return None
+
+
+def describe_ending(job: Job, last: Outcome | None) -> str:
+    """Return how a terminal job ended, in a sentence, and the error of its last attempt."""
+    if job.state == "succeeded":
+        return _("The job succeeded at attempt %(attempt)d.") % {"attempt": job.spent + 1}
+    words = {
+        "state": job.get_state_display(),
+        "cause": cause_label(job.cause),
+        "error": last.error_class if last is not None else None,
+        "spent": job.spent,
+        "crashed": job.crashed,
+        "lost": job.lost,
+    }
+    cause = _known_cause(job.cause)
+    if cause is not None and cause in _ENDINGS:
+        text = str(_ENDINGS[cause])
+    elif cause in {Cause.FAILED, Cause.TIMED_OUT}:
+        text = ngettext(
+            "The job is %(state)s after %(spent)d attempt: %(cause)s.",
+            "The job is %(state)s after %(spent)d attempts: %(cause)s.",
+            job.spent,
+        )
+    else:
+        text = _("The job is %(state)s: %(cause)s.")
+    sentence = text % words
+    if words["error"] and cause is not Cause.CRASHED:
+        sentence = f"{sentence} {_('The last attempt raised %(error)s.') % words}"
+    return sentence
+
+
+def own_policy(job: Job) -> Iterator[tuple[str, str]]:
+    """Yield the label and value of each option that overrides the job's type and group."""
+    policy = None if job.own_retry is None else Retry.decode(job.own_retry)
+    attempts = job.own_attempts or (policy and policy.max_attempts)
+    if attempts is not None:
+        yield _("Attempts (this job only)"), str(attempts)
+    if policy is not None:
+        text = _("%(initial)s, then %(multiplier)s times longer each time, up to %(maximum)s")
+        words = {
+            "initial": format_duration(policy.initial),
+            "multiplier": f"{policy.multiplier:g}",
+            "maximum": format_duration(policy.maximum),
+        }
+        yield _("Waits (this job only)"), text % words
+    if job.own_timeout_seconds is not None:
+        length = format_duration(stored_duration(job.own_timeout_seconds))
+        yield _("Timeout (this job only)"), length

@@ -1,0 +1,81 @@
+"""The next instant at which something is due, and the waiting jobs. For tests in virtual time."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from django.db.models import Min
+
+from backwave_django.conf import get_config
+from backwave_django.core.jobs.states import JobState
+from backwave_django.core.limits.keys import keys_of
+from backwave_django.jobs.declare.registry import declared_limits, registry
+from backwave_django.models import Job, Lease, Queue, Schedule
+from backwave_django.monitor.jobs.records import record_of
+from backwave_django.monitor.limits import limit_views, opens_at
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from datetime import datetime
+
+    from django.db.models import QuerySet
+
+    from backwave_django.jobs.ports import JobRecord
+
+
+def next_instant(*, after: datetime, using: str) -> datetime | None:
+    """Return the next instant past ``after`` at which something may be done.
+
+    That is a due time, a deadline, a lease's expiry, a scheduled time or the end of a pause. Where
+    a job is waiting, it is also the opening of its queue or the next start under a rate limit.
+    """
+    scheduled = Job.objects.using(using).filter(state=JobState.SCHEDULED)
+    of_schedules = Schedule.objects.using(using).filter(enabled=True, retired_at__isnull=True)
+    sources = (
+        (scheduled, "due_at"),
+        (scheduled, "deadline"),
+        (Lease.objects.using(using), "expires_at"),
+        (of_schedules, "next_at"),
+        (Queue.objects.using(using).filter(paused=True), "paused_until"),
+    )
+    found = [
+        rows.filter(**{f"{field}__gt": after}).aggregate(first=Min(field))["first"]
+        for rows, field in sources
+    ]
+    found += _openings_and_next_starts(
+        scheduled.filter(due_at__lte=after), after=after, using=using
+    )
+    return min((instant for instant in found if instant is not None), default=None)
+
+
+def _openings_and_next_starts(
+    due: QuerySet[Job], *, after: datetime, using: str
+) -> Iterator[datetime | None]:
+    places = set(due.order_by().values_list("queue", "limit_key").distinct())
+    queues = {queue for queue, _key in places}
+    chosen = Queue.objects.using(using).filter(pk__in=queues, window__isnull=False)
+    windows = {**declared_limits().windows, **dict(chosen.values_list("name", "window"))}
+    for queue in queues:
+        yield opens_at(windows.get(queue), now=after)
+    keys = sorted({key for place in places for key in keys_of(*place)})
+    for view in limit_views(keys, clock=after).values():
+        yield view.next_start
+
+
+def queues_in_use(*, using: str) -> tuple[str, ...]:
+    """Return every queue that a group serves, a job type names, or a waiting job is in."""
+    config = get_config()
+    served = [queue for group in config.groups.values() for queue in group.queues]
+    named = sorted(registry.queues())
+    waiting_in = Job.objects.using(using).filter(state=JobState.SCHEDULED)
+    used = sorted(waiting_in.values_list("queue", flat=True).distinct())
+    of_schedules = sorted(Schedule.objects.using(using).values_list("queue", flat=True).distinct())
+    return tuple(dict.fromkeys(filter(None, [*served, *named, *used, *of_schedules])))
+
+
+def list_waiting_jobs(wire_name: str | None, *, using: str) -> list[JobRecord]:
+    """Return the jobs that are scheduled or awaiting, in claim order; of one type if given."""
+    rows = Job.objects.using(using).filter(state__in=(JobState.SCHEDULED, JobState.AWAITING))
+    if wire_name is not None:
+        rows = rows.filter(wire_name=wire_name)
+    return [record_of(job) for job in rows.order_by("due_at", "priority", "pk")]

@@ -1,0 +1,241 @@
+"""Keyset pagination: pages start at the key of a row, never at an offset.
+
+A list is one or more segments, shown one after the other; each walks one index in one direction.
+A page is read in at most one statement per column of the order, each of which starts right at
+the cursor's place in the index, so that the hundredth page costs what the first one does.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from django.core import signing
+from django.core.exceptions import EmptyResultSet, FieldDoesNotExist, ValidationError
+from django.db.models import Field, Func, Q, Value
+from django.db.models.lookups import GreaterThan, GreaterThanOrEqual, LessThan, LessThanOrEqual
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from django.db.models import Model, QuerySet
+
+
+_SALT: Final = "backwave.cursor"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Segment:
+    """The rows that ``condition`` selects, ordered by ``columns`` in one direction.
+
+    The last column is unique, and no column is null in any of the rows.
+    """
+
+    columns: tuple[str, ...]
+    descending: bool = False
+    condition: Q = field(default_factory=Q)
+
+    def order(self, *, backwards: bool) -> list[str]:
+        """Return the columns as ``order_by`` takes them."""
+        sign = "-" if self.descending != backwards else ""
+        return [f"{sign}{column}" for column in self.columns]
+
+    def beyond(self, values: Sequence[object], *, backwards: bool) -> Iterator[Q]:
+        """Yield conditions that together name the rows past ``values``, the nearest first."""
+        than = "lt" if self.descending != backwards else "gt"
+        for last in reversed(range(len(self.columns))):
+            same = dict(zip(self.columns[:last], values, strict=False))
+            yield Q(**same, **{f"{self.columns[last]}__{than}": values[last]})
+
+
+class Cursor(NamedTuple):
+    """A place between two rows: next to the row with ``values`` in segment ``segment``."""
+
+    segment: int
+    values: tuple[Any, ...]
+
+    def encode(self) -> str:
+        """Return the cursor as a text for a URL. It is signed: no other values get to a query."""
+        return signing.dumps([self.segment, *map(str, self.values)], salt=_SALT)
+
+    @classmethod
+    def decode(cls, text: str, *, model: type[Model], segments: Sequence[Segment]) -> Cursor | None:
+        """Return what ``encode`` wrote, or ``None`` for anything else."""
+        try:
+            number, *values = signing.loads(text, salt=_SALT)
+            columns = segments[number].columns
+            fields = [_field(model, column) for column in columns]
+            pairs = zip(fields, values, strict=True)
+            return cls(number, tuple(each.to_python(value) for each, value in pairs))
+        except (signing.BadSignature, LookupError, ValueError, ValidationError, FieldDoesNotExist):
+            return None
+
+
+def _field(model: type[Model], column: str) -> Field[Any, Any]:
+    field = model._meta.get_field(column)  # noqa: SLF001 - the documented way to a field
+    assert isinstance(field, Field), "a list is ordered by columns of its own table"
+    return field
+
+
+class Page(NamedTuple):
+    """Rows in the order of the list, with cursors to its neighbours where there are any."""
+
+    rows: list[Any]
+    newer: str | None
+    older: str | None
+    #: Whether a search stopped before it had filled the page. ``older`` continues it.
+    stopped: bool = False
+
+
+def read_page(
+    rows: QuerySet[Any],
+    segments: Sequence[Segment],
+    *,
+    after: Cursor | None = None,
+    before: Cursor | None = None,
+    size: int,
+) -> Page:
+    """Return the page after one cursor, or before another; the first one without any."""
+    if before is not None:
+        found = _walk(rows, segments, before, backwards=True, maximum=size + 1)
+        if len(found) > size:
+            return _page(found[size - 1 :: -1], segments, newer=True, older=True)
+        # Fewer rows than a page are left up there: show the first page whole.
+    found = _walk(rows, segments, after, backwards=False, maximum=size + 1)
+    return _page(found[:size], segments, newer=after is not None, older=len(found) > size)
+
+
+def search_page(
+    rows: QuerySet[Any],
+    segments: Sequence[Segment],
+    *,
+    among: QuerySet[Any],
+    reach: int,
+    after: Cursor | None = None,
+    before: Cursor | None = None,
+    size: int,
+) -> Page:
+    """``read_page`` for rows that no index finds: stop after ``reach`` rows of ``among``."""
+    if before is not None:
+        parts, end = _within(among, segments, before, backwards=True, reach=reach)
+        found = _walk(rows, parts, None, backwards=True, maximum=size + 1)
+        if len(found) > size:
+            return _page(found[size - 1 :: -1], parts, newer=True, older=True)
+        if end is not None:  # the search stopped before it reached the first page
+            page = _page(found[::-1], parts, newer=True, older=True)
+            return page._replace(newer=end.encode(), older=page.older or end.encode())
+    parts, end = _within(among, segments, after, backwards=False, reach=reach)
+    found = _walk(rows, parts, None, backwards=False, maximum=size + 1)
+    page = _page(found[:size], parts, newer=after is not None, older=len(found) > size)
+    if page.older is None and end is not None:
+        return page._replace(older=end.encode(), stopped=True)
+    return page
+
+
+def _within(
+    rows: QuerySet[Any],
+    segments: Sequence[Segment],
+    start: Cursor | None,
+    *,
+    backwards: bool,
+    reach: int,
+) -> tuple[list[Segment], Cursor | None]:
+    """Return the segments from ``start`` until one has had ``reach`` rows, and where that is."""
+    parts = [replace(segment, condition=Q(pk__in=())) for segment in segments]
+    first = 0 if start is None else start.segment
+    for number in range(first, -1, -1) if backwards else range(first, len(segments)):
+        segment = segments[number]
+        condition, down = segment.condition, segment.descending != backwards
+        past, up_to = (LessThan, GreaterThanOrEqual) if down else (GreaterThan, LessThanOrEqual)
+        key = _row(*segment.columns)
+        if start is not None and number == first:
+            condition &= Q(past(key, _row(*map(Value, start.values))))
+        ordered = rows.filter(condition).order_by(*segment.order(backwards=backwards))
+        end = _last_of(ordered[:reach], segment, backwards=backwards)
+        edge = _row(*map(Value, end))
+        if end and ordered.filter(past(key, edge)).values("pk").first():
+            parts[number] = replace(segment, condition=condition & Q(up_to(key, edge)))
+            return parts, Cursor(number, end)
+        parts[number] = replace(segment, condition=condition)
+    return parts, None
+
+
+def _last_of(rows: QuerySet[Any], segment: Segment, *, backwards: bool) -> tuple[Any, ...]:
+    """Return the key of the last row of a slice, which the ORM cannot reverse. Empty if none."""
+    try:
+        inner, values = rows.values(*segment.columns).query.get_compiler(rows.db).as_sql()
+    except EmptyResultSet:
+        return ()
+    way = "ASC" if segment.descending != backwards else "DESC"
+    order = ", ".join(f"{column} {way}" for column in segment.columns)
+    text = f"SELECT * FROM ({inner}) AS reached ORDER BY {order} LIMIT 1"  # noqa: S608 - no values
+    return tuple(getattr(row, name) for row in rows.raw(text, values) for name in segment.columns)
+
+
+def _row(*parts: object) -> Func:
+    """Return ``(a, b)``, which the database compares in the order of an index."""
+    return Func(*parts, function="", output_field=Field())
+
+
+def walk(rows: QuerySet[Any], segment: Segment, *, size: int) -> Iterator[list[Any]]:
+    """Yield all rows of a segment, the lowest first, in lists of up to ``size``.
+
+    Each read starts at a key in the index, so rows that have left the segment cause no gap, and no
+    row comes twice.
+    """
+    start = None
+    while found := _walk(rows, [segment], start, backwards=segment.descending, maximum=size):
+        yield [row for _number, row in found]
+        if len(found) < size:
+            return
+        last = found[-1][1]
+        start = Cursor(0, tuple(getattr(last, column) for column in segment.columns))
+
+
+def _walk(
+    rows: QuerySet[Any],
+    segments: Sequence[Segment],
+    start: Cursor | None,
+    *,
+    backwards: bool,
+    maximum: int,
+) -> list[tuple[int, Any]]:
+    """Return up to ``maximum`` rows from ``start`` on, each with the number of its segment."""
+    found: list[tuple[int, Any]] = []
+    for number, condition in _stretches(segments, start, backwards=backwards):
+        order = segments[number].order(backwards=backwards)
+        left = maximum - len(found)
+        found.extend((number, row) for row in rows.filter(condition).order_by(*order)[:left])
+        if len(found) >= maximum:
+            break
+    return found
+
+
+def _stretches(
+    segments: Sequence[Segment], start: Cursor | None, *, backwards: bool
+) -> Iterator[tuple[int, Q]]:
+    numbers = range(len(segments))
+    for number in reversed(numbers) if backwards else numbers:
+        segment = segments[number]
+        if start is None:
+            yield number, segment.condition
+        elif number == start.segment:
+            for beyond in segment.beyond(start.values, backwards=backwards):
+                yield number, segment.condition & beyond
+        elif (number < start.segment) is backwards:
+            yield number, segment.condition
+
+
+def _page(
+    found: list[tuple[int, Any]], segments: Sequence[Segment], *, newer: bool, older: bool
+) -> Page:
+    def cursor(place: tuple[int, Any]) -> str:
+        number, row = place
+        values = (getattr(row, column) for column in segments[number].columns)
+        return Cursor(number, tuple(values)).encode()
+
+    return Page(
+        rows=[row for _number, row in found],
+        newer=cursor(found[0]) if newer and found else None,
+        older=cursor(found[-1]) if older and found else None,
+    )

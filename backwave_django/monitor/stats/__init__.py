@@ -1,0 +1,1 @@
+"""Counts and durations of jobs and attempts. Start with ``counts``."""

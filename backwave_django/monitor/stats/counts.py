@@ -1,0 +1,201 @@
+"""Counts of jobs, up to a limit.
+
+Each count walks one index and stops at ``CAP``, so that it costs the same on any table.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from backwave_django.core.jobs.states import JobState
+from backwave_django.store import default_store
+from backwave_django.store.database.statements import Statement
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from datetime import datetime
+
+CAP: Final = 10_000
+
+
+class Capped(NamedTuple):
+    """A count that stops at ``CAP``, and then prints as "10,000+"."""
+
+    number: int
+    more: bool
+
+    def __str__(self) -> str:
+        return f"{self.number:,}+" if self.more else f"{self.number:,}"
+
+    def __bool__(self) -> bool:
+        return self.number > 0
+
+
+class LaneCounts(NamedTuple):
+    """The unfinished jobs of one queue. ``oldest_due`` is the oldest among the counted jobs."""
+
+    due: Capped
+    later: Capped
+    running: Capped
+    oldest_due: datetime | None
+
+
+NOTHING: Final = LaneCounts(
+    Capped(0, more=False), Capped(0, more=False), Capped(0, more=False), None
+)
+
+
+class _States(NamedTuple):
+    """How many jobs are in each state, in the order of ``JobState``."""
+
+    scheduled: int
+    awaiting: int
+    leased: int
+    succeeded: int
+    dead_lettered: int
+    quarantined: int
+    expired: int
+    cancelled: int
+
+
+class _Lane(NamedTuple):
+    """The unfinished jobs of one queue, with the oldest due time of each of the ``_HALVES``."""
+
+    name: str
+    due: int
+    later: int
+    running: int
+    oldest_due: datetime | None
+    oldest_keyed_due: datetime | None
+
+
+def _count(rows: str) -> str:
+    return f"(SELECT count(*) FROM ({rows} LIMIT {CAP + 1}) AS counted)"  # noqa: S608 - constants
+
+
+# A partial index serves a condition only if the statement repeats the index's own: hence the two
+# halves, with and without a limit key. Jobs that await are found by their open edges, which are
+# as few as they are: nothing indexes their state.
+_HALVES: Final = ("limit_key IS NULL", "limit_key IS NOT NULL")
+_SCHEDULED: Final = "SELECT due_at FROM {job} WHERE state = 'scheduled' AND "
+_LIVE: Final = {
+    JobState.SCHEDULED: " + ".join(_count(_SCHEDULED + half) for half in _HALVES),
+    JobState.AWAITING: _count(
+        "SELECT DISTINCT e.child_id AS one FROM {dependency} e WHERE {open:e}"
+    ),
+    JobState.LEASED: _count("SELECT id FROM {job} WHERE state = 'leased'"),
+}
+_ENDED: Final = "SELECT id FROM {{job}} WHERE state = '{state}' AND state IN {{terminal}}"
+_STATES: Final = Statement(
+    "SELECT "
+    + ", ".join(
+        f"{_LIVE.get(state) or _count(_ENDED.format(state=state))} AS {state}" for state in JobState
+    ),
+    _States,
+)
+
+
+def _of_queue(than: str) -> tuple[str, str]:
+    """Return the scheduled jobs of a queue that are due before or after now, half by half."""
+    first, second = (
+        f"{_SCHEDULED}{half} AND queue = s.value AND due_at {than} %(now)s" for half in _HALVES
+    )
+    return first, second
+
+
+_LANES: Final = Statement(
+    f"""
+SELECT s.value AS name, {" + ".join(map(_count, _of_queue("<=")))} AS due,
+  {" + ".join(map(_count, _of_queue(">")))} AS later,
+  {_count("SELECT id FROM {lease} WHERE queue = s.value")} AS running,
+  (SELECT min(due_at) FROM ({_of_queue("<=")[0]} LIMIT {CAP + 1}) AS due) AS oldest_due,
+  (SELECT min(due_at) FROM ({_of_queue("<=")[1]} LIMIT {CAP + 1}) AS due) AS oldest_keyed_due
+FROM {{texts:queues}}
+""",  # noqa: S608 - constants
+    _Lane,
+)
+
+
+class _Timings(NamedTuple):
+    due: int
+    delayed: int
+    retrying: int
+
+
+def _count_halves(condition: str) -> str:
+    # The order is that of an index, which keeps the planner from scanning the table.
+    return " + ".join(
+        _count(f"{_SCHEDULED}{half} AND {condition} ORDER BY queue") for half in _HALVES
+    )
+
+
+_RETRYING: Final = _SCHEDULED + "state IN {may_fail} AND fingerprint IS NOT NULL"
+TIMINGS: Final = Statement(
+    f"""
+SELECT {_count_halves("due_at <= %(now)s")} AS due,
+  {_count_halves("due_at > %(now)s AND fingerprint IS NULL")} AS delayed,
+  {_count(_RETRYING + " AND due_at > %(now)s ORDER BY wire_name")} AS retrying
+""",
+    _Timings,
+)
+
+
+def timing_counts(*, now: datetime) -> dict[str, Capped]:
+    """Return how many scheduled jobs are due, delayed and retrying, in one statement."""
+    (counts,) = default_store().executor.fetch(TIMINGS, {"now": now})
+    return {name: _count_capped(number) for name, number in counts._asdict().items()}
+
+
+class TypeCount(NamedTuple):
+    """Jobs of one type in one state."""
+
+    state: str
+    wire_name: str
+    number: int
+
+
+_TYPES: Final = Statement(
+    " UNION ALL ".join(
+        f"SELECT '{state}' AS state, wire_name, count(*) AS number FROM (SELECT wire_name "  # noqa: S608 - constants
+        f"FROM {{job}} WHERE state = '{state}' {index} LIMIT {CAP}) AS counted GROUP BY wire_name"
+        # Each order is that of an index, which keeps the planner from scanning the table.
+        for state, index in (
+            (JobState.SCHEDULED, f"AND {_HALVES[0]} ORDER BY queue"),
+            (JobState.SCHEDULED, f"AND {_HALVES[1]} ORDER BY queue"),
+            (JobState.LEASED, "ORDER BY id"),
+            (JobState.DEAD_LETTERED, "AND state IN {terminal} ORDER BY terminal_at DESC"),
+        )
+    ),
+    TypeCount,
+)
+
+
+def type_counts() -> list[TypeCount]:
+    """Return waiting, running and dead-lettered jobs by type. Add up rows of the same kind."""
+    return default_store().executor.fetch(_TYPES, {})
+
+
+def job_counts() -> dict[JobState, Capped]:
+    """Return how many jobs are in each state, in one statement."""
+    (counts,) = default_store().executor.fetch(_STATES, {})
+    return dict(zip(JobState, map(_count_capped, counts), strict=True))
+
+
+def lane_counts(queues: Sequence[str], *, now: datetime) -> Mapping[str, LaneCounts]:
+    """Return the unfinished jobs of each of ``queues``, in one statement."""
+    if not queues:
+        return {}
+    lanes = default_store().executor.fetch(_LANES, {"queues": list(queues), "now": now})
+    return {
+        lane.name: LaneCounts(
+            _count_capped(lane.due),
+            _count_capped(lane.later),
+            _count_capped(lane.running),
+            min(filter(None, (lane.oldest_due, lane.oldest_keyed_due)), default=None),
+        )
+        for lane in lanes
+    }
+
+
+def _count_capped(found: int) -> Capped:
+    return Capped(min(found, CAP), more=found > CAP)

@@ -1,0 +1,71 @@
+"""The shares that have due jobs, and how long they have been waiting."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from backwave_django.store import default_store
+from backwave_django.store.database.statements import Statement
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from datetime import datetime
+
+#: Places of a queue that are looked at: its shares, each at each limit key and priority.
+_MAX_PLACES: Final = 200
+#: Shares that are shown, of all queues.
+_MAX_SHOWN: Final = 50
+
+
+class WaitingShare(NamedTuple):
+    """A share of one queue. ``due_at`` is that of the job which has been due for longest."""
+
+    queue: str
+    share: str
+    due_at: datetime
+
+
+_SCHEDULED: Final = "j.state = 'scheduled' AND j.limit_key IS NOT NULL"
+_ORDER: Final = "ORDER BY j.share, j.limit_key, j.priority, j.due_at LIMIT 1"
+# Jumps from place to place along the claim index, however many jobs there are.
+_WAITING: Final = Statement(
+    f"""
+WITH RECURSIVE place(queue, share, limit_key, priority, due_at, number) AS (
+  SELECT first.*, 1 FROM {{texts:queues}} CROSS JOIN LATERAL (
+    SELECT j.queue, j.share, j.limit_key, j.priority, j.due_at FROM {{job}} j
+    WHERE {_SCHEDULED} AND j.queue = s.value AND j.share > '' {_ORDER}) first
+  UNION ALL
+  SELECT following.*, place.number + 1 FROM place CROSS JOIN LATERAL (
+    SELECT j.queue, j.share, j.limit_key, j.priority, j.due_at FROM {{job}} j
+    WHERE {_SCHEDULED} AND j.queue = place.queue
+      AND (j.share, j.limit_key, j.priority) > (place.share, place.limit_key, place.priority)
+    {_ORDER}) following
+  WHERE place.number < %(places)s)
+SELECT queue, share, min(due_at) AS due_at FROM place WHERE due_at <= %(now)s
+GROUP BY queue, share ORDER BY min(due_at), queue, share LIMIT %(most)s
+""",  # noqa: S608 - constants
+    WaitingShare,
+    # The + and the last instant of all are explained where claims look for lanes.
+    without_lateral=f"""
+WITH RECURSIVE place(id, number) AS (
+  SELECT (SELECT j.id FROM {{job}} j WHERE {_SCHEDULED} AND j.queue = s.value AND j.share > ''
+    {_ORDER}), 1 FROM {{texts:queues}}
+  UNION ALL
+  SELECT (SELECT j.id FROM {{job}} j WHERE {_SCHEDULED} AND j.queue = f.queue
+      AND (j.share, j.limit_key, j.priority, j.due_at)
+        > (+f.share, +f.limit_key, +f.priority, '9999-12-31') {_ORDER}), place.number + 1
+  FROM place JOIN {{job}} f ON f.id = place.id WHERE place.number < %(places)s)
+SELECT f.queue, f.share, min(f.due_at) AS due_at FROM {{job}} f
+WHERE f.id IN (SELECT id FROM place) AND f.due_at <= %(now)s
+GROUP BY f.queue, f.share ORDER BY min(f.due_at), f.queue, f.share LIMIT %(most)s
+""",  # noqa: S608 - constants
+)
+
+
+def waiting_shares(queues: Sequence[str], *, now: datetime) -> Sequence[WaitingShare]:
+    """Return the shares of ``queues`` with due jobs, those that have waited longest first.
+
+    In a queue with hundreds of shares, only the first of them are looked at.
+    """
+    parameters = {"queues": list(queues), "now": now, "places": _MAX_PLACES, "most": _MAX_SHOWN}
+    return default_store().executor.fetch(_WAITING, parameters) if queues else []

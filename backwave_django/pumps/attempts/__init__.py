@@ -1,0 +1,1 @@
+"""One attempt, from a claimed job to its outcome. Start with ``runner``."""

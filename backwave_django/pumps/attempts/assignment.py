@@ -1,0 +1,81 @@
+"""A claimed job that a worker runs, and the state that its pump shares with it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from backwave_django.core.driver import events as e
+from backwave_django.jobs.runtime.cancellation import Signals
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from datetime import datetime
+    from threading import Thread
+    from uuid import UUID
+
+    from backwave_django.core.groups import DriverConfig
+    from backwave_django.core.jobs.checkpoints import Setbacks
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.pumps.event_loop.executor import SyncCallExecutor
+
+
+def _ignore_event(_event: e.ProgressSaved) -> None:
+    """Ignore the event. This is the default for a pump that does not count attempts."""
+
+
+@dataclass(slots=True, eq=False)
+class Assignment:
+    """A job that a worker runs, with the state that its pump shares with the job function.
+
+    ``void`` means that the lease is lost. ``thread`` is the worker's thread, set when the attempt
+    begins at ``began_at``. ``committing`` means that an atomic job has ended its lease in a commit
+    that is in progress. ``began`` is set for an attempt that needs its own process. It is called
+    once the attempt has a process, or has none to wait for. ``tell`` receives the events that the
+    pump needs before the job function ends.
+    """
+
+    job: LeasedJob
+    signals: Signals = field(default_factory=Signals)
+    void: bool = False
+    replaced: bool = False
+    thread: Thread | None = None
+    began_at: datetime | None = None
+    committing: bool = False
+    pump_id: UUID | None = None
+    #: When the lease expires, by the pump's clock. ``None`` until a heartbeat renews it.
+    renewed_until: datetime | None = None
+    began: Callable[[], object] | None = None
+    #: Whether the attempt runs on the event loop.
+    is_task: bool = False
+    #: Runs the synchronous calls of an attempt on the event loop, once it has begun.
+    sync_calls: SyncCallExecutor | None = None
+    tell: Callable[[e.ProgressSaved], object] = _ignore_event
+    #: The pump's config at the time of the claim.
+    config: DriverConfig | None = None
+
+    @property
+    def has_unknown_type(self) -> bool:
+        """Whether the pump claimed the job without knowing the options of its type."""
+        return self.config is not None and self.job.wire_name not in (
+            self.config.job_versions or ()
+        )
+
+    def saved(self, setbacks: Setbacks | None) -> None:
+        """Note that the job function is about to commit a checkpoint.
+
+        Unless it is ``None``, ``setbacks`` holds the job's new counts. The pump receives them
+        before the commit, because a timeout after the commit must not end the job permanently.
+        """
+        if setbacks is not None:
+            self.recount(setbacks)
+
+    def recount(self, setbacks: Setbacks) -> None:
+        """Store the job's new setbacks, and report them to the pump."""
+        self.job = self.job._replace(**setbacks._asdict())
+        self.tell(e.ProgressSaved(lease_id=self.job.lease_id, setbacks=setbacks))
+
+    @property
+    def counts(self) -> bool:
+        """Whether the result of the job function still decides the job's outcome."""
+        return not (self.void or self.signals.timed_out)

@@ -1,0 +1,178 @@
+"""Atomic jobs: their writes and their success are committed together, or not at all.
+
+The job function runs in a transaction on Django's connection to the jobs' database. When it
+returns, its outcome is applied in that transaction, fenced by its lease. These are the last
+statements before the commit, so the lease's row is locked only briefly. Any other result rolls
+back, and the pump reports it as for any other job. ``core.driver.atomic`` decides what follows from
+each result.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from django.db import connections, transaction
+
+from backwave_django.core.driver import atomic
+from backwave_django.core.driver import events as e
+from backwave_django.core.errors import StoreError
+from backwave_django.core.jobs.outcomes import Outcome
+from backwave_django.core.signals import Cancelled
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.reporting.tracebacks import describe
+from backwave_django.store.database.faults import is_refused_data, is_transient, sqlstate
+from backwave_django.store.opening import project_transaction
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from datetime import timedelta
+
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.pumps.attempts.assignment import Assignment
+    from backwave_django.pumps.clock import Clock
+    from backwave_django.store.store import DatabaseStore
+
+logger = SafeLogger("backwave.job")
+
+#: The job would hit this error again, so it counts as a failure and the retry policy applies.
+_SERIALIZATION_FAILURE: Final = "40001"
+
+
+class _RollBack(Exception):
+    """Rolls the transaction back; ``ended`` holds how the attempt ended."""
+
+    def __init__(self, ended: e.AttemptReported) -> None:
+        super().__init__()
+        self.ended = ended
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AtomicRunner:
+    """Runs atomic job functions. Used by all workers of a pump.
+
+    ``open_store`` returns a store on Django's connection of the calling thread. ``max_wait`` limits
+    the wait for a locked lease or job.
+    """
+
+    open_store: Callable[[], DatabaseStore]
+    clock: Clock
+    max_wait: timedelta | None
+    progress: ProgressBoard = field(default_factory=ProgressBoard)
+
+    def run(
+        self,
+        assignment: Assignment,
+        body: Callable[[], e.AttemptReported],
+        *,
+        failed: Callable[[BaseException], e.AttemptReported],
+    ) -> e.AttemptEnded:
+        """Run the job function and return how it ended.
+
+        ``body`` must not raise. ``failed`` turns an exception into a failure event.
+        """
+        store = self.open_store()
+        committed: list[bool] = []
+        try:
+            with project_transaction(store.executor):
+                # This hook comes first, because the job function's hooks may raise after the
+                # commit.
+                transaction.on_commit(lambda: committed.append(True), using=store.executor.using)
+                self._record(store, assignment, body(), failed=failed)
+        except _RollBack as undone:
+            return undone.ended
+        except BaseException as error:
+            if not committed:
+                return self._on_transaction_error(store, assignment, error, failed=failed)
+            logger.exception(
+                "committed job %s, but a step after the commit failed", assignment.job.job_id
+            )
+        return e.AttemptCommitted(lease_id=assignment.job.lease_id)
+
+    def _record(
+        self,
+        store: DatabaseStore,
+        assignment: Assignment,
+        ended: e.AttemptReported,
+        *,
+        failed: Callable[[BaseException], e.AttemptReported],
+    ) -> None:
+        """Apply a success; raise ``_RollBack`` for anything else."""
+        now = self.clock.now()
+        outcome = atomic.after_function(
+            ended, job=assignment.job, counts=assignment.counts, now=now
+        )
+        if not isinstance(outcome, Outcome):
+            raise _RollBack(outcome)
+        (outcome,) = self.progress.attach([outcome])
+        try:
+            row = store.report_inside(outcome, max_wait=self.max_wait, now=now)
+        except StoreError as error:
+            raise _RollBack(_judge_refusal(store, outcome, error, failed)) from error
+        undone = atomic.after_fence(outcome, row)
+        if undone is not None:
+            raise _RollBack(undone)
+        assignment.committing = True
+
+    def _on_transaction_error(
+        self,
+        store: DatabaseStore,
+        assignment: Assignment,
+        error: BaseException,
+        *,
+        failed: Callable[[BaseException], e.AttemptReported],
+    ) -> e.AttemptEnded:
+        """Return the event for an attempt whose transaction could not begin or commit."""
+        job, began = assignment.job, assignment.began_at
+        assert began is not None, "a body has begun"
+        if not (assignment.committing and _is_retryable(error)):
+            assignment.committing = False
+            return failed(error)
+        recorded = assignment.committing = self._is_recorded(store, job)
+        if recorded:
+            logger.warning("committed job %s, although the database's answer was lost", job.job_id)
+        return atomic.after_unanswered_commit(job.lease_id, started_at=began, recorded=recorded)
+
+    def _is_recorded(self, store: DatabaseStore, job: LeasedJob) -> bool:
+        """Return whether a commit took effect although its response was lost."""
+        try:
+            connections[store.executor.using].close()
+            return self.open_store().is_recorded(job_id=job.job_id, run=job.run)
+        except (StoreError, Cancelled) as fault:  # Cancelled ends the wait for a connection
+            logger.warning("job %s: could not confirm the commit: %s", job.job_id, fault)
+            return False
+
+
+def _judge_refusal(
+    store: DatabaseStore,
+    outcome: Outcome,
+    error: StoreError,
+    failed: Callable[[BaseException], e.AttemptReported],
+) -> e.AttemptReported:
+    """Return the event for an attempt whose outcome the database refused."""
+    origin = error.__cause__ or error
+    if is_refused_data(error):
+        return e.AttemptOutputRefused(
+            lease_id=outcome.lease_id,
+            started_at=outcome.started_at,
+            finished_at=outcome.finished_at,
+            failure=describe(origin),
+        )
+    if _is_retryable(error) and not _is_closed_by_job(connections[store.executor.using]):
+        logger.warning("rolled back and released job %s: %s", outcome.job_id, error)
+        return atomic.after_fault(outcome)
+    return failed(origin)  # the job function left the transaction unable to write
+
+
+def _is_closed_by_job(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether code closed the connection. A broken connection does not count."""
+    raw = connection.connection
+    closed = getattr(raw, "closed", False) and not getattr(raw, "broken", True)
+    return connection.closed_in_transaction or bool(closed)
+
+
+def _is_retryable(error: BaseException) -> bool:
+    return is_transient(error) and sqlstate(error) != _SERIALIZATION_FAILURE

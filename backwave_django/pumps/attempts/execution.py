@@ -1,0 +1,274 @@
+"""Runs the job function of one attempt, and turns its result or exception into an event."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from asgiref.sync import sync_to_async
+
+from backwave_django.core.driver import events as e
+from backwave_django.core.durations import as_wait
+from backwave_django.core.errors import JobTimedOut
+from backwave_django.core.jobs.outcomes import OutcomeKind, Unroutable
+from backwave_django.core.signals import Cancelled, Released, SavedByNewerVersion, Snooze
+from backwave_django.jobs.declare.job_type import TimeoutMode
+from backwave_django.jobs.payload.codec import encode_output
+from backwave_django.jobs.tags import encode_tags
+from backwave_django.pumps.attempts.interruption import Interruption
+from backwave_django.pumps.reporting.attempt_log import AttemptEnd
+from backwave_django.pumps.reporting.tracebacks import describe
+from backwave_django.pumps.retries import decide
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from datetime import datetime
+
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.jobs.declare.registry import AnyJobType
+    from backwave_django.jobs.runtime.context import JobContext
+    from backwave_django.jobs.runtime.parameters import Call
+    from backwave_django.pumps.attempts.assignment import Assignment
+    from backwave_django.pumps.clock import Clock
+    from backwave_django.pumps.joblog import JobLog
+    from backwave_django.pumps.reporting.attempt_log import AttemptLogger
+    from backwave_django.pumps.retries import RetryDecision
+
+#: Calls the next middleware or the job function. The result of an async handler is awaited.
+Handler: TypeAlias = "Callable[[JobContext], Any]"
+Middleware: TypeAlias = "Callable[[Handler], Handler]"
+
+_invocation: ContextVar[Handler] = ContextVar("backwave_invocation")
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class Execution:
+    """The call of one job function, inside the middleware ``handler``. No method raises."""
+
+    assignment: Assignment
+    job_type: AnyJobType
+    call: Call
+    context: JobContext
+    handler: Handler | None
+    clock: Clock
+    started_at: datetime
+    log: JobLog
+    activity: AttemptLogger
+    _value: Any = field(default=None, init=False)
+
+    def run(self) -> e.AttemptReported:
+        """Run the job function and return how it ended."""
+        listener = self.job_type.listener
+        try:
+            if listener is not None:
+                listener.began(self.context, at=self.started_at)
+            self._value = self._call()
+        except BaseException as error:  # every exception is an outcome
+            return self.on_error(error)
+        return self._on_return()
+
+    async def arun(self) -> e.AttemptReported:
+        """Run an async job function, like ``run`` followed by ``notify_success``.
+
+        Listeners, and other code that may use the database, are called on a thread.
+        """
+        listener = self.job_type.listener
+        try:
+            if listener is not None:
+                await sync_to_async(listener.began)(self.context, at=self.started_at)
+            self._value = await self._acall()
+        except BaseException as error:  # as above
+            if listener is None and self.job_type.retry_delay is None:
+                return self.on_error(error)
+            return await sync_to_async(self.on_error)(error)
+        if listener is None:
+            return self._on_return()
+        return await sync_to_async(self._finish_and_notify)()
+
+    def _finish_and_notify(self) -> e.AttemptReported:
+        ended = self._on_return()
+        if isinstance(ended, e.AttemptSucceeded):
+            self.notify_success()
+        return ended
+
+    def _on_return(self) -> e.AttemptReported:
+        try:
+            output = encode_output(self._value)
+        except BaseException as error:  # encoding an arbitrary value can raise anything
+            return self._refuse_output(error)
+        return e.AttemptSucceeded(
+            self.assignment.job.lease_id,
+            self.started_at,
+            self._ended_at(),
+            self.context.stored_output if output is None else output,
+            _tags(self.context),
+            self.log.text(),
+        )
+
+    def on_error(self, error: BaseException) -> e.AttemptReported:
+        """Return the event for an attempt that raised. Call it while handling the exception."""
+        job, now = self.assignment.job, self._ended_at()
+        tags = _tags(self.context)
+        match error:
+            case Snooze():
+                return e.AttemptSnoozed(
+                    lease_id=job.lease_id,
+                    started_at=self.started_at,
+                    finished_at=now,
+                    # Checked again, because a subclass may set it by itself.
+                    delay=as_wait(error.delay, option="delay"),
+                    tags=tags,
+                    output=self.context.stored_output,
+                    log=self.log.text(),
+                )
+            case SavedByNewerVersion():
+                return e.AttemptUnroutable(
+                    lease_id=job.lease_id,
+                    started_at=self.started_at,
+                    reason=Unroutable.NEWER_VERSION,
+                    failure=describe(error),
+                )
+            case _ if isinstance(error, Released) or self._is_interpreter_exiting(error):
+                return e.AttemptReleased(
+                    lease_id=job.lease_id,
+                    started_at=self.started_at,
+                    ran=True,
+                    tags=tags,
+                    log=self.log.text(),
+                )
+            case Cancelled():
+                return e.AttemptCancelled(
+                    lease_id=job.lease_id,
+                    started_at=self.started_at,
+                    finished_at=now,
+                    tags=tags,
+                    output=self.context.stored_output,
+                    log=self.log.text(),
+                )
+            case _:
+                return self._fail(error, tags=tags)
+
+    def _is_interpreter_exiting(self, error: BaseException) -> bool:
+        """Return whether Python refused a thread or a fork, because the web server is exiting."""
+        is_refusal = self.assignment.signals.stopping and isinstance(error, RuntimeError)
+        return is_refusal and "interpreter shutdown" in str(error)
+
+    def notify_success(self) -> None:
+        """Notify the job type's listener of the success, if the result still counts."""
+        listener = self.job_type.listener
+        if listener is not None and self.assignment.counts:
+            listener.succeeded(self.context, self._value, at=self.clock.now())
+
+    def _fail(self, error: BaseException, *, tags: str | None) -> e.AttemptFailed:
+        decision = decide(error, job=self.assignment.job, job_type=self.job_type)
+        if decision.final and (self.assignment.counts or isinstance(error, JobTimedOut)):
+            self._notify_failure()
+        return make_failure_event(
+            error,
+            job=self.assignment.job,
+            decision=decision,
+            started_at=self.started_at,
+            now=self._ended_at(),
+            activity=self.activity,
+            tags=tags,
+            output=self.context.stored_output,
+            log=self.log,
+            on_loop=self.assignment.is_task,
+        )
+
+    def _notify_failure(self) -> None:
+        if self.job_type.listener is not None:
+            self.job_type.listener.failed(self.context, at=self.clock.now())
+
+    def _refuse_output(self, error: BaseException) -> e.AttemptOutputRefused:
+        if self.assignment.counts:
+            self._notify_failure()
+        lines = self.log.text()
+        failure, job, now = describe(error), self.assignment.job, self._ended_at()
+        end = AttemptEnd(job, OutcomeKind.OUTPUT_REFUSED, self.started_at, now)
+        self.activity.failed(end, error, failure)
+        return e.AttemptOutputRefused(
+            lease_id=job.lease_id,
+            started_at=self.started_at,
+            finished_at=now,
+            failure=failure,
+            tags=_tags(self.context),
+            output=self.context.stored_output,
+            log=lines,
+        )
+
+    def _ended_at(self) -> datetime:
+        # Each database response corrects the clock, which may set it back a little.
+        return max(self.clock.now(), self.started_at)
+
+    def _call(self) -> object:
+        job_type, call = self.job_type, self.call
+        raises = job_type.is_async or job_type.timeout_mode is TimeoutMode.RAISE
+        guard = Interruption(self.assignment.signals) if raises else None
+        if self.handler is None:
+            return job_type.invoke(call, self.context, guard)
+        _invocation.set(lambda given: job_type.invoke(call, given, guard))
+        return self.handler(self.context)
+
+    async def _acall(self) -> object:
+        job_type, call = self.job_type, self.call
+        guard = Interruption(self.assignment.signals)
+        if self.handler is None:
+            return await job_type.ainvoke(call, self.context, guard)
+        _invocation.set(lambda given: job_type.ainvoke(call, given, guard))
+        return await self.handler(self.context)
+
+
+def apply_middleware(middleware: Sequence[Middleware], *, is_async: bool = False) -> Handler | None:
+    """Return a handler that wraps the job function in the middleware, the first outermost."""
+    if not middleware:
+        return None
+
+    def innermost(context: JobContext) -> object:
+        return _invocation.get()(context)
+
+    async def async_innermost(context: JobContext) -> object:
+        return await _invocation.get()(context)
+
+    handler: Handler = async_innermost if is_async else innermost
+    for wrap in reversed(middleware):
+        handler = wrap(handler)
+    return handler
+
+
+def make_failure_event(
+    error: BaseException,
+    *,
+    job: LeasedJob,
+    decision: RetryDecision,
+    started_at: datetime,
+    now: datetime,
+    activity: AttemptLogger,
+    tags: str | None = None,
+    output: str | None = None,
+    log: JobLog | None = None,
+    on_loop: bool = False,
+) -> e.AttemptFailed:
+    """Return the event for an attempt that ``error`` has ended, and log it."""
+    lines = log.text() if log else None  # before our own line about the failure
+    failure = describe(error)
+    end = AttemptEnd(job, OutcomeKind.FAILED, started_at, now)
+    activity.failed(end, error, failure, decision=decision)
+    activity.forget(error, on_loop=on_loop)
+    return e.AttemptFailed(
+        lease_id=job.lease_id,
+        started_at=started_at,
+        finished_at=now,
+        failure=failure,
+        retry_after=decision.retry_after,
+        gave_up=decision.gave_up,
+        tags=tags,
+        output=output,
+        log=lines,
+    )
+
+
+def _tags(context: JobContext) -> str | None:
+    tags = context.collected_tags()
+    return encode_tags(tags) if tags else None

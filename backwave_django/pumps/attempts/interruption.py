@@ -1,0 +1,144 @@
+"""Interrupts a job function from outside, without affecting the code around it.
+
+An async job function is cancelled at its ``await``, whatever the reason. A sync one gets
+``JobTimedOut`` raised in it after its timeout, if it is declared with ``timeout_mode="raise"``.
+
+CPython raises an exception in another thread by marking it as pending. The thread raises it some
+instructions later, wherever it is by then. So the exception can miss in three ways: the job
+function ends before the exception is set, ends before it is raised, or never began. An exception
+that misses would hit the scope's cleanup, the worker, or the next attempt on that thread.
+
+Each attempt has one token in a list, and popping it is atomic in the interpreter. The worker thread
+adds the token when the job function begins, and pops it when the function ends. The pump must pop
+the token before it interrupts. There are three cases:
+
+- The pump gets the token. It sets the exception, once, and releases a lock. When the worker finds
+  the token missing at the end, it waits for that lock. It then runs a few instructions at which the
+  interpreter checks for pending exceptions, so a pending one is raised inside ``run``.
+- The worker gets the token. No exception is ever set.
+- The pump finds no token, because the job function has not begun. ``timed_out`` is set before the
+  pump checks, and read after the token is added, so one thread sees the other's write.
+
+The worker holds no lock meanwhile, because the exception may come at any instruction, even right
+after a lock is acquired. The exception is set at most once. So it may leave ``run`` at any
+instruction, and no other follows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import threading
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
+
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.errors import JobTimedOut
+from backwave_django.core.signals import Cancelled
+from backwave_django.pumps.exception_groups import signal_of
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from backwave_django.jobs.runtime.cancellation import Signals
+
+T = TypeVar("T")
+
+#: The interpreter checks for pending exceptions at each backward jump. One would be enough.
+_JUMPS: Final = 20
+
+
+class Interruption:
+    """The guard around one job function, through which the pump's thread interrupts it."""
+
+    def __init__(self, signals: Signals) -> None:
+        self._signals = signals
+        self._token: list[Callable[[], None]] = []
+        self._task: asyncio.Task[object] | None = None
+        self._cancels = 0
+
+    def run(self, call: Callable[[], T]) -> T:
+        """Return the result of ``call``. Raises ``JobTimedOut`` in it after the timeout."""
+        exception_set = threading.Lock()
+        exception_set.acquire()
+        self._signals.interrupt = self._interrupt_thread
+        self._token.append(partial(_raise_in, threading.get_ident(), exception_set))
+        try:
+            if self._signals.timed_out:
+                raise JobTimedOut
+            return call()
+        finally:
+            if not self._reclaim_token():
+                exception_set.acquire()
+                for _ in range(_JUMPS):
+                    continue
+
+    async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Await ``call()`` and return its result. An interruption cancels the task.
+
+        The loop's own thread cancels it, so the task is suspended meanwhile. The task is inside the
+        job function as long as ``_task`` is set.
+        """
+        task = self._task = asyncio.current_task()
+        assert task is not None, "a coroutine runs in a task"
+        loop = asyncio.get_running_loop()
+        self._signals.interrupt = lambda _reason: _call_in(loop, self._cancel)
+        try:
+            if self._signals.cancel_reason is not None or self._signals.timed_out:
+                self._stop()
+            try:
+                return await call()
+            except BaseException:
+                await self._signals.finish_shielded()
+                raise
+        except asyncio.CancelledError as error:
+            if self._cancels:
+                self._stop(error)
+            raise
+        except BaseExceptionGroup as group:
+            signal = signal_of(group)
+            if signal is None:
+                raise
+            raise signal from signal.__cause__
+        finally:
+            self._task = None
+            for _ in range(self._cancels):
+                task.uncancel()
+
+    def _stop(self, error: BaseException | None = None) -> NoReturn:
+        if self._signals.timed_out:
+            raise JobTimedOut from error
+        raise Cancelled(f"stop requested: {self._signals.cancel_reason}") from error
+
+    def _interrupt_thread(self, reason: CancelReason) -> None:
+        """Interrupt a sync job function, but only for a timeout. Runs on the pump's thread."""
+        if reason is CancelReason.TIMEOUT:
+            with suppress(IndexError):
+                self._token.pop()()
+
+    def _reclaim_token(self) -> bool:
+        try:
+            self._token.pop()
+        except IndexError:
+            return False
+        return True
+
+    def _cancel(self) -> None:
+        if self._task is not None:
+            self._cancels += 1
+            self._task.cancel()
+
+
+def _raise_in(thread: int, exception_set: threading.Lock) -> None:
+    try:
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(
+            ctypes.c_ulong(thread), ctypes.py_object(JobTimedOut)
+        )
+    finally:
+        exception_set.release()
+
+
+def _call_in(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
+    with suppress(RuntimeError):  # the loop is closed: its job function has ended
+        loop.call_soon_threadsafe(callback)

@@ -1,0 +1,352 @@
+"""One attempt: from a leased job to the event that says how it ended.
+
+Every error in a job function becomes an outcome. No exception of a job function leaves this module.
+"""
+
+from __future__ import annotations
+
+from contextvars import Context
+from dataclasses import replace
+from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING
+
+from asgiref.sync import sync_to_async
+
+from backwave_django.core.driver import events as e
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.jobs.retries import Retry
+from backwave_django.jobs.declare.registry import CannotRun, registry, route
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
+from backwave_django.jobs.runtime.context import JobContext
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.checkpoints import LeasedCheckpoints
+from backwave_django.pumps.attempts.execution import Execution, apply_middleware, make_failure_event
+from backwave_django.pumps.joblog import JobLog, current_log
+from backwave_django.pumps.plans import config_with
+from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger, kind_of
+from backwave_django.pumps.reporting.tracebacks import describe
+from backwave_django.pumps.retries import decide, is_last
+from backwave_django.pumps.sessions.backoff import current_signals
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from datetime import datetime
+
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.jobs.declare.registry import AnyJobType
+    from backwave_django.pumps.attempts.atomic import AtomicRunner
+    from backwave_django.pumps.attempts.execution import Handler, Middleware
+    from backwave_django.pumps.attempts.scope import Scopes, Services
+    from backwave_django.pumps.clock import Clock
+    from backwave_django.pumps.event_loop.executor import SyncCallExecutor
+    from backwave_django.pumps.reporting.attempt_log import AttemptObserver
+    from backwave_django.pumps.reporting.progress import ProgressBoard
+
+logger = SafeLogger("backwave.job")
+
+
+class AttemptRunner:
+    """Runs assignments, on any number of threads at the same time.
+
+    ``own_process`` runs one in a process of its own, and returns ``None`` if it cannot.
+    ``new_sync_calls`` is set for pumps that run async functions on the event loop.
+    """
+
+    def __init__(
+        self,
+        *,
+        clock: Clock,
+        scopes: Scopes,
+        progress: ProgressBoard,
+        transactions: AtomicRunner,
+        middleware: Sequence[Middleware] = (),
+        activity: AttemptLogger | None = None,
+        observers: Sequence[AttemptObserver] = (),
+        own_process: Callable[[Assignment], e.AttemptEnded | None] | None = None,
+        new_sync_calls: Callable[[], SyncCallExecutor] | None = None,
+    ) -> None:
+        self._clock = clock
+        self._scopes = scopes
+        self._progress = progress
+        self._transactions = transactions
+        self._handler = apply_middleware(middleware)
+        self.activity = activity or AttemptLogger()
+        self._observers: tuple[AttemptObserver, ...] = (self.activity, *observers)
+        self._own_process = own_process
+        # A sync middleware would return before the coroutine inside it has begun.
+        may_loop = all(getattr(each, "async_capable", False) for each in middleware)
+        self._new_sync_calls = new_sync_calls if may_loop else None
+        self._async_handler = apply_middleware(middleware, is_async=True) if may_loop else None
+
+    def warm(self) -> None:
+        """Prepare the calling thread for the attempts that it will run."""
+        self._scopes.warm()
+
+    def run(self, assignment: Assignment) -> e.AttemptEnded:
+        """Run the attempt, notify the observers, and return how it ended. Raises nothing."""
+        if assignment.has_unknown_type and (ended := self._load_job_type(assignment)):
+            return ended
+        event = (
+            None
+            if assignment.began is None
+            else self._run_in_own_process(assignment, assignment.began)
+        )
+        observers = self._observers
+        if event is None:
+            event = self._run(assignment)
+        else:
+            observers = observers[1:]  # the process of the attempt has logged it
+        self._notify_end(observers, assignment, event)
+        return event
+
+    def _load_job_type(self, assignment: Assignment) -> e.AttemptEnded | None:
+        """Import the job's type. If the claim needed its options, release the job for a new one."""
+        job, known = assignment.job, assignment.config
+        assert known is not None, "see has_unknown_type"
+        started_at = self._clock.now()
+        try:
+            config = self._scopes.run(lambda _services: config_with(job.wire_name, known))
+        except BaseException as error:  # the module is the author's code
+            failure = self._fail(job, error, started_at=started_at)
+            self._notify_end(self._observers, assignment, failure)
+            return failure
+        if config is None:
+            return None
+        if self._new_sync_calls is None:
+            config = replace(config, on_loop=frozenset())
+        return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at, config=config)
+
+    def runs_on_loop(self, job: LeasedJob) -> bool:
+        """Return whether attempts of this job type run on the event loop, by ``arun``."""
+        if self._new_sync_calls is None:
+            return False
+        job_type = registry.declared(job.wire_name)
+        return job_type is not None and job_type.is_async
+
+    async def arun(self, assignment: Assignment) -> e.AttemptEnded:
+        """Like ``run``, but in a task of the event loop."""
+        event = await self._arun(assignment)
+        # Observers are notified of the end outside the attempt's context.
+        Context().run(self._notify_end, self._observers, assignment, event)
+        return event
+
+    def _notify_end(
+        self, observers: Sequence[AttemptObserver], assignment: Assignment, event: e.AttemptEnded
+    ) -> None:
+        if assignment.counts or assignment.committing:
+            kind = kind_of(event, job=assignment.job, signals=assignment.signals)
+            self._notify(observers, assignment, kind, event)
+        else:
+            for observer in observers:
+                observer.discarded(assignment.job)
+
+    def timed_out(self, assignment: Assignment) -> None:
+        """Notify the observers that an attempt timed out, even if its function still runs."""
+        last = is_last(assignment.job)
+        self._notify(self._observers, assignment, OutcomeKind.TIMED_OUT, last=last)
+
+    def _notify(
+        self,
+        observers: Sequence[AttemptObserver],
+        assignment: Assignment,
+        kind: OutcomeKind,
+        event: e.AttemptEnded | None = None,
+        *,
+        last: bool = False,
+    ) -> None:
+        now = self._clock.now()
+        end = AttemptEnd(assignment.job, kind, assignment.began_at or now, now, event, last)
+        for observer in observers:
+            observer.ended(end)
+
+    def _run_in_own_process(
+        self, assignment: Assignment, began: Callable[[], object]
+    ) -> e.AttemptEnded | None:
+        """Run the attempt in its own process, unless none is available or it must stop."""
+        event, signals = None, assignment.signals
+        assignment.began_at = self._clock.now()
+        if self._own_process and not (signals.stopping or signals.cancel_reason):
+            context = Context()
+            for observer in self._observers[1:]:  # the process of the attempt will log it
+                context.run(observer.began, assignment.job)
+            event = context.run(self._own_process, assignment)
+            self._progress.forget(assignment.job.lease_id)
+        if event is None:
+            began()
+        return event
+
+    def _run(self, assignment: Assignment) -> e.AttemptEnded:
+        job = assignment.job
+        started_at = assignment.began_at = self._clock.now()
+        signals = assignment.signals
+        if signals.stopping or signals.cancel_reason is not None:
+            return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
+        try:
+            return self._scopes.run(
+                lambda services: self._run_in_scope(assignment, services, started_at=started_at)
+            )
+        except BaseException as error:
+            return self._fail_broken_scope(job, error, started_at=started_at)
+        finally:
+            self._progress.forget(job.lease_id)
+
+    async def _arun(self, assignment: Assignment) -> e.AttemptEnded:
+        assert self._new_sync_calls is not None, "see runs_on_loop()"
+        job, signals = assignment.job, assignment.signals
+        started_at = assignment.began_at = self._clock.now()
+        if signals.stopping or signals.cancel_reason is not None:
+            return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
+        sync_calls = assignment.sync_calls = self._new_sync_calls()
+        try:
+            return await self._scopes.arun(
+                lambda services: self._arun_in_scope(assignment, services, started_at=started_at),
+                sync_calls,
+            )
+        except BaseException as error:
+            return self._fail_broken_scope(job, error, started_at=started_at)
+        finally:
+            self._progress.forget(job.lease_id)
+
+    def _fail_broken_scope(
+        self, job: LeasedJob, error: BaseException, *, started_at: datetime
+    ) -> e.AttemptFailed:
+        """Return a failure for an exception that no other code turned into an outcome."""
+        try:
+            text = "the scope of job %s broke"
+            logger.error(text, job.job_id, exc_info=error, extra=self.activity.fields(job))
+            return self._fail(job, error, started_at=started_at)
+        except BaseException:  # inspecting the exception raises another one
+            stand_in = RuntimeError("the job function raised an exception that cannot be shown")
+            return self._fail(job, stand_in, started_at=started_at)
+
+    def _run_in_scope(
+        self, assignment: Assignment, services: Services, *, started_at: datetime
+    ) -> e.AttemptEnded:
+        execution = self._prepare(assignment, services, self._handler, started_at=started_at)
+        if not isinstance(execution, Execution):
+            return execution
+        if execution.job_type.atomic:
+            ended = self._transactions.run(assignment, execution.run, failed=execution.on_error)
+        else:
+            ended = execution.run()
+        if isinstance(ended, e.AttemptSucceeded | e.AttemptCommitted):
+            execution.notify_success()
+        return ended
+
+    async def _arun_in_scope(
+        self, assignment: Assignment, services: Services, *, started_at: datetime
+    ) -> e.AttemptEnded:
+        job_type = registry.declared(assignment.job.wire_name)
+        prepare = partial(
+            self._prepare, assignment, services, self._async_handler, started_at=started_at
+        )
+        if job_type is None or assignment.job.payload_version == job_type.version:
+            execution = prepare()
+        else:
+            execution = await sync_to_async(prepare)()  # an upcast may use the database
+        if not isinstance(execution, Execution):
+            return execution
+        return await execution.arun()
+
+    def _prepare(
+        self,
+        assignment: Assignment,
+        services: Services,
+        handler: Handler | None,
+        *,
+        started_at: datetime,
+    ) -> Execution | e.AttemptReported:
+        """Return the job's ``Execution``, or the event of an attempt that cannot start."""
+        job = assignment.job
+        for observer in self._observers:
+            observer.began(job)
+        log = JobLog(job, pump=self.activity.pump, board=self._progress)
+        current_log.set(log)
+        current_signals.set(assignment.signals)
+        try:
+            routed = route(job.wire_name, job.payload, job.payload_version)
+        except BaseException as error:  # an upcast is the author's code
+            return self._fail(job, error, started_at=started_at, log=log)
+        if isinstance(routed, CannotRun):
+            return _make_unroutable_event(job, routed, started_at=started_at)
+        job_type, call = routed
+        return Execution(
+            assignment=assignment,
+            job_type=job_type,
+            call=call,
+            context=self._context(assignment, services, job_type),
+            handler=handler,
+            clock=self._clock,
+            started_at=started_at,
+            log=log,
+            activity=self.activity,
+        )
+
+    def _context(
+        self, assignment: Assignment, services: Services, job_type: AnyJobType
+    ) -> JobContext:
+        job = assignment.job
+
+        def checkpoints() -> Checkpoints:
+            return Checkpoints(
+                LeasedCheckpoints(assignment, self._transactions),
+                assignment.signals,
+                setbacks=job.setbacks,
+                version=job_type.version,
+                upcast=job_type.position_from,
+            )
+
+        return JobContext(
+            job,
+            max_attempts=Retry.decode(job.retry).max_attempts,
+            signals=assignment.signals,
+            services=services,
+            progress=lambda done, total, message: self._progress.note(
+                job.lease_id, done, total, message
+            ),
+            pump_id=assignment.pump_id,
+            lease_left=lambda: self._lease_left(assignment),
+            checkpoints=checkpoints,
+        )
+
+    def _lease_left(self, assignment: Assignment) -> timedelta:
+        """Return how long the lease lasts at least, as far as this process knows."""
+        if assignment.void:
+            return timedelta(0)
+        until = assignment.renewed_until or assignment.job.expires_at
+        return max(until - self._clock.now(), timedelta(0))
+
+    def _fail(
+        self,
+        job: LeasedJob,
+        error: BaseException,
+        *,
+        started_at: datetime,
+        log: JobLog | None = None,
+    ) -> e.AttemptFailed:
+        """Return the event for an attempt that failed before its job function was called."""
+        decision = decide(error, job=job, job_type=None)
+        now = max(self._clock.now(), started_at)
+        return make_failure_event(
+            error,
+            job=job,
+            decision=decision,
+            started_at=started_at,
+            now=now,
+            activity=self.activity,
+            log=log,
+        )
+
+
+def _make_unroutable_event(
+    job: LeasedJob, refused: CannotRun, *, started_at: datetime
+) -> e.AttemptUnroutable | e.AttemptUndecodable:
+    """Return how an attempt ended that this process cannot run."""
+    reason, failure = refused.reason, describe(refused.error)
+    if reason is None:
+        return e.AttemptUndecodable(lease_id=job.lease_id, started_at=started_at, failure=failure)
+    return e.AttemptUnroutable(
+        lease_id=job.lease_id, started_at=started_at, reason=reason, failure=failure
+    )

@@ -1,0 +1,164 @@
+"""The scope of one attempt: its own resources, which are closed when it ends.
+
+Python's and Django's context variables (language, time zone, URL configuration) start as in a new
+thread. Database connections are opened at first use. Services live in the attempt's own container
+and are closed in reverse order. All attempts share any other state of a thread or process
+(``threading.local``, the environment, the working directory).
+"""
+
+from __future__ import annotations
+
+import decimal
+import os
+from contextvars import copy_context
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.core.cache import caches, close_caches
+from django.core.cache.backends.base import BaseCache
+
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.event_loop.task_groups import cancel_leftover_tasks
+from backwave_django.pumps.forks import end_if_forked
+from backwave_django.pumps.reporting import sentry
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    import svcs
+
+    from backwave_django.pumps.event_loop.executor import SyncCallExecutor
+
+T = TypeVar("T")
+logger = SafeLogger("backwave.job")
+
+
+class Services:
+    """The service container of one attempt, created at first use."""
+
+    def __init__(self, new_container: Callable[[], svcs.Container]) -> None:
+        self._new_container = new_container
+        self._container: svcs.Container | None = None
+
+    def __call__(self) -> svcs.Container:
+        """Return the container."""
+        if self._container is None:
+            self._container = self._new_container()
+        return self._container
+
+    def close(self) -> None:
+        """Close all services in reverse order. A cleanup that raises is logged."""
+        if self._container is None:
+            return
+        try:
+            # The job's exception is not passed, so the code after a factory's yield always runs.
+            self._container.close()
+        except BaseException:
+            logger.exception("could not close a service")
+
+    async def aclose(self) -> None:
+        """``close`` for attempts on the event loop."""
+        if self._container is None:
+            return
+        try:
+            await self._container.aclose()
+        except BaseException:
+            logger.exception("could not close a service")
+
+
+class Connections(Protocol):
+    """The database connections of attempts."""
+
+    def serve(self) -> None:
+        """Prepare the calling thread, which will run attempts."""
+
+    def end_attempt(self) -> None:
+        """Release the connections of the calling thread's attempt. Raises nothing."""
+
+
+class Scopes:
+    """Opens a scope per attempt. Used by all workers of a pump.
+
+    ``new_container`` is called in attempts that use services.
+    """
+
+    def __init__(
+        self, *, new_container: Callable[[], svcs.Container], connections: Connections
+    ) -> None:
+        self._new_container = new_container
+        self._connections = connections
+        self._pid = os.getpid()
+        # Most cache backends have nothing to close, and checking takes as long as a short job.
+        self._closes_caches = True
+
+    def warm(self) -> None:
+        """Prepare the calling thread. Each attempt starts from a copy of its context.
+
+        Cache clients live in context variables; without this each attempt would build its own.
+        """
+        self._connections.serve()
+        for alias in settings.CACHES:
+            try:
+                caches[alias]
+            except Exception:  # jobs that do not use this cache must still run
+                logger.warning("could not open cache %r", alias, exc_info=True)
+        self._closes_caches = _are_caches_open()
+
+    def run(self, call: Callable[[Services], T]) -> T:
+        """Call ``call`` inside a new scope, close the scope, and return the result.
+
+        ``call`` raises nothing.
+        """
+        with sentry.apart():
+            return copy_context().run(self._inside, call)
+
+    async def arun(
+        self, call: Callable[[Services], Awaitable[T]], sync_calls: SyncCallExecutor
+    ) -> T:
+        """``run`` for attempts on the event loop, each in a context of its own.
+
+        ``sync_calls`` runs the attempt's synchronous calls. Tasks that the job function leaves
+        behind end with it.
+        """
+        await sync_calls.serve_task()
+        services = Services(self._new_container)
+        try:
+            with sentry.apart():
+                return await call(services)
+        finally:
+            end_if_forked(self._pid)
+            try:
+                await services.aclose()
+                await cancel_leftover_tasks()
+                if _are_caches_open():
+                    await sync_to_async(_close_quietly)("caches", close_caches)
+            finally:
+                await sync_calls.end()
+
+    def _inside(self, call: Callable[[Services], T]) -> T:
+        # A main thread may have a decimal context already, and all copies would share it.
+        decimal.setcontext(decimal.Context())
+        services = Services(self._new_container)
+        try:
+            return call(services)
+        finally:
+            end_if_forked(self._pid)
+            # A failure to close does not change the outcome.
+            services.close()
+            self._connections.end_attempt()
+            if self._closes_caches:
+                _close_quietly("caches", close_caches)
+
+
+def _close_quietly(what: str, close: Callable[[], object]) -> None:
+    try:
+        close()
+    except BaseException:
+        logger.exception("could not close the %s of a job", what)
+
+
+def _are_caches_open() -> bool:
+    """Return whether a cache client was made here that has anything to close."""
+    clients = caches.all(initialized_only=True)
+    return any(type(client).close is not BaseCache.close for client in clients)

@@ -1,0 +1,89 @@
+"""The setup of each process before it runs attempts."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from django.conf import settings
+from django.urls import get_resolver
+from django.utils.module_loading import import_string
+
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.jobs.runtime import services
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.attempts.atomic import AtomicRunner
+from backwave_django.pumps.attempts.runner import AttemptRunner
+from backwave_django.pumps.attempts.scope import Scopes
+from backwave_django.pumps.clock import SystemClock
+from backwave_django.pumps.event_loop.executor import SyncCallExecutor
+from backwave_django.pumps.reporting.attempt_log import AttemptLogger
+from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.sessions.connections import AttemptConnections
+from backwave_django.store.opening import default_store
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from backwave_django.conf import Config, GroupSettings
+    from backwave_django.core.driver.events import AttemptEnded
+    from backwave_django.pumps.attempts.assignment import Assignment
+    from backwave_django.pumps.attempts.execution import Middleware
+    from backwave_django.pumps.reporting.attempt_log import AttemptObserver
+
+logger = SafeLogger("backwave.pump")
+
+
+def make_attempts(
+    group: GroupSettings,
+    *,
+    config: Config,
+    clock: SystemClock,
+    progress: ProgressBoard,
+    connections: AttemptConnections,
+    middleware: Sequence[Middleware],
+    activity: AttemptLogger | None = None,
+    observers: Sequence[AttemptObserver] = (),
+    own_process: Callable[[Assignment], AttemptEnded | None] | None = None,
+    new_sync_calls: Callable[[], SyncCallExecutor] | None = None,
+) -> AttemptRunner:
+    """Return the runner for the attempts of a group in this process."""
+    return AttemptRunner(
+        clock=clock,
+        scopes=Scopes(new_container=services.new_container, connections=connections),
+        progress=progress,
+        transactions=AtomicRunner(
+            progress=progress,
+            open_store=partial(default_store, config.database, config=config),
+            clock=clock,
+            max_wait=group.lease_duration / 6,
+        ),
+        middleware=middleware,
+        activity=activity,
+        observers=observers,
+        own_process=own_process,
+        new_sync_calls=new_sync_calls,
+    )
+
+
+def import_urls() -> None:
+    """Import the URLconf, because the modules of views may connect receivers that jobs need."""
+    try:
+        if getattr(settings, "ROOT_URLCONF", None):
+            get_resolver().url_patterns  # noqa: B018 - Reading it imports them.
+    except Exception:
+        logger.warning("could not import ROOT_URLCONF, running jobs without it", exc_info=True)
+
+
+def load_middleware(paths: Sequence[str]) -> tuple[Any, ...]:
+    """Import the middleware at ``paths``. Raises ``ConfigurationError`` if an import fails."""
+    loaded = []
+    for path in paths:
+        try:
+            loaded.append(import_string(path))
+        except ImportError as error:
+            raise ConfigurationError(
+                f'BACKWAVE["MIDDLEWARE"] names {path!r}, which cannot be imported: {error}.',
+                "Set the dotted path of a function that takes and returns a handler.",
+            ) from error
+    return tuple(loaded)

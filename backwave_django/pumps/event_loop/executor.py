@@ -1,0 +1,247 @@
+"""Synchronous calls of async job functions, such as the ORM's, on threads that they share.
+
+A call borrows a thread, with a database session, for as long as it takes. While a job function
+awaits anything else, it has neither. So a thousand of them need a few threads and sessions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+import time
+from collections import deque
+from concurrent.futures import Executor, Future
+from functools import partial
+from queue import SimpleQueue
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
+
+from asgiref.sync import SyncToAsync, ThreadSensitiveContext
+
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.event_loop.task_groups import is_in_job_task
+from backwave_django.pumps.forks import end_if_forked
+from backwave_django.store.database.connecting import log_fallback
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+logger = SafeLogger("backwave.pump")
+P = ParamSpec("P")
+T = TypeVar("T")
+
+#: How long a thread without a call waits for the next one.
+_IDLE_SECONDS: Final = 1.0
+#: Calls that wait longer than this cause a warning. Warnings have a minimum interval.
+_SLOW_WAIT_SECONDS: Final = 1.0
+_WARNING_INTERVAL_SECONDS: Final = 60.0
+
+
+class Threads(Protocol):
+    """Runs synchronous calls: ``SyncCallThreads``, or the thread of a test."""
+
+    def ask(self, sync_calls: SyncCallExecutor) -> None:
+        """Schedule the next call of an attempt."""
+
+    def replace(self, sync_calls: SyncCallExecutor) -> None:
+        """Give up the thread on which a call of this attempt is stuck."""
+
+
+class AsyncConnections(Protocol):
+    """The connections of an attempt: ``CarriedConnections``, or those of a test."""
+
+    def arrive(self) -> None:
+        """Make the calling thread use them."""
+
+    def leave(self) -> bool:
+        """Return whether the attempt is done with the calling thread."""
+
+    def end(self) -> None:
+        """End them, whatever is open."""
+
+
+class SyncCallThreads:
+    """The threads that a pump's async attempts share, started on demand up to ``maximum``.
+
+    Safe to use from any thread.
+    """
+
+    def __init__(self, *, name: str, maximum: int) -> None:
+        self._name = name
+        self._most = maximum
+        self._changed = threading.Condition()
+        self._waiting: deque[tuple[float, SyncCallExecutor]] = deque()
+        self._threads = 0
+        self._idle = 0
+        self._started = 0
+        self._warned_at = -_WARNING_INTERVAL_SECONDS
+
+    def ask(self, sync_calls: SyncCallExecutor) -> None:
+        """Schedule the next call of an attempt on a thread."""
+        with self._changed:
+            self._waiting.append((time.perf_counter(), sync_calls))
+            self._serve()
+            self._warn_if_slow(self._waiting[0][0])
+
+    def replace(self, sync_calls: SyncCallExecutor) -> None:
+        """Replace the thread on which a call of this attempt is stuck."""
+        with self._changed:
+            if sync_calls.has_thread and not sync_calls.is_replaced:
+                sync_calls.is_replaced = True
+                self._threads -= 1
+                self._serve()
+
+    def _serve(self) -> None:
+        """Wake an idle thread for a waiting call, or start one if the limit allows."""
+        if self._idle >= len(self._waiting):
+            self._changed.notify()
+        elif self._threads < self._most:
+            self._threads += 1
+            self._started += 1
+            name = f"{self._name}-async-{self._started}"
+            try:
+                threading.Thread(target=self._work, name=name, daemon=True).start()
+            except RuntimeError:  # the next call tries again
+                self._threads -= 1
+                logger.warning("%s: could not start a thread", self._name, exc_info=True)
+
+    def _work(self) -> None:
+        while (sync_calls := self._next()) is not None:
+            sync_calls.run()
+            with self._changed:
+                sync_calls.has_thread = False
+                if sync_calls.has_more():
+                    self._waiting.append((time.perf_counter(), sync_calls))
+                if sync_calls.is_replaced:
+                    sync_calls.is_replaced = False
+                    self._serve()
+                    return
+            del sync_calls
+
+    def _next(self) -> SyncCallExecutor | None:
+        """Wait for an attempt with a call. ``None`` if there was none for a while."""
+        with self._changed:
+            self._idle += 1
+            self._changed.wait_for(lambda: self._waiting, timeout=_IDLE_SECONDS)
+            self._idle -= 1
+            if not self._waiting:
+                self._threads -= 1
+                return None
+            asked_at, sync_calls = self._waiting.popleft()
+            sync_calls.has_thread = True
+            self._warn_if_slow(asked_at)
+            return sync_calls
+
+    def _warn_if_slow(self, asked_at: float) -> None:
+        now = time.perf_counter()
+        if (
+            now - asked_at > _SLOW_WAIT_SECONDS
+            and now - self._warned_at > _WARNING_INTERVAL_SECONDS
+        ):
+            self._warned_at = now
+            logger.warning(
+                "%s: a synchronous call of an async job has waited %.1f s for one of %d threads; "
+                "raise ASYNC_THREADS, or use plain functions for jobs that rarely await",
+                self._name,
+                now - asked_at,
+                self._most,
+            )
+
+
+class SyncCallExecutor(Executor):
+    """The synchronous calls of one attempt, made one after the other.
+
+    The attempt keeps its thread while a transaction or a cursor is open.
+    """
+
+    def __init__(self, threads: Threads, connections: AsyncConnections) -> None:
+        self._threads = threads
+        self._connections = connections
+        self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]]] = SimpleQueue()
+        self._process = os.getpid()
+        self._lock = threading.Lock()
+        self._is_served = False
+        self._is_over = False
+        #: Only ``SyncCallThreads`` uses these two.
+        self.has_thread = False
+        self.is_replaced = False
+
+    async def serve_task(self) -> None:
+        """Route ``sync_to_async`` calls of the running task and its children to this executor.
+
+        asgiref looks executors up by a context, which it refers to weakly. The variable keeps it.
+        """
+        context = ThreadSensitiveContext()
+        try:
+            SyncToAsync.context_to_thread_executor[context] = self
+            SyncToAsync.thread_sensitive_context.set(context)
+        except AttributeError:
+            # Only recent releases have this argument. The context ends with the task.
+            log_fallback("asgiref's SyncToAsync", "async jobs use ThreadSensitiveContext(executor)")
+            await ThreadSensitiveContext(executor=self).__aenter__()  # type: ignore[no-untyped-call]  # asgiref's
+
+    def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        """Make a call after those before it. Raises ``RuntimeError`` when the job has ended.
+
+        A library's task may still make calls then.
+        """
+        future: Future[T] = Future()
+        with self._lock:
+            if self._is_over and is_in_job_task():
+                raise RuntimeError("the job has ended and cannot make more calls")
+            self._calls.put((future, partial(call, *args, **kwargs)))
+            is_served, self._is_served = self._is_served, True
+        if not is_served:
+            self._threads.ask(self)
+        return future
+
+    def replace(self) -> None:
+        """Give up the thread on which a call is stuck."""
+        self._threads.replace(self)
+
+    def run(self) -> None:
+        """Run one call on this thread, and more while a transaction or cursor is open."""
+        self._connections.arrive()
+        while True:
+            _make(*self._calls.get(), process=self._process)
+            if self._connections.leave():
+                return
+
+    def has_more(self) -> bool:
+        """Return whether another call has been submitted since the last result."""
+        with self._lock:
+            self._is_served = not self._calls.empty()
+            return self._is_served
+
+    async def end(self) -> None:
+        """Wait for the running call, and release the attempt's connections."""
+        last: Future[None] = Future()
+        with self._lock:
+            self._is_over = True
+            is_served = self._is_served
+            if is_served:
+                self._calls.put((last, self._connections.end))
+        if not is_served:
+            self._connections.end()
+            return
+        over = asyncio.wrap_future(last)
+        while not over.done():
+            try:
+                await asyncio.wait({over})
+            except asyncio.CancelledError:
+                continue  # the outcome must not be reported before the call has ended
+
+
+def _make(future: Future[Any], call: Callable[[], Any], *, process: int) -> None:
+    if not future.set_running_or_notify_cancel():
+        return
+    try:
+        try:
+            answer = call()
+        finally:
+            end_if_forked(process)
+    except BaseException as error:  # every exception goes to the caller
+        future.set_exception(error)
+        del future  # the exception refers to the future through this frame
+    else:
+        future.set_result(answer)

@@ -1,0 +1,134 @@
+"""The tasks of an attempt: the one that runs it, and those that its job function starts."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+import sysconfig
+from contextvars import Context, ContextVar, copy_context
+from typing import TYPE_CHECKING, Any, Final
+
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.reporting.attempt_log import fields_of
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.leases import PumpInfo
+
+logger = SafeLogger("backwave.job")
+
+#: How long to wait for the tasks that a job function has left behind.
+_STRAY_SECONDS: Final = 2.0
+#: The paths of the standard library and of installed packages.
+LIBRARY_PATHS: Final = tuple(sysconfig.get_paths()[key] for key in ("stdlib", "purelib", "platlib"))
+
+
+class AttemptTasks:
+    """All tasks of one attempt, until they are done."""
+
+    __slots__ = ("_pump", "_tasks", "job")
+
+    def __init__(self, job: LeasedJob, *, pump: PumpInfo | None) -> None:
+        self.job = job
+        self._pump = pump
+        # The event loop itself refers to tasks only weakly.
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def context(self) -> Context:
+        """Return an empty context whose new tasks belong to this attempt."""
+        context = Context()
+        context.run(_attempt_tasks.set, self)
+        return context
+
+    def add(self, task: asyncio.Task[Any]) -> None:
+        """Track a task until it is done."""
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def __contains__(self, task: object) -> bool:
+        return task in self._tasks
+
+    def log(self, level: int, what: str, *values: object) -> None:
+        """Log a line about the job that begins with its ID and wire name."""
+        job = self.job
+        text = f"job %s (%s) {what}"
+        logger.log(level, text, job.job_id, job.wire_name, *values, extra=self.fields())
+
+    def fields(self) -> Mapping[str, object]:
+        """Return the fields for structured logging of a line about the job."""
+        return fields_of(self.job, pump=self._pump)
+
+    async def end(self) -> None:
+        """Cancel all tasks but the calling one, and wait for them a moment."""
+        strays = self._tasks - {asyncio.current_task()}
+        if not strays:
+            return
+        for task in strays:
+            task.cancel()
+        _, left = await asyncio.wait(strays, timeout=_STRAY_SECONDS)
+        for task in left:
+            self.log(
+                logging.WARNING, "has ended, but a task that it started is still running: %r", task
+            )
+
+
+_attempt_tasks: Final[ContextVar[AttemptTasks | None]] = ContextVar(
+    "backwave_attempt_tasks", default=None
+)
+
+
+async def cancel_leftover_tasks() -> None:
+    """Cancel the tasks that the running attempt's job function has left behind."""
+    tasks_of_attempt = _attempt_tasks.get()
+    if tasks_of_attempt is not None:
+        await tasks_of_attempt.end()
+
+
+def is_in_job_task() -> bool:
+    """Return whether the running task belongs to an attempt, and not to a library."""
+    return _attempt_tasks.get() is not None
+
+
+def make_task(
+    loop: asyncio.AbstractEventLoop,
+    coroutine: Any,
+    /,
+    *,
+    context: Context | None = None,
+    **options: Any,
+) -> asyncio.Task[Any]:
+    """Make a task that belongs to the attempt which starts it. For ``loop.set_task_factory``.
+
+    A task with an empty context of its own belongs to no attempt, and may outlive the attempt. So
+    may a task that a library starts, such as a pool's or a cache's, because other jobs may need it.
+    """
+    tasks_of_attempt = _attempt_tasks.get() if context is None else context.get(_attempt_tasks)
+    if tasks_of_attempt is not None and _is_started_by_library(tasks_of_attempt.job):
+        tasks_of_attempt = None
+        if context is None:
+            context = copy_context()
+            context.run(_attempt_tasks.set, None)
+    task = asyncio.Task(coroutine, loop=loop, context=context, **options)
+    if tasks_of_attempt is not None:
+        tasks_of_attempt.add(task)
+    return task
+
+
+def _is_started_by_library(job: LeasedJob) -> bool:
+    """Return whether asyncio's caller is an installed library, other than the job's package."""
+    frame = sys._getframe(2)  # noqa: SLF001 - documented
+    while frame.f_back is not None and _package_of(frame.f_globals.get("__name__")) == "asyncio":
+        frame = frame.f_back
+    if not frame.f_code.co_filename.startswith(LIBRARY_PATHS):
+        return False
+    job_type = registry.declared(job.wire_name)
+    own = (_package_of(__name__), job_type and _package_of(job_type.module))
+    return _package_of(frame.f_globals.get("__name__")) not in own
+
+
+def _package_of(module: object) -> str:
+    return str(module).partition(".")[0]

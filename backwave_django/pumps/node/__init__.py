@@ -1,0 +1,1 @@
+"""One process with its pumps, from the start to the exit code. Start with ``node``."""

@@ -1,0 +1,204 @@
+"""The connections on which wake-up notifications arrive from other processes."""
+
+from __future__ import annotations
+
+import os
+import selectors
+import socket
+import sqlite3
+import threading
+from collections import deque
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Self
+
+from django.db import connections
+
+from backwave_django.jobs.ids import new_id
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.sessions.keepalives import TIMEOUTS
+from backwave_django.store.database.faults import database_errors
+from backwave_django.store.hints import CHANNEL, Hint, decode, is_probe, probe
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    import psycopg
+
+logger = SafeLogger("backwave.pump")
+
+FIRST_BACKOFF_SECONDS: Final = 0.5
+MAX_BACKOFF_SECONDS: Final = 5.0
+WATCH_SECONDS: Final = 0.05
+#: How long a connection may be silent before the listener checks that the server responds.
+SILENCE_SECONDS: Final = 60.0
+#: How long a notification from this process to itself may take. It usually takes 1 ms.
+PROBE_SECONDS: Final = 5.0
+#: After a network outage, TCP retries slowly, which delays new notifications. So a listener
+#: reconnects early.
+_FAST_KEEPALIVES: Final = {
+    "keepalives_idle": 5,
+    "keepalives_interval": 1,
+    "tcp_user_timeout": 8_000,
+}
+
+
+class PostgresListener:
+    """One LISTEN connection: never in a transaction, never pooled, never shared with jobs."""
+
+    def __init__(self, *, using: str, direct: str | None = None, url: str | None = None) -> None:
+        self._url = url
+        self._using = using
+        #: The alias to listen on: the same database, without a pooler in between.
+        self._direct = direct or using
+        self._closed = threading.Event()
+        #: Whether a notification has arrived, or their absence has been logged.
+        self._is_checked = False
+        #: Notifications that arrived with the result of a statement.
+        self._buffered: deque[psycopg.Notify] = deque()
+        # Writing to one end wakes the thread that waits on the database and the other end.
+        self._waking, self._wake = socket.socketpair()
+
+    def close(self) -> None:
+        """Make ``run`` return immediately."""
+        self._closed.set()
+        with suppress(OSError):  # it has returned before
+            self._wake.send(b".")
+
+    def run(self, tell: Callable[[Hint], None]) -> None:
+        """Listen until closed. Reconnect with exponential backoff if the connection is lost.
+
+        Notifications sent meanwhile are lost, so every pump polls once after a reconnection.
+        """
+        backoff, lost = FIRST_BACKOFF_SECONDS, False
+        try:
+            while not self._closed.is_set():
+                try:
+                    with self._connect() as connection:
+                        if lost:
+                            logger.info("listening for wake-up notifications again")
+                            tell(Hint(None))
+                        backoff, lost = FIRST_BACKOFF_SECONDS, False
+                        self._listen(connection, tell)
+                except database_errors() as error:
+                    if not lost:
+                        logger.warning(
+                            "lost the connection for wake-up notifications, reconnecting: %s", error
+                        )
+                    lost = True
+                    self._closed.wait(backoff)
+                    backoff = min(backoff * 2, MAX_BACKOFF_SECONDS)
+        finally:
+            self._waking.close()
+            self._wake.close()
+
+    def _listen(self, connection: psycopg.Connection[Any], tell: Callable[[Hint], None]) -> None:
+        with selectors.DefaultSelector() as selector:
+            selector.register(connection.fileno(), selectors.EVENT_READ)
+            connection.add_notify_handler(self._buffered.append)
+            selector.register(self._waking, selectors.EVENT_READ)
+            self._is_checked = self._is_checked or not self._send_probe()
+            encoding = connection.info.encoding
+            while not self._closed.is_set():
+                if not selector.select(SILENCE_SECONDS if self._is_checked else PROBE_SECONDS):
+                    self._on_silence(connection)
+                for payload in self._receive(connection, encoding):
+                    self._is_checked = True
+                    if not is_probe(payload):
+                        tell(decode(payload))
+
+    def _receive(self, connection: psycopg.Connection[Any], encoding: str) -> Iterator[str]:
+        """Yield the payloads that arrived. Raises ``OperationalError`` if the connection is lost.
+
+        Straight from libpq: psycopg's own iterator polls the socket twice more for each message.
+        """
+        server = connection.pgconn
+        server.consume_input()
+        while notice := server.notifies():
+            yield notice.extra.decode(encoding, errors="replace")
+        while self._buffered:
+            yield self._buffered.popleft().payload
+
+    def _on_silence(self, connection: psycopg.Connection[Any]) -> None:
+        """Check that the connection is alive, and warn if no notification has ever arrived."""
+        connection.execute("SELECT 1")
+        if not self._is_checked:
+            self._is_checked = True
+            logger.warning(
+                "wake-up notifications do not arrive, so pumps find new jobs by polling only: "
+                "DATABASES[%r] sends, DATABASES[%r] listens. Behind a transaction pooler, set "
+                '"DISABLE_SERVER_SIDE_CURSORS": True there and BACKWAVE["DIRECT_DATABASE"]',
+                self._using,
+                self._direct,
+            )
+
+    def _connect(self) -> psycopg.Connection[Any]:
+        # Here, because a project on SQLite has no psycopg.
+        from backwave_django.store.database.postgresql import ENDS_WHEN_CUT  # noqa: PLC0415
+
+        connection = _connect(self._direct, url=self._url)
+        settings = [f"SET {name} = {value}" for name, value in ENDS_WHEN_CUT.items()]
+        connection.execute("; ".join([*settings, f'LISTEN "{CHANNEL}"']).encode())
+        return connection
+
+    def _send_probe(self) -> bool:
+        """Send this process a test notification by the usual route. Return whether it was sent."""
+        try:
+            with _connect(self._using) as connection:
+                connection.execute("SELECT pg_notify(%s, %s)", [CHANNEL, probe(new_id().hex)])
+        except database_errors():  # the pumps will log the same error
+            return False
+        return True
+
+
+class FileWatch:
+    """Detects writes of other connections to a SQLite file by its version, without a lock."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._closed = threading.Event()
+
+    @classmethod
+    def of(cls, *, using: str) -> Self | None:
+        """Return the watch of a database, or ``None`` when it is not a file."""
+        name = Path(str(connections[using].settings_dict["NAME"]))
+        return cls(name) if name.is_file() else None
+
+    def close(self) -> None:
+        """Make ``run`` return immediately."""
+        self._closed.set()
+
+    def run(self, tell: Callable[[Hint], None]) -> None:
+        """Watch until closed."""
+        connection = sqlite3.connect(self._path, isolation_level=None, timeout=0)
+        try:
+            seen = _version(connection)
+            while not self._closed.wait(WATCH_SECONDS):
+                version = _version(connection)
+                if version is not None and version != seen:
+                    seen = version
+                    tell(Hint(None))
+        finally:
+            connection.close()
+
+
+def _version(connection: sqlite3.Connection) -> int | None:
+    try:
+        row = connection.execute("PRAGMA data_version").fetchone()
+    except sqlite3.OperationalError:
+        return None  # busy, or being recovered: the next poll tries again
+    return int(row[0])
+
+
+def _connect(using: str, *, url: str | None = None) -> psycopg.Connection[Any]:
+    # Here, because a project on SQLite has no psycopg.
+    import psycopg  # noqa: PLC0415
+
+    from backwave_django.store.database.postgresql import connect  # noqa: PLC0415
+
+    name = {"application_name": f"backwave:hints:{os.getpid()}"}
+    if url is not None:
+        parameters: dict[str, Any] = {**TIMEOUTS, **_FAST_KEEPALIVES, **name}
+        return psycopg.connect(url, autocommit=True, **parameters)
+    options = connections[using].settings_dict["OPTIONS"]
+    return connect(using, {**TIMEOUTS, **options, **_FAST_KEEPALIVES, **name})

@@ -1,0 +1,297 @@
+"""A node: one process and its pumps, from their registration to the exit code."""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING, Final
+
+from django.conf import settings
+from django.db import connections
+from django.db.utils import Error as DatabaseError
+
+from backwave_django.compat.health_file import HealthFile
+from backwave_django.core.driver.events import DeadPumpsFound
+from backwave_django.core.jobs.leases import PumpInfo
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.ids import new_id
+from backwave_django.jobs.runtime import services
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.attempts.setup import import_urls, load_middleware, make_attempts
+from backwave_django.pumps.clock import SystemClock
+from backwave_django.pumps.event_loop.executor import SyncCallExecutor, SyncCallThreads
+from backwave_django.pumps.event_loop.loops import EventLoops
+from backwave_django.pumps.forks import default_sigterm_in_forks
+from backwave_django.pumps.identity import this_process
+from backwave_django.pumps.joblog import keep_log_lines
+from backwave_django.pumps.node.notifications import HintSource
+from backwave_django.pumps.node.restarts import Restarts
+from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, HALTED, Shutdown, StopSignals
+from backwave_django.pumps.node.systemd import ServiceManager
+from backwave_django.pumps.plans import driver_config
+from backwave_django.pumps.pump.dead_pumps import dead_pumps
+from backwave_django.pumps.pump.inbox import Inbox
+from backwave_django.pumps.pump.pump import Pump
+from backwave_django.pumps.reporting.attempt_log import AttemptLogger
+from backwave_django.pumps.reporting.counts import AttemptCounter
+from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.reporting.tracing import Tracing
+from backwave_django.pumps.sessions.async_connections import AsyncAttemptConnections
+from backwave_django.pumps.sessions.connections import AttemptConnections
+from backwave_django.pumps.sessions.pool import Sessions
+from backwave_django.pumps.sessions.threads import close_with_threads
+from backwave_django.store.opening import open_pump_store, with_observers
+from backwave_django.store.sync import sync_at_start
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from backwave_django.conf import Config, GroupSettings
+    from backwave_django.pumps.identity import Identity
+    from backwave_django.pumps.node.systemd import Manager
+    from backwave_django.pumps.own_process.client import OwnProcesses
+    from backwave_django.pumps.plans import NodePlan
+    from backwave_django.pumps.pump.store_client import PumpStore
+
+logger = SafeLogger("backwave.pump")
+
+#: How often pumps may halt within a time before their process ends.
+MAX_HALTS: Final = 5
+WINDOW_SECONDS: Final = 600.0
+#: How often the main thread checks its pumps when nothing happens.
+_LOOK_SECONDS: Final = 1.0
+_JOIN_SECONDS: Final = 5.0
+
+
+class Node:
+    """The pumps of one process. Call ``run`` once, on the main thread to handle signals.
+
+    Without ``own_processes``, all attempts run in this process. ``manager`` receives the status
+    reports instead of systemd.
+    """
+
+    def __init__(
+        self,
+        plan: NodePlan,
+        *,
+        config: Config,
+        own_processes: OwnProcesses | None = None,
+        manager: Manager | None = None,
+    ) -> None:
+        import_urls()
+        self._plan = plan
+        self._config = config
+        self._own_processes = own_processes
+        self._identity = this_process()
+        self._ended_pumps: SimpleQueue[Pump] = SimpleQueue()
+        self._sessions = Sessions()
+        self._loops = EventLoops()
+        self._middleware = load_middleware(config.middleware)
+        first = (plan.groups[0], 1)
+        self._makers = [
+            partial(self._pump, group, number, first=(group, number) == first)
+            for group in plan.groups
+            for number in range(1, group.pumps + 1)
+        ]
+        #: The current pumps. A restart after a halt puts a new ``Pump`` at the same index.
+        self.pumps: list[Pump] = [make() for make in self._makers]
+        self._halts = Restarts(maximum=MAX_HALTS, window_seconds=WINDOW_SECONDS)
+        self._restarts: list[tuple[float, Pump]] = []
+        self._gave_up = False
+        self._clock = SystemClock()
+        self._health_file = plan.health_file and HealthFile(plan.health_file)
+        self._manager = manager or ServiceManager()
+        self._shutdown = Shutdown(self.pumps, clock=self._clock)
+        #: Asks all pumps to finish their running jobs and stop. Safe in a signal handler.
+        self.drain = self._shutdown.begin
+
+    def run(self, *, ends_process: bool = False) -> int:
+        """Run until all pumps have ended permanently; return the exit code.
+
+        With ``ends_process``, later signals are ignored, because the caller exits with this code.
+        """
+        keep_log_lines()
+        close_with_threads()
+        self._find_dead_pumps()
+        with default_sigterm_in_forks(), ExitStack() as stack:
+            signals = StopSignals(first=self.drain, ends_process=ends_process)
+            stack.enter_context(signals)
+            if self._config.hints:
+                stack.enter_context(HintSource(self._config, self.pumps))
+            for pump in self.pumps:
+                pump.start()
+            left = set(self.pumps)
+            while (left or self._restarts) and self._shutdown.should_wait(left):
+                try:
+                    pump = self._ended_pumps.get(timeout=_LOOK_SECONDS)
+                except Empty:
+                    self._sessions.close_idle()
+                else:
+                    left.discard(pump)
+                    self._on_pump_ended(pump)
+                left.update(self._restart_due())
+                self._loops.warn_if_blocked()
+                self._report_status()
+            signals.ignore()
+            for pump in set(self.pumps) - left:
+                pump.join(seconds=_JOIN_SECONDS)
+            self._report_status()
+            self._loops.close()
+            self._sessions.close()
+            if self._own_processes is not None:
+                self._own_processes.close()
+        return self._exit_code(stuck=bool(left))
+
+    def pids(self) -> tuple[int, ...]:
+        """Return the id of this process."""
+        return (self._identity.pid,)
+
+    def _on_pump_ended(self, pump: Pump) -> None:
+        """Plan to start a pump again that halted, unless pumps have halted too often."""
+        if pump.ending is None or not pump.ending.problem or self._shutdown.asked:
+            return
+        now = self._clock.mark()
+        wait = self._halts.wait_after(at=now)
+        if wait is None:
+            text = "pumps halted %d times in %d minutes, shutting down this process"
+            logger.error(text, MAX_HALTS, WINDOW_SECONDS // 60)
+            self._gave_up = True
+            self.drain()
+        else:
+            logger.info("%s: starting again in %d s", pump.name, wait)
+            self._restarts.append((now + wait, pump))
+
+    def _restart_due(self) -> list[Pump]:
+        """Start the pumps whose restart is due, unless the process is shutting down."""
+        now = self._clock.mark()
+        if self._shutdown.asked:
+            self._restarts.clear()
+        started = []
+        for planned in [each for each in self._restarts if each[0] <= now]:
+            self._restarts.remove(planned)
+            place = self.pumps.index(planned[1])
+            pump = self.pumps[place] = self._makers[place]()
+            pump.start()
+            if self._shutdown.asked:  # a signal came before the pump was in the list
+                pump.drain()
+            started.append(pump)
+        return started
+
+    def _report_status(self) -> None:
+        """Report this process's status to the service manager, and log the skipped line counts."""
+        self._manager.alive()
+        if self._shutdown.asked:
+            self._manager.stopping()
+        elif all(pump.vitals.is_well() for pump in self.pumps):
+            self._manager.ready()
+        if self._health_file is not None and all(pump.vitals.is_well() for pump in self.pumps):
+            self._health_file.touch()
+        for pump in self.pumps:
+            pump.attempts.activity.catch_up()
+
+    def _exit_code(self, *, stuck: bool) -> int:
+        if self._gave_up:
+            return HALTED
+        endings = [pump.ending for pump in self.pumps if pump.ending is not None]
+        left = any(each.problem or each.abandoned or each.unrecorded for each in endings)
+        return ABANDONED if stuck or left else DRAINED
+
+    def _pump(self, group: GroupSettings, number: int, *, first: bool) -> Pump:
+        clock, inbox, progress, tally = SystemClock(), Inbox(), ProgressBoard(), AttemptCounter()
+        if self._config.services is not None:
+            services.registry()  # an invalid registry ends the command, not the first job
+        processes = self._own_processes
+        info = _info(group, self._identity, clock=clock)
+        name = f"backwave-{group.name}-{number}"
+        attempt_connections = AttemptConnections(
+            self._sessions if group.connections == "fresh" else None,
+            slots=group.pool_size * group.pumps,
+        )
+        config = driver_config(
+            group,
+            pump_id=info.id,
+            stop=self._plan.stop,
+            purges=self._config.retention.deletes and group.name not in self._config.without_purge,
+        )
+        if not all(getattr(each, "async_capable", False) for each in self._middleware):
+            config = replace(config, on_loop=frozenset())  # async jobs run on threads then
+        threads = SyncCallThreads(name=name, maximum=min(group.async_threads, group.pool_size))
+        return Pump(
+            name=name,
+            config=config,
+            info=info,
+            open_store=lambda: self._store(group),
+            clock=clock,
+            attempts=make_attempts(
+                group,
+                config=self._config,
+                clock=clock,
+                progress=progress,
+                connections=attempt_connections,
+                new_sync_calls=lambda: SyncCallExecutor(
+                    threads, AsyncAttemptConnections(attempt_connections)
+                ),
+                middleware=self._middleware,
+                activity=AttemptLogger(info),
+                observers=[tally, Tracing(group=group.name)],
+                own_process=None
+                if processes is None
+                else partial(processes.run, clock=clock, progress=progress),
+            ),
+            inbox=inbox,
+            progress=progress,
+            tally=tally,
+            loops=self._loops,
+            ended=self._ended_pumps.put,
+            greeting=_sync_schedules_at_start if first else None,
+        )
+
+    def _store(self, group: GroupSettings) -> PumpStore:
+        return open_pump_store(
+            self._config.database,
+            with_observers(self._config.store_settings),
+            application_name=f"backwave:{group.name}:{os.getpid()}",
+            lease_duration=group.lease_duration,
+        )
+
+    def _find_dead_pumps(self) -> None:
+        """Report this host's dead pumps to the first pump."""
+        try:
+            dead = dead_pumps(using=self._config.database)
+        except DatabaseError as error:
+            # Their leases expire anyway. This check would only have been faster.
+            logger.warning("could not check this host for dead pumps: %s", error)
+            return
+        finally:
+            # The query opened a connection that this thread will not use again.
+            connections.close_all()
+        if dead:
+            logger.warning("dead pumps on this host: %d, recovering their jobs", len(dead))
+            self.pumps[0].inbox.put(DeadPumpsFound(pumps=dead))
+
+
+def _sync_schedules_at_start(store: PumpStore, now: datetime) -> None:
+    """Create the declared schedules that are missing from the database."""
+    sync_at_start(store, only_missing=not settings.DEBUG, now=now)
+
+
+def _info(group: GroupSettings, identity: Identity, *, clock: SystemClock) -> PumpInfo:
+    return PumpInfo(
+        id=new_id(),
+        group=group.name,
+        node=identity.node,
+        hostname=identity.hostname,
+        pid=identity.pid,
+        boot_id=identity.boot_id,
+        pid_namespace=identity.pid_namespace,
+        version=identity.version,
+        queues=tuple(group.queues),
+        pool_size=group.pool_size,
+        lease_duration=group.lease_duration,
+        wire_names=registry.known(),
+        settings=group.by_key(changed=True),
+        started_at=clock.now(),
+    )

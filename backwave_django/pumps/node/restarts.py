@@ -1,0 +1,28 @@
+"""How often something that breaks is started again, and after how long."""
+
+from __future__ import annotations
+
+from collections import deque
+
+
+class Restarts:
+    """The failures of one pump or process within the last ``window_seconds``."""
+
+    def __init__(self, *, maximum: int, window_seconds: float) -> None:
+        self._most = maximum
+        self._window = window_seconds
+        self._ends: deque[float] = deque()
+
+    def wait_after(self, *, at: float) -> float | None:
+        """Record a failure. Return the seconds to wait, or ``None`` if there were too many.
+
+        The first restart is immediate. Later ones wait 1, 2, 4, ... seconds, because faults tend to
+        last a while.
+        """
+        self._ends.append(at)
+        while self._ends[0] < at - self._window:
+            self._ends.popleft()
+        count = len(self._ends)
+        if count >= self._most:
+            return None
+        return 0.0 if count == 1 else 2.0 ** (count - 2)

@@ -1,0 +1,147 @@
+"""How a process ends: SIGTERM and SIGINT begin a graceful shutdown, a second one ends it now."""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final, Self
+
+from backwave_django.core.bounds import EXIT_GRACE
+from backwave_django.logs import SafeLogger
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+    from types import FrameType, TracebackType
+
+    from backwave_django.pumps.clock import Clock
+    from backwave_django.pumps.pump.pump import Pump
+
+logger = SafeLogger("backwave.pump")
+
+#: On Windows, a program can only send Ctrl-Break to another: its SIGTERM cannot be caught.
+SIGNALS: Final = (signal.SIGINT, getattr(signal, "SIGBREAK", signal.SIGTERM))
+
+DRAINED: Final = 0
+HALTED: Final = 3
+ABANDONED: Final = 4
+DYING: Final = 5
+
+#: How often a graceful shutdown logs what it is waiting for.
+_LOG_INTERVAL_SECONDS: Final = 5.0
+#: A pump ends by itself within its own limits, unless its thread is stuck in a database call.
+_STUCK_AFTER: Final = EXIT_GRACE + timedelta(seconds=2)
+
+
+class Shutdown:
+    """The graceful shutdown of a process: what it logs, and how long it waits for its pumps."""
+
+    def __init__(self, pumps: Collection[Pump], *, clock: Clock) -> None:
+        self._pumps = pumps
+        self._clock = clock
+        #: Whether the pumps were asked to finish.
+        self.asked = False
+        self._began_at: float | None = None
+        self._next_log_at = 0.0
+
+    def begin(self, _signum: int = 0) -> None:
+        """Ask all pumps to finish their running jobs.
+
+        Safe in a signal handler, and more than once.
+        """
+        self.asked = True
+        for pump in self._pumps:
+            pump.drain()
+
+    def should_wait(self, left: Collection[Pump]) -> bool:
+        """Return whether to keep waiting for the pumps that are ``left``. Call it every second."""
+        if not self.asked or not left:
+            return True
+        now, max_wait = self._clock.mark(), max(pump.config.shutdown_timeout for pump in left)
+        if self._began_at is None:
+            self._began_at = now
+        lasted = timedelta(seconds=now - self._began_at)
+        if lasted >= max_wait + _STUCK_AFTER:
+            logger.error("pumps that did not stop: %d, no longer waiting for them", len(left))
+            for pump in left:
+                pump.log_left()
+            return False
+        running = sum(pump.executing for pump in left)
+        if running and now >= self._next_log_at:
+            self._next_log_at = now + _LOG_INTERVAL_SECONDS
+            logger.info(
+                "shutting down: waiting up to %d s for %d running %s; press Ctrl-C again or send "
+                "another signal to stop now",
+                max((max_wait - lasted).total_seconds(), 0),
+                running,
+                "job" if running == 1 else "jobs",
+            )
+        return True
+
+
+def code_of(signum: int) -> int:
+    """Return the exit code of a process that a signal ended: 143 for SIGTERM, 130 for SIGINT."""
+    return 128 + signum
+
+
+class StopSignals:
+    """A context manager that catches the signals that end a process.
+
+    ``first`` and ``again`` receive the signal's number. They can interrupt the main thread at any
+    point, so they may only put something into a queue. Outside the main thread, no signal is
+    caught.
+
+    On exit, the previous handlers are restored. With ``ends_process``, the signals are ignored
+    instead: the interpreter takes a while to exit, and a signal would change the chosen exit code.
+    """
+
+    def __init__(
+        self,
+        *,
+        first: Callable[[int], object],
+        again: Callable[[int], object] | None = None,
+        ends_process: bool = False,
+    ) -> None:
+        self._first = first
+        self._again = again or end_now
+        self._ends_process = ends_process
+        self._was_signalled = False
+        self._before: dict[int, signal.Handlers | Callable[..., object] | int | None] = {}
+
+    def __enter__(self) -> Self:
+        if threading.current_thread() is threading.main_thread():
+            for signum in SIGNALS:
+                self._before[signum] = signal.signal(signum, self._on_signal)
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if self._ends_process and kind is None:
+            self.ignore()
+            return
+        for signum, handler in self._before.items():
+            signal.signal(signum, handler)
+
+    def ignore(self) -> None:
+        """Ignore further signals, because nothing is left to stop."""
+        for signum in self._before:
+            # Not a Python handler, because the interpreter removes those before it exits.
+            signal.signal(signum, signal.SIG_IGN)
+
+    def _on_signal(self, signum: int, _frame: FrameType | None) -> None:
+        if self._was_signalled:
+            self._again(signum)
+        else:
+            self._was_signalled = True
+            self._first(signum)
+
+
+def end_now(signum: int) -> None:
+    """Exit immediately, even if jobs are running. Their leases expire."""
+    os.write(2, b"backwave: second signal, stopping now; running jobs will be recovered\n")
+    os._exit(code_of(signum))

@@ -1,0 +1,47 @@
+"""Atomic jobs on SQLite, which allow only one pump.
+
+SQLite lets one transaction write at a time, and an atomic job is one transaction from start to end.
+Meanwhile no other pump could renew its leases or record an outcome.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.monitor.database import database_clock
+from backwave_django.monitor.pumps import pump_views
+from backwave_django.pumps.pump.dead_pumps import dead_pumps
+from backwave_django.store.databases import database_of
+
+if TYPE_CHECKING:
+    from backwave_django.pumps.plans import NodePlan
+
+HINT: Final = (
+    "An atomic job locks SQLite for writing while it runs, so no other pump could renew its "
+    "leases. Run one process with one pump, use PostgreSQL, or remove atomic=True."
+)
+
+
+def refuse_other_pumps(plan: NodePlan, *, processes: int, using: str) -> None:
+    """Raise ``ConfigurationError`` where an atomic job function would hold up other pumps.
+
+    This checks both the pumps that are about to start and those already running.
+    """
+    atomic = [job_type.wire_name for job_type in registry.all() if job_type.atomic]
+    if not atomic or not database_of(using).has_one_writer:
+        return
+    starting = processes * sum(group.pumps for group in plan.groups)
+    if starting > 1:
+        raise ConfigurationError(
+            f"{atomic[0]!r} is atomic, and {starting} pumps would share one SQLite database.", HINT
+        )
+    dead = set(dead_pumps(using=using))
+    there = pump_views(clock=database_clock(), gone=False)
+    living = [each.pump for each in there if each.pump.pk not in dead]
+    if living:
+        raise ConfigurationError(
+            f"{atomic[0]!r} is atomic, and pump {living[0]} already uses this SQLite database.",
+            HINT,
+        )

@@ -1,0 +1,1 @@
+"""Attempts that have a process to themselves. Start with ``client``."""

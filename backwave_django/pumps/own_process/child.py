@@ -1,0 +1,187 @@
+"""The child process that runs a single attempt."""
+
+from __future__ import annotations
+
+import ctypes
+import faulthandler
+import logging
+import os
+import resource
+import selectors
+import signal
+import sys
+import threading
+from contextlib import suppress
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+from uuid import UUID
+
+from django.core import checks
+from django.db import connections
+
+from backwave_django import telemetry
+from backwave_django.conf import get_config
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.setup import import_urls, load_middleware, make_attempts
+from backwave_django.pumps.clock import SystemClock
+from backwave_django.pumps.forks import default_sigterm_in_forks
+from backwave_django.pumps.joblog import keep_log_lines
+from backwave_django.pumps.own_process.client import IS_LINUX, database_addresses
+from backwave_django.pumps.own_process.protocol import Channel, event_fields, read_job
+from backwave_django.pumps.reporting import sentry
+from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.sessions.connections import AttemptConnections
+
+if TYPE_CHECKING:
+    import socket
+
+_LISTEN_SECONDS: Final = 0.2
+_PR_SET_PDEATHSIG: Final = 1
+
+
+def load_project() -> None:
+    """Import the same modules as a pump's process, so that the same receivers are connected."""
+    # A supervisor may signal every process of a service; the pump decides what ends here. Not
+    # SIG_IGN, which the programs that job functions start would inherit.
+    for signum in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(signum, lambda *_: None)
+    keep_log_lines()
+    import_urls()
+    with suppress(Exception):  # The pump has reported their results, or was set to skip them.
+        checks.run_checks()
+    load_middleware(get_config().middleware)
+    for alias in connections:
+        connections[alias]  # imports its driver, which each child would have to do otherwise
+
+
+def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
+    """Get a job from the pump, run one attempt, and exit. A crash writes to ``trace``."""
+    try:
+        if IS_LINUX:
+            _die_with_parent()
+            with suppress(OSError):  # the OOM killer should pick this process first
+                Path("/proc/self/oom_score_adj").write_text("1000")
+        job_socket.set_inheritable(False)
+        faulthandler.enable(trace)
+        channel = Channel(job_socket)
+        channel.send(ready=os.getpid(), databases=database_addresses())
+        if found := _first_messages(channel):
+            with default_sigterm_in_forks():
+                _run(channel, *found)
+        logging.shutdown()
+        sys.stdout.flush()
+        sys.stderr.flush()
+        sentry.flush()
+        telemetry.flush()
+    except BaseException:
+        SafeLogger("backwave.job").exception("the process of a job broke")
+        os._exit(1)
+    os._exit(0)
+
+
+def _first_messages(channel: Channel) -> list[dict[str, Any]]:
+    found: list[dict[str, Any]] = []
+    with selectors.DefaultSelector() as selector:
+        selector.register(channel, selectors.EVENT_READ)
+        while not (found or channel.closed):
+            selector.select()
+            found = list(channel.receive())
+    return found
+
+
+def _run(channel: Channel, request: dict[str, Any], *later_messages: dict[str, Any]) -> None:
+    config = get_config()
+    clock, progress = SystemClock(), ProgressBoard()
+    clock.adopt(
+        datetime.fromisoformat(request["now"]), sent_at=request["mark"], received_at=request["mark"]
+    )
+    assignment = Assignment(
+        read_job(request["job"]),
+        pump_id=UUID(request["pump_id"]),
+        tell=lambda saved: channel.send(setbacks=saved.setbacks),
+    )
+    attempts = make_attempts(
+        config.group(request["group"]),
+        config=config,
+        clock=clock,
+        progress=progress,
+        connections=AttemptConnections(None),
+        middleware=load_middleware(config.middleware),
+    )
+    with _PumpRelay(channel, assignment, progress) as listening:
+        listening.apply(*later_messages)
+        attempts.warm()
+        telemetry.follow(request.get("span"))
+        _limit_memory(assignment.job.wire_name)
+        event = attempts.run(assignment)
+    if note := progress.last(assignment.job.lease_id):
+        channel.send(progress=(note.done, note.total, note.message))
+    channel.send(event=event_fields(event))
+
+
+class _PumpRelay:
+    """A thread that relays the pump's signals to an attempt, and its progress to the pump."""
+
+    def __init__(self, channel: Channel, assignment: Assignment, progress: ProgressBoard) -> None:
+        self._line = channel
+        self._assignment = assignment
+        self._signals = assignment.signals
+        self._progress = progress
+        self._over = threading.Event()
+        self._thread = threading.Thread(target=self._listen, name="backwave-channel", daemon=True)
+
+    def __enter__(self) -> _PumpRelay:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._over.set()
+        self._thread.join()
+
+    def apply(self, *messages: dict[str, Any]) -> None:
+        """Pass the pump's messages on to the job function."""
+        for message in messages:
+            if "lease" in message:
+                until, self._assignment.void = message["lease"]
+                self._assignment.renewed_until = until and datetime.fromisoformat(until)
+            if "stop" in message:
+                self._signals.stop(timedelta(seconds=message["stop"]))
+            if "cancel" in message:
+                self._signals.cancel(CancelReason(message["cancel"]))
+
+    def _listen(self) -> None:
+        while not self._over.wait(_LISTEN_SECONDS):
+            self.apply(*self._line.receive())
+            for note in self._progress.take():
+                self._line.send(progress=(note.done, note.total, note.message))
+            for _lease_id, log in self._progress.take_logs():
+                self._line.send(log=log)
+
+
+def _limit_memory(wire_name: str) -> None:
+    """Limit this process to its current memory plus the job type's ``memory_limit``.
+
+    The limit is on data, not on address space, to which a single thread adds 70 MB.
+    """
+    job_type = registry.find(wire_name)
+    if job_type is None or job_type.memory_limit is None or not IS_LINUX:
+        return
+    status = Path("/proc/self/status").read_text()
+    kilobytes = int(status.partition("VmData:")[2].split()[0])
+    _, maximum = resource.getrlimit(resource.RLIMIT_DATA)
+    limit = kilobytes * 1024 + job_type.memory_limit
+    resource.setrlimit(
+        resource.RLIMIT_DATA, (limit if maximum < 0 else min(limit, maximum), maximum)
+    )
+
+
+def _die_with_parent() -> None:
+    """Have the kernel end this process when its parent dies; it may have died already."""
+    parent = os.getppid()
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    if os.getppid() != parent or parent == 1:
+        os._exit(1)

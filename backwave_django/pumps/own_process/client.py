@@ -1,0 +1,400 @@
+"""The pump's side of attempts that run in their own process.
+
+A node starts a fork server for the first such attempt, because a pump has threads and cannot fork
+itself. A worker waits for the child, forwards the pump's signals, and has the child killed if it
+ignores them. See ``forkserver`` and ``child`` for the other side.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import selectors
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import TYPE_CHECKING, Final
+
+from django.conf import settings
+from django.core import mail
+from django.db import connections
+from django.utils.autoreload import get_child_arguments
+
+from backwave_django import telemetry
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.jobs.checkpoints import Setbacks
+from backwave_django.core.jobs.outcomes import Failure, Unroutable
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.own_process.protocol import Channel, job_fields, read_event
+from backwave_django.pumps.reporting.attempt_log import fields_of
+from backwave_django.pumps.reporting.tracebacks import crash, cut
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from datetime import timedelta
+    from typing import IO
+
+    from backwave_django.pumps.attempts.assignment import Assignment
+    from backwave_django.pumps.clock import Clock
+    from backwave_django.pumps.reporting.progress import ProgressBoard
+
+logger = SafeLogger("backwave.job")
+
+IS_POSSIBLE: Final = os.name == "posix"
+#: Only Linux is forked, and only there is memory limited.
+IS_LINUX: Final = platform.system() == "Linux"
+#: The hidden options that make a process the fork server of another one, or that of one attempt.
+FORKSERVER_OPTION: Final = "--forkserver-of"
+ATTEMPT_OPTION: Final = "--attempt-of"
+#: Requests to the fork server, sent through a child's control socket.
+ABORT, KILL = b"a", b"k"
+#: Groups for async jobs have more slots than a machine can run processes.
+MAX_ASYNC_SUSPECTS: Final = 20
+_LOOK_SECONDS: Final = 0.2
+#: How long a child may continue after a stop request. A shutdown ends 2 s after its request, and a
+#: timeout reassigns the slot after 5 s.
+_GRACE_SECONDS: Final = {
+    CancelReason.OPERATOR: 5.0,
+    CancelReason.TIMEOUT: 3.5,
+    CancelReason.DRAIN: 1.0,
+    CancelReason.HALT: 1.0,
+    CancelReason.LEASE_LOST: 1.0,
+}
+#: How long an aborted child may take to write its traceback.
+_TRACEBACK_SECONDS: Final = 0.5
+#: A finished job's outcome goes to the pump at least this long before its timeout.
+_MARGIN_SECONDS: Final = 0.75
+_TRACE_CHARS: Final = 8_000
+
+
+_NO_PROCESS: Final = Failure(
+    "backwave_django.core.errors.ConfigurationError",
+    "the job needs a process of its own, and none could be started: see the log of the pump",
+)
+
+
+def open_own_processes(*, by_command_line: bool) -> OwnProcesses | None:
+    """Return an ``OwnProcesses``, or ``None`` if all attempts must run in this process.
+
+    ``by_command_line`` means that this process was started by ``runpumps``.
+    """
+    # A new process would lack the test database, and would send real mail.
+    is_test = not by_command_line and hasattr(mail, "outbox")
+    if IS_POSSIBLE and not is_test:
+        return OwnProcesses(by_command_line=by_command_line)
+    if names := sorted(registry.own_process()):
+        where = "in a test" if is_test else "on Windows"
+        logger.warning("%s, these jobs get no process of their own: %s", where, ", ".join(names))
+    return None
+
+
+def database_addresses() -> dict[str, str]:
+    """Return the address of each alias. A job's process must agree with its pump on this."""
+    return {
+        alias: "{HOST}:{PORT}/{NAME}".format_map(connections.settings[alias])
+        for alias in settings.DATABASES
+    }
+
+
+def kill_group(pid: int) -> None:
+    """End the programs that the process of an attempt has started."""
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(pid, signal.SIGKILL)
+
+
+class OwnProcesses:
+    """Gives attempts a process each. Used by all workers of a node."""
+
+    def __init__(self, *, by_command_line: bool) -> None:
+        self._by_command_line = by_command_line
+        self._lock = threading.Lock()
+        self._async_suspects = threading.Semaphore(MAX_ASYNC_SUSPECTS)
+        self._server: subprocess.Popen[bytes] | None = None
+        self._requests: socket.socket | None = None
+
+    def run(
+        self, assignment: Assignment, *, clock: Clock, progress: ProgressBoard
+    ) -> e.AttemptEnded | None:
+        """Run an attempt in a process of its own; ``None`` if it may run in this one instead."""
+        job, signals = assignment.job, assignment.signals
+        event = self._run(assignment, clock=clock, progress=progress)
+        job_type = registry.declared(job.wire_name)
+        if event or signals.stopping or signals.cancel_reason:
+            return event
+        if job_type is None or not job_type.own_process:
+            return None
+        return e.AttemptUnroutable(
+            lease_id=job.lease_id,
+            started_at=clock.now(),
+            reason=Unroutable.UNKNOWN_TYPE,
+            failure=_NO_PROCESS,
+        )
+
+    def _run(
+        self, assignment: Assignment, *, clock: Clock, progress: ProgressBoard
+    ) -> e.AttemptEnded | None:
+        config = assignment.config
+        assert config is not None, "a pump has claimed the job"
+        with ExitStack() as stack:
+            if not self._wait_for_process_slot(assignment, stack):
+                return None
+            job_socket, child_job_socket = map(stack.enter_context, socket.socketpair())
+            control, server_control = map(stack.enter_context, socket.socketpair())
+            trace = stack.enter_context(TemporaryFile())
+            if not self._ask(child_job_socket, server_control, trace):
+                return None
+            child_job_socket.close()
+            server_control.close()
+
+            def send_job() -> None:
+                Channel(job_socket).send(
+                    job=job_fields(assignment.job),
+                    group=config.name,
+                    span=telemetry.current() if telemetry.get_tracer() else None,
+                    pump_id=assignment.pump_id,
+                    now=clock.now(),
+                    mark=clock.mark(),
+                )
+
+            child = _Child(assignment, job_socket=job_socket, control=control, progress=progress)
+            if not child.begin(send_job):
+                return None
+            child.watch(timeout=config.timeout_of(assignment.job))
+            return child.get_event(clock=clock, trace=trace)
+
+    def close(self) -> None:
+        """End the fork server, and with it all running children."""
+        with self._lock:
+            if self._requests is not None:
+                self._requests.close()
+            if self._server is not None:
+                with suppress(subprocess.TimeoutExpired):
+                    self._server.wait(1.0)
+
+    def _wait_for_process_slot(self, assignment: Assignment, stack: ExitStack) -> bool:
+        """Let an async suspect wait for its turn. Return false if it has to stop meanwhile."""
+        job_type, signals = registry.declared(assignment.job.wire_name), assignment.signals
+        if job_type is None or job_type.own_process or not job_type.is_async:
+            return True
+        while not self._async_suspects.acquire(timeout=_LOOK_SECONDS):
+            if signals.stopping or signals.cancel_reason:
+                return False
+        stack.callback(self._async_suspects.release)
+        return not (signals.stopping or signals.cancel_reason)
+
+    def _ask(self, job_socket: socket.socket, control: socket.socket, trace: IO[bytes]) -> bool:
+        """Ask the fork server for a child that gets these files; start one if there is none."""
+        files = [job_socket.fileno(), control.fileno(), trace.fileno()]
+        with self._lock:
+            for _ in range(2):  # the fork server may have died since the last time
+                try:
+                    if self._requests is None:
+                        self._start()
+                    assert self._requests is not None
+                    socket.send_fds(self._requests, [b"c"], files)
+                except OSError as error:
+                    logger.warning("could not start a process for a job: %s", error)
+                    self._requests = None
+                else:
+                    return True
+        return False
+
+    def _start(self) -> None:
+        ours, theirs = socket.socketpair()
+        command, environ = (get_child_arguments(), None) if self._by_command_line else _runpumps()
+        with theirs:
+            self._server = subprocess.Popen(  # noqa: S603 - our own command line
+                [*command, "--skip-checks", FORKSERVER_OPTION, str(theirs.fileno())],
+                env=environ,
+                pass_fds=(theirs.fileno(),),
+                process_group=0,
+            )
+        self._requests = ours
+
+
+def _runpumps() -> tuple[list[str], dict[str, str]]:
+    """Return a command line and an environment that load the project as this process has."""
+    python = Path(sys.executable)
+    if not python.name.lower().startswith(("python", "pypy")):  # uWSGI names itself there
+        python = Path(sys.exec_prefix, "bin", "python3")
+    environ = {**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
+    return [str(python), "-m", "django", "runpumps"], environ
+
+
+class _Child:
+    """One attempt in its process, watched by the worker that would have run it."""
+
+    def __init__(
+        self,
+        assignment: Assignment,
+        *,
+        job_socket: socket.socket,
+        control: socket.socket,
+        progress: ProgressBoard,
+    ) -> None:
+        self._assignment = assignment
+        self._job_channel = Channel(job_socket)
+        self._control = Channel(control)
+        self._control_socket = control
+        self._progress = progress
+        self._sent_reasons: set[CancelReason | None] = {None}
+        self._sent_stop = False
+        self._sent_lease: tuple[object, bool] = (None, False)
+        self._asked_at: float | None = None
+        self._aborted_at: float | None = None
+        self._event: e.AttemptEnded | None = None
+        self._pid = 0
+        self._began_at = 0.0
+        self._code: int | None = None
+
+    def begin(self, send_job: Callable[[], None]) -> bool:
+        """Wait for the child, and send it the job. Return false if the job has not begun."""
+        ready, signals = None, self._assignment.signals
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._job_channel, selectors.EVENT_READ)
+            while ready is None:
+                selector.select(_LOOK_SECONDS)
+                ready = next(self._job_channel.receive(), None)
+                if signals.stopping or signals.cancel_reason:
+                    return False
+                if self._job_channel.closed:
+                    logger.warning("the process for a job ended while it loaded the project")
+                    return False
+        if ready["databases"] != database_addresses():
+            logger.error(
+                "a new process finds other DATABASES than this one, so it cannot run a job: "
+                "set them in the module that DJANGO_SETTINGS_MODULE names"
+            )
+            return False
+        self._pid, self._began_at = ready["ready"], time.perf_counter()
+        assert self._assignment.began is not None, "it wanted a process"
+        self._assignment.began()
+        send_job()
+        return True
+
+    def watch(self, *, timeout: timedelta | None) -> None:
+        """Wait for the end of the child."""
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._job_channel, selectors.EVENT_READ)
+            selector.register(self._control, selectors.EVENT_READ)
+            while True:
+                selector.select(_LOOK_SECONDS)
+                is_alive, was_open = self._is_alive(), not self._job_channel.closed
+                self._receive()  # all messages of a child arrive before its exit is reported
+                if not is_alive or self._delays_outcome(timeout):
+                    return
+                if was_open and self._job_channel.closed:
+                    selector.unregister(self._job_channel)  # it would be ready forever
+                self._forward_signals()
+                self._kill_if_unresponsive()
+
+    def get_event(self, *, clock: Clock, trace: IO[bytes]) -> e.AttemptEnded:
+        """Return how the attempt ended."""
+        job = self._assignment.job
+        if self._event is not None:
+            return self._event
+        trace.seek(0)
+        where = trace.read().decode("utf-8", "replace")
+        now = clock.now()
+        started_at = min(self._assignment.began_at or now, now)
+        fields = fields_of(job, pump=None)
+        if self._aborted_at is not None:
+            logger.warning(
+                "job %s (%s) did not stop, and its process was ended\n%s",
+                *(job.job_id, job.wire_name, cut(where, maximum=_TRACE_CHARS)),
+                extra=fields,
+            )
+            return e.AttemptCancelled(lease_id=job.lease_id, started_at=started_at, finished_at=now)
+        if self._code is None:
+            text = "lost the process of job %s (%s)"
+            logger.warning(text, job.job_id, job.wire_name, extra=fields)
+            return e.AttemptLost(lease_id=job.lease_id, started_at=started_at)
+        how = _describe_exit(self._code)
+        text = "job %s (%s) killed its process: %s"
+        logger.error(text, job.job_id, job.wire_name, how, extra=fields)
+        return e.AttemptCrashed(
+            lease_id=job.lease_id, started_at=started_at, failure=crash(how, where)
+        )
+
+    def _delays_outcome(self, timeout: timedelta | None) -> bool:
+        """Return whether the job has ended, and its outcome cannot wait for the process to exit.
+
+        The process may still be sending telemetry. A slow collector must not make a job run again.
+        """
+        if self._event is None:
+            return False
+        if self._assignment.signals.cancel_reason is CancelReason.DRAIN:
+            return True
+        used = time.perf_counter() - self._began_at
+        return timeout is not None and used + _MARGIN_SECONDS >= timeout.total_seconds()
+
+    def _is_alive(self) -> bool:
+        """Read the fork server's messages, and return whether the child is still running."""
+        for message in self._control.receive():
+            self._code = int(message["ended"])
+            return False
+        if self._control.closed:  # The fork server has died, and cannot end the child's programs.
+            kill_group(self._pid)
+        return not self._control.closed
+
+    def _receive(self) -> None:
+        for message in self._job_channel.receive():
+            if "event" in message:
+                self._event = read_event(message["event"])
+            elif "progress" in message:
+                self._progress.note(self._assignment.job.lease_id, *message["progress"])
+            elif "setbacks" in message:
+                self._assignment.saved(Setbacks(*message["setbacks"]))
+            elif "log" in message:
+                self._progress.note_lines(self._assignment.job.lease_id, [message["log"]])
+
+    def _forward_signals(self) -> None:
+        """Forward the lease and the pump's stop and cancel signals to the child."""
+        lease = (self._assignment.renewed_until, self._assignment.void)
+        if lease != self._sent_lease:
+            self._sent_lease = lease
+            self._job_channel.try_send(lease=lease)
+        signals = self._assignment.signals
+        if signals.stopping and not self._sent_stop:
+            self._sent_stop = True
+            self._job_channel.send(stop=signals.max_wait)
+        late = CancelReason.TIMEOUT if signals.timed_out else None
+        for reason in {signals.cancel_reason, late} - self._sent_reasons:
+            self._sent_reasons.add(reason)
+            self._job_channel.send(cancel=reason)
+
+    def _kill_if_unresponsive(self) -> None:
+        """Have the child killed if it has ignored a stop request."""
+        signals, now = self._assignment.signals, time.perf_counter()
+        reason = signals.cancel_reason
+        if reason is None or self._event is not None:
+            return
+        self._asked_at = self._asked_at or now
+        if self._aborted_at is not None:
+            if now >= self._aborted_at + _TRACEBACK_SECONDS:
+                self._send_control(KILL)
+        elif now >= self._asked_at + _GRACE_SECONDS[reason]:
+            self._aborted_at = now
+            self._send_control(ABORT)
+
+    def _send_control(self, what: bytes) -> None:
+        with suppress(OSError):
+            self._control_socket.send(what)
+
+
+def _describe_exit(code: int) -> str:
+    """Describe how a process ended. A negative exit code stands for a signal."""
+    if code >= 0:
+        return f"the process ended with exit code {code}"
+    try:
+        return f"the process was ended by {signal.Signals(-code).name}"
+    except ValueError:
+        return f"the process was ended by signal {-code}"

@@ -1,0 +1,197 @@
+"""The fork server, which starts a child for each attempt that needs its own process.
+
+It forks where that is safe. A fork shares each open connection with its siblings. It also copies no
+other thread, so the locks of these threads would stay locked. If the project has left either behind
+when it was imported, each child is a new interpreter instead, which takes longer to start.
+
+Only the fork server kills and reaps its children, so that no signal hits another process. When the
+pump's process ends, all children end too.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import gc
+import os
+import selectors
+import signal
+import socket
+import stat
+import sys
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NoReturn
+
+from django.core.cache import caches, close_caches
+from django.db import connections
+from django.utils.autoreload import get_child_arguments
+
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.own_process.child import load_project, run_and_exit
+from backwave_django.pumps.own_process.client import ABORT, ATTEMPT_OPTION, IS_LINUX, kill_group
+from backwave_django.pumps.own_process.protocol import Channel
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+logger = SafeLogger("backwave.pump")
+
+_FILES: Final = 3
+#: The prefix of OpenTelemetry's thread names. Its SDK supports forks, and restarts these threads.
+_FORK_SAFE_PREFIX: Final = "Otel"
+
+
+def serve(descriptor: int) -> None:
+    """Start children for the pumps at ``descriptor`` until their process ends."""
+    os.set_inheritable(descriptor, False)  # noqa: FBT003 - the standard library's
+    load_project()
+    _close_connections()
+    shared = [*_threads(), *_shared_files(besides=descriptor)] if IS_LINUX else []
+    if shared:
+        logger.info(
+            "each job with its own process imports the project again, because a fork would "
+            "share what the project has opened when it was imported: %s",
+            ", ".join(shared),
+        )
+    _ForkServer(socket.socket(fileno=descriptor), may_fork=IS_LINUX and not shared).serve()
+
+
+def _close_connections() -> None:
+    """Close the database sessions, pools and cache clients that the project has opened."""
+    for wrapper in connections.all(initialized_only=True):
+        wrapper.close()
+        if hasattr(wrapper, "close_pool"):
+            wrapper.close_pool()
+    close_caches()
+    for alias in caches:
+        with suppress(AttributeError):
+            del caches[alias]
+    gc.collect()  # Django's client for Redis closes its sockets only when it is freed.
+
+
+def _threads() -> list[str]:
+    names = [each.name for each in threading.enumerate()[1:]]
+    return [f"thread {name}" for name in names if not name.startswith(_FORK_SAFE_PREFIX)]
+
+
+def _shared_files(*, besides: int) -> Iterator[str]:
+    """Name the open connections, and the open files whose position forks would share."""
+    for path in tuple(Path("/proc/self/fd").iterdir()):
+        descriptor = int(path.name)
+        if descriptor not in {0, 1, 2, besides}:
+            with suppress(OSError):  # The listing itself is closed by now.
+                if _is_shared(descriptor):
+                    yield str(path.readlink())
+
+
+def _is_shared(descriptor: int) -> bool:
+    mode = os.fstat(descriptor).st_mode
+    if stat.S_ISSOCK(mode):
+        with socket.socket(fileno=os.dup(descriptor)) as found:
+            return found.type != socket.SOCK_DGRAM  # Logs and metrics expect no answer.
+    return stat.S_ISREG(mode) and not fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_APPEND
+
+
+class _ForkServer:
+    """Starts and kills children on request."""
+
+    def __init__(self, requests: socket.socket, *, may_fork: bool) -> None:
+        self._requests = requests
+        self._may_fork = may_fork
+        self._children: dict[int, socket.socket] = {}
+        self._selector = selectors.DefaultSelector()
+        self._wake, self._woken = socket.socketpair()
+
+    def serve(self) -> None:
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        self._wake.settimeout(0)
+        signal.set_wakeup_fd(self._wake.fileno())
+        self._selector.register(self._requests, selectors.EVENT_READ, self._on_request)
+        self._selector.register(self._woken, selectors.EVENT_READ, self._reap)
+        while self._requests.fileno() >= 0:
+            for key, _ in self._selector.select():
+                key.data()
+
+    def _on_request(self) -> None:
+        """Fork a child that gets the files which came with the request."""
+        message, files, _, _ = socket.recv_fds(self._requests, 1, _FILES)
+        if not message:
+            for pid in self._children:
+                _kill(pid)
+            self._selector.unregister(self._requests)
+            self._requests.close()
+            return
+        job_socket, control = (socket.socket(fileno=each) for each in files[:2])
+        with job_socket, os.fdopen(files[2], "wb") as trace:
+            try:
+                pid = self._start_child(job_socket, control, trace=trace.fileno())
+            except OSError as error:
+                logger.warning("could not start a process for a job: %s", error)
+                control.close()
+                return
+        self._children[pid] = control
+        self._selector.register(control, selectors.EVENT_READ, lambda: self._on_control(pid))
+
+    def _start_child(self, job_socket: socket.socket, control: socket.socket, *, trace: int) -> int:
+        control.set_inheritable(False)
+        if self._may_fork and not _threads():
+            return os.fork() or self._continue_as_child(job_socket, control, trace=trace)
+        for descriptor in (job_socket.fileno(), trace):
+            os.set_inheritable(descriptor, True)  # noqa: FBT003 - as above
+        command = [*get_child_arguments(), ATTEMPT_OPTION, str(job_socket.fileno()), str(trace)]
+        return os.posix_spawn(command[0], list(map(str, command)), os.environ, setpgroup=0)
+
+    def _continue_as_child(
+        self, job_socket: socket.socket, control: socket.socket, *, trace: int
+    ) -> NoReturn:
+        try:
+            os.setsid()
+            signal.set_wakeup_fd(-1)
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            self._selector.close()
+            for each in (
+                control,
+                self._requests,
+                self._wake,
+                self._woken,
+                *self._children.values(),
+            ):
+                each.close()
+            # Python gives its own generator a new seed in a fork. NumPy does not.
+            if "numpy.random" in sys.modules:
+                sys.modules["numpy.random"].seed()
+            run_and_exit(job_socket, trace=trace)
+        finally:
+            os._exit(1)
+
+    def _on_control(self, pid: int) -> None:
+        """Abort or kill a child as its pump requests. A closed socket also means kill."""
+        control, request = self._children.get(pid), b""
+        if control is None:
+            return  # it has ended at the same moment, and was reaped first
+        with suppress(OSError):
+            request = control.recv(1)
+        if request == ABORT:
+            os.kill(pid, signal.SIGABRT)
+        else:
+            _kill(pid)
+            self._selector.unregister(control)
+
+    def _reap(self) -> None:
+        self._woken.recv(4096)
+        for pid in tuple(self._children):
+            ended, status = os.waitpid(pid, os.WNOHANG)
+            if ended:
+                kill_group(pid)
+                control = self._children.pop(pid)
+                with suppress(KeyError):
+                    self._selector.unregister(control)
+                Channel(control).send(ended=os.waitstatus_to_exitcode(status))
+                control.close()
+
+
+def _kill(pid: int) -> None:
+    """End a child with the programs that it has started. Its pid is its own until it is reaped."""
+    os.kill(pid, signal.SIGKILL)
+    kill_group(pid)

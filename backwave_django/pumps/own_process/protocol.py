@@ -1,0 +1,118 @@
+"""Messages between a pump and the process of a single attempt: one JSON object per line.
+
+Messages hold plain fields, not pickles, so data that a job function writes there by mistake is
+never executed.
+"""
+
+from __future__ import annotations
+
+import json
+import selectors
+import socket
+from contextlib import suppress
+from dataclasses import fields, is_dataclass
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, Final, get_args
+from uuid import UUID
+
+from backwave_django.core.driver import events as e
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.outcomes import Failure, Unroutable
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+
+_BYTES: Final = 65_536
+_ENDS: Final[dict[str, Any]] = {
+    kind.__name__: kind for kind in get_args(e.AttemptEnded) if isinstance(kind, type)
+}
+_INSTANTS: Final = (
+    *("started_at", "finished_at", "due_at", "deadline", "unroutable_since", "scheduled_for"),
+    *("created_at", "expires_at"),
+)
+#: How a field is read that JSON has no type for.
+_READERS: Final[dict[str, Callable[[Any], object]]] = {
+    **dict.fromkeys(("lease_id", "job_id", "workflow"), UUID),
+    **dict.fromkeys(_INSTANTS, datetime.fromisoformat),
+    **dict.fromkeys(("delay", "retry_after"), lambda seconds: timedelta(seconds=seconds)),
+    "failure": lambda parts: Failure(*parts),
+    "reason": Unroutable,
+}
+
+
+class Channel:
+    """One end of the socket between two processes. Reading never blocks."""
+
+    def __init__(self, end: socket.socket) -> None:
+        self._end = end
+        self._rest = b""
+        #: Whether the other end was closed.
+        self.closed = False
+
+    def fileno(self) -> int:
+        """Return the file descriptor, for selectors."""
+        return self._end.fileno()
+
+    def send(self, **message: object) -> None:
+        """Send one message. It is dropped if the other end is closed."""
+        with suppress(OSError):
+            self._end.sendall(json.dumps(message, default=_plain).encode() + b"\n")
+
+    def try_send(self, **message: object) -> None:
+        """Like ``send``, but drop the message if the buffer is full, so as never to block."""
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._end, selectors.EVENT_WRITE)
+            if selector.select(0):
+                self.send(**message)
+
+    def receive(self) -> Iterator[dict[str, Any]]:
+        """Yield the messages that have arrived, and skip invalid lines."""
+        with suppress(OSError):
+            while data := self._end.recv(_BYTES, socket.MSG_DONTWAIT):
+                self._rest += data
+            self.closed = True
+        *lines, self._rest = self._rest.split(b"\n")
+        for line in lines:
+            with suppress(ValueError):
+                message = json.loads(line)
+                if isinstance(message, dict):
+                    yield message
+
+
+def job_fields(job: LeasedJob) -> dict[str, object]:
+    """Return a job as the fields of a message."""
+    return job._asdict()
+
+
+def read_job(found: Mapping[str, Any]) -> LeasedJob:
+    """Return the job that ``job_fields`` was given."""
+    return LeasedJob(**_read(found))
+
+
+def event_fields(event: e.AttemptEnded) -> dict[str, object]:
+    """Return the end of an attempt as the fields of a message."""
+    names = [each.name for each in fields(event)] if is_dataclass(event) else event._fields
+    return {"kind": type(event).__name__, **{name: getattr(event, name) for name in names}}
+
+
+def read_event(found: Mapping[str, Any]) -> e.AttemptEnded | None:
+    """Return the event that ``event_fields`` was given, or ``None`` for invalid fields."""
+    try:
+        values = dict(found)
+        event: e.AttemptEnded = _ENDS[values.pop("kind")](**_read(values))
+    except (KeyError, TypeError, ValueError):
+        return None
+    return event
+
+
+def _read(found: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        name: _READERS[name](value) if name in _READERS and value is not None else value
+        for name, value in found.items()
+    }
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    return value.isoformat() if isinstance(value, datetime) else str(value)

@@ -1,0 +1,1 @@
+"""The thread that runs one driver, and its workers. Start with ``pump``."""

@@ -1,0 +1,57 @@
+"""Finds the dead pumps of this host, and recovers their jobs.
+
+If a process is known to be dead, its leases need not expire first. A wrong guess does no harm: the
+lease is the fence, so the outcome of a job that is still running is refused.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from django.db import connections
+from django.db.utils import Error as DatabaseError
+
+from backwave_django.core.errors import StoreError
+from backwave_django.core.jobs.leases import DIED
+from backwave_django.logs import SafeLogger
+from backwave_django.monitor.database import database_clock
+from backwave_django.pumps.identity import is_gone, this_process
+from backwave_django.store.hosts import pumps_of_host
+from backwave_django.store.opening import default_store
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from uuid import UUID
+
+logger = SafeLogger("backwave.pump")
+
+
+def dead_pumps(*, using: str, gone: Callable[[int], bool] = is_gone) -> tuple[UUID, ...]:
+    """Return the pumps of this host that never stopped and whose process has died."""
+    here = this_process()
+    found = pumps_of_host(using=using, boot_id=here.boot_id, pid_namespace=here.pid_namespace)
+    return tuple(pump.id for pump in found if gone(pump.pid))
+
+
+def recover_jobs(pid: int, *, using: str) -> None:
+    """End the leases of a process that this one has seen dying. Raises nothing.
+
+    Jobs are retried as if their leases had expired, but without the wait. Leaves no connection
+    open.
+    """
+    try:
+        pumps = dead_pumps(using=using, gone=pid.__eq__)
+        if not pumps:
+            return  # it shut down cleanly, or had not started yet
+        store, now = default_store(using), database_clock()
+        count = store.dispose(pumps=pumps, now=now).count
+        for pump_id in pumps:
+            # Retire them last: while their leases exist, the next node must find them too.
+            store.retire(pump_id=pump_id, problem=DIED, now=now)
+        logger.warning(
+            "recovered %d %s from dead process %d", count, "job" if count == 1 else "jobs", pid
+        )
+    except (DatabaseError, StoreError) as error:
+        logger.warning("could not recover the jobs of dead process %d, a pump will: %s", pid, error)
+    finally:
+        connections.close_all()

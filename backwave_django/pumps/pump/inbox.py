@@ -1,0 +1,65 @@
+"""The queue through which other threads send events to a pump."""
+
+from __future__ import annotations
+
+import sys
+from collections import deque
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from backwave_django.core.driver.events import Event
+
+#: No inbox ever holds as many events.
+_NEVER: Final = sys.maxsize
+
+
+class Inbox:
+    """Many threads put events, one pump takes them, in order.
+
+    ``put`` and ``put_quietly`` never block, and ``put`` may be called from a signal handler.
+    ``put`` always wakes the pump. ``put_quietly`` wakes it only when the inbox holds as many events
+    as it waits for, because a thread that is woken for each of many small events does little else.
+    """
+
+    def __init__(self) -> None:
+        self._events: deque[Event] = deque()
+        self._wakeups: SimpleQueue[None] = SimpleQueue()
+        self._wanted = _NEVER
+
+    def put(self, event: Event) -> None:
+        """Add an event, and wake the pump."""
+        self._events.append(event)
+        self._wakeups.put(None)
+
+    def put_quietly(self, event: Event) -> None:
+        """Add an event, and wake the pump only if it now has as many as it waits for."""
+        self._events.append(event)
+        if len(self._events) >= self._wanted:
+            self._wanted = _NEVER
+            self._wakeups.put(None)
+
+    def take(self) -> list[Event]:
+        """Remove and return all events, without waiting."""
+        get = self._events.popleft
+        return [get() for _ in range(len(self._events))]
+
+    def wait(self, *, seconds: float, at_least: int = 1) -> list[Event]:
+        """Wait for one ``put``, or for ``at_least`` quiet events. Return all events.
+
+        The list may be empty after the timeout.
+        """
+        # Set this before checking the length, so that any later event wakes the pump.
+        self._wanted = at_least
+        if len(self._events) < at_least:
+            self._wait_for_wakeup(seconds)
+        self._wanted = _NEVER
+        return self.take()
+
+    def _wait_for_wakeup(self, seconds: float) -> None:
+        try:
+            self._wakeups.get(timeout=seconds)
+            while True:
+                self._wakeups.get_nowait()
+        except Empty:
+            return

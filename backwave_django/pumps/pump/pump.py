@@ -1,0 +1,409 @@
+"""The pump: the loop around one driver. It runs commands and decides nothing.
+
+One thread owns the driver, the reading end of the inbox and the connection to the store. Other
+threads only put events into the inbox.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from django.db import connections
+
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.driver import Driver
+from backwave_django.core.driver.recorder import Recorder
+from backwave_django.core.errors import StoreError, StoreUnavailable
+from backwave_django.core.jobs.leases import LeaseHealth
+from backwave_django.core.jobs.outcomes import Verdict
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.pump.health import HealthTracker
+from backwave_django.pumps.pump.inbox import Inbox
+from backwave_django.pumps.pump.recordings import save_recording
+from backwave_django.pumps.pump.store_client import StoreClient, Turn, lost_leases, merge_turns
+from backwave_django.pumps.pump.workers import Workers
+from backwave_django.pumps.reporting.attempt_log import fields_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from datetime import datetime
+    from uuid import UUID
+
+    from backwave_django.core.groups import DriverConfig
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.leases import BeatAnswer, PumpInfo, PumpStatus
+    from backwave_django.pumps.attempts.runner import AttemptRunner
+    from backwave_django.pumps.clock import Clock
+    from backwave_django.pumps.event_loop.loops import EventLoops
+    from backwave_django.pumps.pump.store_client import PumpStore
+    from backwave_django.pumps.reporting.counts import AttemptCounter
+    from backwave_django.pumps.reporting.progress import ProgressBoard
+
+logger = SafeLogger("backwave.pump")
+
+job_logger = SafeLogger("backwave.job")
+
+#: How many jobs a log line names.
+_MAX_NAMED: Final = 10
+_MUST_NOT_REPEAT: Final = "they are at_most_once and will be dead-lettered"
+_MAY_REPEAT: Final = "they will run again unless they are at_most_once"
+#: How long a stopping pump waits for jobs whose results no longer count.
+_LAST_SECONDS: Final = 0.5
+
+_Step: TypeAlias = c.Command | Turn | e.Claimed | e.StoreFaulted
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PumpExit:
+    """How a pump ended.
+
+    ``problem`` is empty unless it halted. ``abandoned`` counts job functions that still run,
+    ``unrecorded`` counts outcomes that were not stored.
+    """
+
+    problem: str = ""
+    abandoned: int = 0
+    unrecorded: int = 0
+
+
+class Pump:
+    """One driver, run on its own thread.
+
+    ``greeting`` is called once, with the pump's store, when the database first responds. ``ended``
+    is called with the pump, on the pump's thread, when it has stopped. ``ending`` then holds the
+    result.
+    """
+
+    def __init__(
+        self,
+        *,
+        name: str,
+        config: DriverConfig,
+        info: PumpInfo,
+        open_store: Callable[[], PumpStore],
+        clock: Clock,
+        attempts: AttemptRunner,
+        inbox: Inbox,
+        progress: ProgressBoard,
+        tally: AttemptCounter,
+        loops: EventLoops,
+        ended: Callable[[Pump], object],
+        greeting: Callable[[PumpStore, datetime], object] | None = None,
+    ) -> None:
+        self.name = name
+        self.config = config
+        self.info = info
+        self.inbox = inbox
+        self.attempts = attempts
+        self.ending: PumpExit | None = None
+        self.vitals = HealthTracker(
+            name=name, clock=clock, heartbeat_interval=config.heartbeat_interval
+        )
+        #: The pump's driver, once the pump has registered.
+        self.driver: Driver | None = None
+        self.recorder: Recorder | None = None
+        self._clock = clock
+        self._open_store = open_store
+        self._progress = progress
+        self._tally = tally
+        self._ended = ended
+        self._on_connect = greeting
+        self._workers = Workers(
+            name=name,
+            pump_id=info.id,
+            size=config.pool_size,
+            attempts=attempts,
+            inbox=inbox,
+            loops=loops,
+        )
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+
+    def start(self) -> None:
+        """Start the pump's thread, which runs until it calls ``ended``."""
+        self._thread.start()
+
+    def drain(self) -> None:
+        """Ask the pump to finish its running jobs and stop. Safe in a signal handler."""
+        self.inbox.put(e.DrainRequested())
+
+    @property
+    def executing(self) -> int:
+        """How many job functions hold a slot."""
+        return self._workers.executing
+
+    def join(self, *, seconds: float) -> None:
+        """Wait for the pump's thread."""
+        self._thread.join(seconds)
+
+    def _run(self) -> None:
+        try:
+            client = StoreClient(
+                store=self._open_store(),
+                clock=self._clock,
+                info=self.info,
+                vitals=self.vitals,
+                status=self._status,
+                progress=self._progress,
+                tally=self._tally,
+                greeting=self._on_connect,
+            )
+            try:
+                self._work(client)
+            except Exception as error:
+                logger.exception("%s: halted by an unexpected error", self.name)
+                self._halt(client, f"{type(error).__name__}: {error}")
+            finally:
+                self._workers.close()
+                client.close()
+        except Exception as error:
+            logger.exception("%s: halted", self.name)
+            self.ending = self.ending or PumpExit(problem=f"{type(error).__name__}: {error}")
+        finally:
+            connections.close_all()
+            self.vitals.over = True
+            self._ended(self)
+
+    def _work(self, client: StoreClient) -> None:
+        if self._register(client):
+            _Loop(pump=self, client=client, workers=self._workers, clock=self._clock).run()
+        else:
+            self.ending = PumpExit()
+
+    def _register(self, client: StoreClient) -> bool:
+        """Register, retrying until the store responds. Return false on a shutdown request."""
+        beat = c.Heartbeat(leases=())  # counts as contact for the health tracker
+        held: list[e.Event] = []
+        while True:
+            try:
+                client.start()
+            except StoreUnavailable as error:
+                client.drop()
+                self.vitals.note_fault((beat,), str(error))
+            else:
+                self.vitals.note_answer(beat)
+                queues = ", ".join(self.config.queues)
+                logger.info(
+                    "%s: started with %d slots, serving %s",
+                    self.name,
+                    self.config.pool_size,
+                    queues,
+                )
+                break
+            held += self.inbox.wait(seconds=self.config.poll_interval.total_seconds())
+            if any(isinstance(event, e.DrainRequested) for event in held):
+                return False
+        for event in held:
+            self.inbox.put(event)
+        return True
+
+    def end(self, command: c.Halt | c.Exit, *, client: StoreClient) -> None:
+        """Carry out the driver's ``Halt`` or ``Exit``."""
+        match command:
+            case c.Halt(reason=reason):
+                logger.error("%s: halted: %s", self.name, reason)
+                self._halt(client, reason)
+            case c.Exit(abandoned=abandoned, unrecorded=unrecorded):
+                if abandoned:
+                    abandoned = min(abandoned, self._count_still_running())
+                if abandoned or unrecorded:
+                    self.log_left()
+                self.ending = PumpExit(abandoned=abandoned, unrecorded=unrecorded)
+                self._retire(client, problem="")
+
+    def _count_still_running(self) -> int:
+        """Return how many cancelled jobs still run, after giving them a moment to stop."""
+        ends_at = self._clock.mark() + _LAST_SECONDS
+        while self._workers.jobs() and (seconds := ends_at - self._clock.mark()) > 0:
+            self.inbox.wait(seconds=seconds)
+        return len(self._workers.jobs())
+
+    def log_left(self) -> None:
+        """Log the jobs that are cut off, and those whose outcome could not be recorded."""
+        running = {job.job_id: job for job in self._workers.jobs()}
+        jobs_by_consequence: dict[str, list[str]] = {}
+        for job_id, job in running.items():
+            consequence = _MUST_NOT_REPEAT if job.at_most_once else "they will run again"
+            jobs_by_consequence.setdefault(consequence, []).append(f"{job.wire_name} {job_id}")
+        for job_id in self.driver.unrecorded if self.driver is not None else ():
+            if job_id not in running:
+                jobs_by_consequence.setdefault(_MAY_REPEAT, []).append(str(job_id))
+        for consequence, names in jobs_by_consequence.items():
+            count = len(names)
+            more = f" and {count - _MAX_NAMED} more" if count > _MAX_NAMED else ""
+            text = "%s: stopped without the results of %d jobs; %s: %s%s"
+            logger.warning(text, self.name, count, consequence, ", ".join(names[:_MAX_NAMED]), more)
+
+    def _halt(self, client: StoreClient, problem: str) -> None:
+        """Stop immediately: cancel the jobs, let their leases expire, and record the reason."""
+        self._workers.cancel_all(c.CancelReason.HALT)
+        self.ending = PumpExit(problem=problem, abandoned=self._workers.executing)
+        if self.recorder is not None:
+            version = self.info.version
+            save_recording(self.recorder, pump=self.name, problem=problem, version=version)
+        client.drop()
+        self._retire(client, problem=problem)
+
+    def _retire(self, client: StoreClient, *, problem: str) -> None:
+        try:
+            client.retire(problem=problem)
+        except StoreError as error:
+            logger.warning("%s: could not record that it stopped: %s", self.name, error)
+
+    def _status(self) -> PumpStatus:
+        return self.vitals.status(
+            executing=self._workers.executing, abandoned=self._workers.abandoned
+        )
+
+
+class _Loop:
+    """Passes events to the driver and runs its commands, until it exits or halts."""
+
+    def __init__(self, *, pump: Pump, client: StoreClient, workers: Workers, clock: Clock) -> None:
+        self._pump = pump
+        self._inbox = pump.inbox
+        self._vitals = pump.vitals
+        self._client = client
+        self._workers = workers
+        self._clock = clock
+        self._driver = pump.driver = Driver(pump.config, now=clock.now())
+        self._recorder = pump.recorder = Recorder(self._driver)
+        self._pending: deque[_Step] = deque()
+        #: The leases that the last report has ended.
+        self._recorded: frozenset[UUID] = frozenset()
+
+    def run(self) -> None:
+        """Run until ``Exit`` or ``Halt``."""
+        while self._is_running():
+            for event in e.merge_events(self._inbox.take() or self._wait_for_events()):
+                self._handle(event)
+                if not self._is_running():
+                    return
+
+    def _wait_for_events(self) -> list[e.Event]:
+        """Report the empty inbox to the driver, and wait for the next event or deadline.
+
+        The inbox does not count as empty while short jobs are about to end.
+        """
+        ending, seconds = self._workers.settling()
+        if seconds > 0:
+            events = self._inbox.wait(seconds=seconds, at_least=ending)
+            if events:
+                return events
+        self._workers.spread()
+        self._handle(e.InboxEmpty())
+        if not self._is_running() or self._workers.settling()[1] > 0:
+            return []  # over, or new short jobs are about to end
+        self._workers.spread()
+        return self._inbox.wait(seconds=self._seconds(self._driver.wake_at)) or [e.Ticked()]
+
+    def _is_running(self) -> bool:
+        return not self._driver.over
+
+    def _seconds(self, wake_at: datetime | None) -> float:
+        assert wake_at is not None, "a driver that is not over has a deadline"
+        return self._clock.seconds_until(wake_at)
+
+    def _handle(self, event: e.Event) -> None:
+        """Pass one event to the driver, and run its commands and all that follow from them."""
+        self._vitals.count_ended(event)
+        self._step(event)
+        while self._pending:
+            self._execute(self._pending.popleft())
+
+    def _step(self, event: e.Event) -> None:
+        """Step the driver, and put its new commands before the pending ones."""
+        commands = self._recorder.step(event, now=self._clock.now())
+        if commands:
+            self._pending.extendleft(reversed(merge_turns(commands)))
+
+    def _execute(self, command: _Step) -> None:
+        self._workers.spread()
+        # A job may hold the lock that the store waits for, and only its timeout would end that.
+        timeout_at = self._driver.timeout_at
+        self._client.limit_lock_wait(None if timeout_at is None else self._seconds(timeout_at))
+        match command:
+            case Turn():
+                first, second = self._client.turn(command)
+                if second is not None:
+                    # The claim's answer comes after all that the report's answer leads to.
+                    self._pending.appendleft(second)
+                self._on_answer(first)
+            case e.Claimed() | e.StoreFaulted():
+                self._on_answer(command)
+            case c.Execute():
+                self._workers.execute(
+                    command.jobs, own_process=command.own_process, config=self._driver.config
+                )
+            case c.Halt() | c.Exit():
+                self._pending.clear()
+                self._pump.end(command, client=self._client)
+            case c.SignalStopping() | c.SignalCancel() | c.Abandon() | c.ReplaceSlot():
+                self._signal(command)
+            case _:
+                asked_at = self._clock.now()
+                event = self._client.ask(command)
+                if isinstance(event, e.HeartbeatReturned):
+                    self._note_renewed(event.answer, asked_at=asked_at)
+                self._on_answer(event)
+
+    def _note_renewed(self, answer: BeatAnswer, *, asked_at: datetime) -> None:
+        renewed = [r.lease_id for r in answer.renewals if r.health is LeaseHealth.RENEWED]
+        until = asked_at + self._pump.info.lease_duration
+        self._workers.note_renewed(renewed, until=until)
+
+    def _on_answer(self, event: e.Event) -> None:
+        """Pass a response to the driver. After a fault, skip the pending store commands.
+
+        Leases are then renewed first, because a pending sweep could take those of other pumps.
+        """
+        if isinstance(event, e.StoreFaulted):
+            skipped = [one for one in self._pending if isinstance(one, c.StoreCommand)]
+            self._pending = deque(one for one in self._pending if one not in skipped)
+            event = replace(event, commands=(*event.commands, *skipped))
+        if isinstance(event, e.ReportReturned):
+            rows = event.answer.rows
+            self._recorded = frozenset(r.lease_id for r in rows if r.verdict is Verdict.APPLIED)
+        for lease_id in lost_leases(event):
+            # A heartbeat sent with a report no longer finds the leases that the report ended.
+            if lease_id not in self._recorded:
+                self._log_refused(lease_id)
+        if self._vitals.has_recovered():
+            # This brings a heartbeat forward. Until then, probes would call the pump degraded.
+            self._inbox.put(e.CancelHinted())
+        self._step(event)
+
+    def _signal(
+        self, command: c.SignalStopping | c.SignalCancel | c.Abandon | c.ReplaceSlot
+    ) -> None:
+        workers = self._workers
+        match command:
+            case c.SignalStopping(max_wait=max_wait):
+                self._vitals.draining = True
+                workers.stop_all(max_wait)
+            case c.SignalCancel(lease_id=lease_id, reason=reason):
+                workers.cancel(lease_id, reason)
+            case c.Abandon(lease_id=lease_id):
+                self._warn(lease_id, "lost its lease; its result will be discarded")
+                workers.abandon(lease_id)
+            case c.ReplaceSlot(lease_id=lease_id):
+                self._warn(lease_id, "did not stop; a new worker takes its slot")
+                workers.replace(lease_id)
+
+    def _log_refused(self, lease_id: UUID) -> None:
+        """Log that a finished job's result was discarded."""
+        job = self._workers.ended_job(lease_id)
+        if job is not None:
+            self._warn_of(job, "lost its lease before its result was confirmed; it may run again")
+
+    def _warn(self, lease_id: UUID, what: str) -> None:
+        job = self._workers.job_of(lease_id)
+        if job is not None:
+            self._warn_of(job, what)
+
+    def _warn_of(self, job: LeasedJob, what: str) -> None:
+        extra = fields_of(job, pump=self._pump.info)
+        job_logger.warning("job %s (%s) %s", job.job_id, job.wire_name, what, extra=extra)

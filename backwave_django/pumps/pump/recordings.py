@@ -1,0 +1,37 @@
+"""The recording of a halted pump, as a file for a bug report."""
+
+from __future__ import annotations
+
+import gzip
+import json
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING
+from zlib import crc32
+
+from backwave_django.core.driver.recorder import without_rows
+from backwave_django.logs import SafeLogger
+
+if TYPE_CHECKING:
+    from backwave_django.core.driver.recorder import Recorder
+
+logger = SafeLogger("backwave.pump")
+
+
+def save_recording(recorder: Recorder, *, pump: str, problem: str, version: str) -> None:
+    """Write a file that only this user can read, and log where it is. Raises nothing."""
+    problem = without_rows(problem)
+    # The same problem replaces its file, so that a pump that halts for days fills no disk.
+    name = f"backwave-halt-{crc32(ascii((pump, problem)).encode()):08x}.json.gz"
+    try:
+        text = json.dumps({"version": version, "problem": problem, **recorder.recording()})
+        # Written apart and then moved, because others can guess the name and put a link there.
+        with TemporaryDirectory() as private:
+            draft = Path(private, name)
+            draft.touch(mode=0o600)
+            draft.write_bytes(gzip.compress(text.encode()))
+            path = draft.replace(draft.parent.with_name(name))
+    except Exception as error:
+        logger.warning("%s: could not save its last decisions: %r", pump, error)
+    else:
+        logger.warning("%s: saved its last decisions for a bug report in %s", pump, path)

@@ -1,0 +1,311 @@
+"""One round trip to the store for each store command, and the event that answers it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+from backwave_django.compat.outcomes import without_details
+from backwave_django.conf import get_config
+from backwave_django.core.contract import Store, TurnFailed
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from backwave_django.core.errors import StoreBroken, StoreUnavailable
+from backwave_django.core.jobs.leases import DIED, Beat, LeaseHealth, PumpStatus
+from backwave_django.core.jobs.outcomes import Outcome, Verdict
+from backwave_django.logs import SafeLogger
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+    from datetime import datetime
+    from uuid import UUID
+
+    from backwave_django.core.jobs.attempt_counts import AttemptCount
+    from backwave_django.core.jobs.leases import PumpInfo
+    from backwave_django.pumps.clock import Clock
+    from backwave_django.pumps.pump.health import HealthTracker
+    from backwave_django.pumps.reporting.counts import AttemptCounter
+    from backwave_django.pumps.reporting.progress import ProgressBoard
+
+logger = SafeLogger("backwave.pump")
+
+_MEASUREMENTS: Final = 3
+_QUICK_SECONDS: Final = 1.0
+
+
+class PumpStore(Store, Protocol):
+    """A store on a connection that belongs to one pump."""
+
+    def close(self) -> None:
+        """Close the connection permanently."""
+
+    def drop(self) -> None:
+        """Forget a connection that may be broken; the next call opens a new one."""
+
+    def limit_lock_wait(self, seconds: float | None) -> None:
+        """Wait no longer than this for a lock that a job may hold; ``None`` ends the limit."""
+
+    def retry_unroutable(self, queues: Sequence[str], *, now: datetime) -> None:
+        """Make the jobs of ``queues`` due that wait because no pump could run them."""
+
+    def add_attempts(self, counts: Iterable[AttemptCount]) -> None:
+        """Add to the counts of ended attempts."""
+
+
+class Clocked(Protocol):
+    """A response that includes the database's time."""
+
+    @property
+    def clock(self) -> datetime:
+        """The database's clock, read while the answer was made."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Turn:
+    """A report and the claim that follows it, sent together."""
+
+    report: c.Report
+    claim: c.Claim
+
+
+Answer = TypeVar("Answer", bound=Clocked)
+
+
+class StoreClient:
+    """Runs the store commands of one pump. Used by its thread only."""
+
+    def __init__(
+        self,
+        *,
+        store: PumpStore,
+        clock: Clock,
+        info: PumpInfo,
+        vitals: HealthTracker,
+        status: Callable[[], PumpStatus],
+        progress: ProgressBoard,
+        tally: AttemptCounter,
+        greeting: Callable[[PumpStore, datetime], object] | None = None,
+    ) -> None:
+        self._store = store
+        self._clock = clock
+        self._info = info
+        self._vitals = vitals
+        self._status = status
+        self._progress = progress
+        self._tally = tally
+        self._on_connect = greeting
+        self._history = get_config().history
+
+    def start(self) -> None:
+        """Register, and do the startup work once. Raises ``StoreError``."""
+        self.register()
+        self._store.retry_unroutable(self._info.queues, now=self._clock.now())
+        if self._on_connect is not None:
+            self._on_connect(self._store, self._clock.now())
+            self._on_connect = None
+
+    def register(self) -> None:
+        """Write the pump's registry row. Raises ``StoreError``."""
+        sent_at = self._clock.mark()
+        database_clock = self._store.register(self._info, now=self._clock.now())
+        received_at = self._clock.mark()
+        if not self._clock.observe(database_clock, sent_at=sent_at, received_at=received_at):
+            self._measure()
+
+    def ask(self, command: c.StoreCommand) -> e.Event:
+        """Run one command on the store, and return the resulting event."""
+        try:
+            event = self._execute(command)
+        except (StoreUnavailable, StoreBroken) as error:
+            return self._fault((command,), error)
+        self._vitals.note_answer(command)
+        return event
+
+    def turn(
+        self, turn: Turn
+    ) -> tuple[e.ReportReturned | e.StoreFaulted, e.Claimed | e.StoreFaulted | None]:
+        """Run a report and a claim. Return an event for each, or one fault for both."""
+        report, claim = turn.report, turn.claim
+        outcomes = self._to_store(report.outcomes)
+        sent_at, now = self._clock.mark(), self._clock.now()
+        try:
+            reported, claimed = self._store.turn(outcomes, claim.request, now=now)
+            self._observe_clock(claimed, sent_at=sent_at)
+        except TurnFailed as error:
+            self._vitals.note_answer(report)
+            return (
+                e.ReportReturned(answer=error.answer),
+                self._fault((claim,), error.fault),
+            )
+        except (StoreUnavailable, StoreBroken) as error:
+            return self._fault((report, claim), error), None
+        self._vitals.note_answer(report)
+        self._vitals.note_answer(claim)
+        return e.ReportReturned(answer=reported), e.Claimed(answer=claimed)
+
+    def retire(self, *, problem: str) -> None:
+        """Note in the registry that the pump ended. Raises ``StoreError``."""
+        self._store.retire(pump_id=self._info.id, problem=problem, now=self._clock.now())
+        self._count_attempts()
+
+    def limit_lock_wait(self, seconds: float | None) -> None:
+        """Let the next commands wait no longer than this for a lock that a job may hold."""
+        self._store.limit_lock_wait(seconds)
+
+    def drop(self) -> None:
+        """Forget the connection; the next command opens a new one."""
+        self._store.drop()
+
+    def close(self) -> None:
+        """Close the connection permanently."""
+        self._store.close()
+
+    def _to_store(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
+        return without_details(self._progress.attach(outcomes), history=self._history)
+
+    def _execute(self, command: c.StoreCommand) -> e.Event:
+        sent_at, now = self._clock.mark(), self._clock.now()
+        store = self._store
+        match command:
+            case c.Claim():
+                claimed = store.claim(command.request, now=now)
+                return e.Claimed(answer=self._observe_clock(claimed, sent_at=sent_at))
+            case c.Report() | c.Release():
+                reported = store.report(self._to_store(command.outcomes), now=now)
+                return e.ReportReturned(answer=self._observe_clock(reported, sent_at=sent_at))
+            case c.Heartbeat():
+                return self._beat(command, now=now, sent_at=sent_at)
+            case c.Dispose():
+                return self._dispose(command, now=now, sent_at=sent_at)
+            case c.LoadSchedules() | c.EnqueueRuns():
+                return self._execute_schedules(command, now=now, sent_at=sent_at)
+            case _:
+                return self._execute_sweep(command, now=now, sent_at=sent_at)
+
+    def _execute_sweep(
+        self,
+        command: c.Recover | c.ExpireLeases | c.Settle | c.Purge,
+        *,
+        now: datetime,
+        sent_at: float,
+    ) -> e.Event:
+        store = self._store
+        match command:
+            case c.Recover():
+                answer = store.recover(pump_id=self._info.id, held=command.held, now=now)
+                return e.Recovered(answer=self._observe_clock(answer, sent_at=sent_at))
+            case c.ExpireLeases():
+                answer = store.expire_leases(limit=command.limit, now=now)
+                return e.Expired(answer=self._observe_clock(answer, sent_at=sent_at))
+            case c.Settle():
+                answer = store.settle(limit=command.limit, now=now)
+                return e.Settled(answer=self._observe_clock(answer, sent_at=sent_at))
+            case c.Purge():
+                answer = store.purge(limit=command.limit, now=now)
+                return e.Purged(answer=self._observe_clock(answer, sent_at=sent_at))
+
+    def _execute_schedules(
+        self, command: c.LoadSchedules | c.EnqueueRuns, *, now: datetime, sent_at: float
+    ) -> e.Event:
+        if isinstance(command, c.LoadSchedules):
+            loaded = self._store.load_schedules(after=command.after, limit=command.limit)
+            return e.SchedulesLoaded(answer=self._observe_clock(loaded, sent_at=sent_at))
+        enqueued = self._store.enqueue_runs(command.decisions, now=now)
+        return e.RunsEnqueued(answer=self._observe_clock(enqueued, sent_at=sent_at))
+
+    def _beat(self, command: c.Heartbeat, *, now: datetime, sent_at: float) -> e.Event:
+        beat = Beat(
+            pump_id=self._info.id,
+            leases=command.leases,
+            lease_duration=self._info.lease_duration,
+            # The rates of a status count from the one before, so only ask for one that is stored.
+            status=self._status() if command.renews else PumpStatus(),
+            progress=self._progress.take(),
+            logs=self._progress.take_logs(),
+            renews=command.renews,
+        )
+        try:
+            answer = self._observe_clock(self._store.heartbeat(beat, now=now), sent_at=sent_at)
+            if not answer.registered:
+                self.register()
+        except (StoreUnavailable, StoreBroken):
+            self._progress.put_back(beat.progress, beat.logs)
+            raise
+        if not answer.stored:
+            self._progress.put_back(beat.progress, beat.logs)
+        if command.renews:
+            self._progress.keep_only(command.leases)
+            self._count_attempts()
+        return e.HeartbeatReturned(answer=answer)
+
+    def _count_attempts(self) -> None:
+        """Store the counts. If the database is unavailable, keep them for the next time."""
+        counts = self._tally.take()
+        if not counts:
+            return
+        try:
+            self._store.add_attempts(counts)
+        except StoreUnavailable as error:
+            self._store.drop()
+            self._tally.put_back(counts)
+            logger.debug("could not store the counts of attempts, trying again: %s", error)
+        except StoreBroken:
+            logger.exception("could not store the counts of %d attempts", len(counts))
+
+    def _dispose(self, command: c.Dispose, *, now: datetime, sent_at: float) -> e.Event:
+        answer = self._store.dispose(pumps=command.pumps, now=now)
+        for pump_id in command.pumps:
+            # Retire them last: while their leases exist, the next node must find them too.
+            self._store.retire(pump_id=pump_id, problem=DIED, now=now)
+        return e.Disposed(answer=self._observe_clock(answer, sent_at=sent_at))
+
+    def _observe_clock(self, answer: Answer, *, sent_at: float) -> Answer:
+        """Adjust the clock to a response before the response is used."""
+        received_at = self._clock.mark()
+        self._vitals.count_call(seconds=received_at - sent_at)
+        if not self._clock.observe(answer.clock, sent_at=sent_at, received_at=received_at):
+            self._measure()
+        return answer
+
+    def _measure(self) -> None:
+        """Ask for the database's clock and follow it: a machine slept, or a clock was set."""
+        before = self._clock.now()
+        for _ in range(_MEASUREMENTS):
+            sent_at = self._clock.mark()
+            database_clock = self._store.register(self._info, now=self._clock.now())
+            received_at = self._clock.mark()
+            self._clock.adopt(database_clock, sent_at=sent_at, received_at=received_at)
+            if received_at - sent_at < _QUICK_SECONDS:
+                break
+        self._vitals.clock_moved(self._clock.now() - before)
+
+    def _fault(self, commands: tuple[c.StoreCommand, ...], error: Exception) -> e.StoreFaulted:
+        fatal = not isinstance(error, StoreUnavailable)
+        if not fatal:
+            self._store.drop()
+        self._vitals.note_fault(commands, str(error))
+        return e.StoreFaulted(commands=commands, problem=str(error), fatal=fatal)
+
+
+def merge_turns(commands: Sequence[c.Command]) -> list[c.Command | Turn]:
+    """Return the commands of one step, each report merged with the claim right after it."""
+    plan: list[c.Command | Turn] = []
+    for command in commands:
+        last = plan[-1] if plan else None
+        if isinstance(command, c.Claim) and isinstance(last, c.Report):
+            plan[-1] = Turn(report=last, claim=command)
+        else:
+            plan.append(command)
+    return plan
+
+
+def lost_leases(event: e.Event) -> tuple[UUID, ...]:
+    """Return the leases that a response reports as lost."""
+    match event:
+        case e.ReportReturned(answer=answer):
+            return tuple(row.lease_id for row in answer.rows if row.verdict is Verdict.STALE)
+        case e.HeartbeatReturned(answer=answer):
+            lost = LeaseHealth.LOST
+            return tuple(one.lease_id for one in answer.renewals if one.health is lost)
+        case _:
+            return ()

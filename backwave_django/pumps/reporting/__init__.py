@@ -1,0 +1,1 @@
+"""Logs, traces, counts and progress of attempts. Start with ``attempt_log``."""

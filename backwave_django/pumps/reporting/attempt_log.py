@@ -1,0 +1,264 @@
+"""The observers of a pump's attempts, and the one that logs them.
+
+Each attempt that ends becomes one ``AttemptEnd``, which every ``AttemptObserver`` receives.
+``AttemptLogger`` writes the log lines, and ``counts.AttemptCounter`` keeps the counts for the
+metrics.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from traceback import clear_frames
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.driver.verdicts import judge
+from backwave_django.core.durations import in_words
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.jobs.retries import Retry
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.reporting.tracebacks import is_printable
+from backwave_django.telemetry import trace_id
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import datetime
+
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.leases import PumpInfo
+    from backwave_django.core.jobs.outcomes import Failure
+    from backwave_django.jobs.runtime.cancellation import Signals
+    from backwave_django.pumps.retries import RetryDecision
+
+logger = SafeLogger("backwave.job")
+
+#: The maximum number of log lines per second. More would be unreadable.
+MAX_LINES: Final = 25
+#: The fields of a log line about a job, for structured logging.
+FIELDS: Final = ("job_id", "job_type", "queue", "attempt", "group", "pump", "trace_id")
+_WORDS: Final = {
+    OutcomeKind.SUCCEEDED: "succeeded",
+    OutcomeKind.CANCELLED: "was cancelled",
+    OutcomeKind.RELEASED: "was released",
+    OutcomeKind.TIMED_OUT: "exceeded its timeout",
+    OutcomeKind.UNROUTABLE: "was released without using an attempt",
+    OutcomeKind.UNDECODABLE: "could not be decoded",
+}
+_LEVELS: Final = {
+    OutcomeKind.TIMED_OUT: logging.WARNING,
+    OutcomeKind.UNROUTABLE: logging.WARNING,
+    OutcomeKind.UNDECODABLE: logging.ERROR,
+}
+
+
+class AttemptEnd(NamedTuple):
+    """One attempt that has ended. ``event`` is ``None`` if its timeout ended it.
+
+    ``is_last``: its timeout has also ended the job.
+    """
+
+    job: LeasedJob
+    kind: OutcomeKind
+    started_at: datetime
+    finished_at: datetime
+    event: e.AttemptEnded | None = None
+    is_last: bool = False
+
+    @property
+    def waited(self) -> float:
+        """How many seconds the job had been due when the attempt began."""
+        return max((self.started_at - self.job.due_at).total_seconds(), 0.0)
+
+    @property
+    def ran(self) -> float:
+        """How many seconds the attempt took."""
+        return max((self.finished_at - self.started_at).total_seconds(), 0.0)
+
+
+class AttemptObserver(Protocol):
+    """Observes each attempt of a pump, on any thread. It must not raise or block.
+
+    An observer is not a middleware: a job function is called the same way with and without it, sync
+    or async.
+    """
+
+    def began(self, job: LeasedJob) -> None:
+        """Observe the start of an attempt, in the context that the job function will run in.
+
+        A context variable that is set here has its value in the job function, and is forgotten
+        with the attempt.
+        """
+
+    def ended(self, end: AttemptEnd) -> None:
+        """Observe an end, outside that context. Not called for attempts that lost their lease."""
+
+    def discarded(self, job: LeasedJob) -> None:
+        """Observe a job function that ended after its lease was lost or its timeout reported."""
+
+
+class AttemptLogger:
+    """Logs the attempts of one pump: one line for each, with fields for structured logging.
+
+    Lines cost time that jobs need. A pump logs the first failures and the first other ends of each
+    second, and counts the rest.
+    """
+
+    def __init__(self, pump: PumpInfo | None = None) -> None:
+        self.pump: Final = pump
+        self._ends = _LineLimiter(logging.INFO, "%d more jobs ended without a failure")
+        self._problems = _LineLimiter(
+            logging.WARNING, "%d more attempts failed, see the pages of the jobs"
+        )
+
+    def began(self, job: LeasedJob) -> None:
+        """Log the start of an attempt, which helps to find one that never ends."""
+        if logger.isEnabledFor(logging.DEBUG):
+            text = "job %s (%s) began: attempt %d, queue %s"
+            values = (job.job_id, job.wire_name, job.attempt, job.queue)
+            logger.debug(text, *values, extra=self.fields(job))
+
+    def ended(self, end: AttemptEnd) -> None:
+        """Log an attempt that ended, unless it failed: that is logged with its exception."""
+        level = logging.ERROR if end.is_last else _LEVELS.get(end.kind, logging.INFO)
+        if not logger.isEnabledFor(level):
+            return
+        words, event, job = _WORDS.get(end.kind, ""), end.event, end.job
+        if isinstance(event, e.AttemptSnoozed):
+            words = f"snoozed for {in_words(event.delay)}"
+        elif end.is_last:
+            words += ", no further attempt"
+        lines = self._ends if level == logging.INFO else self._problems
+        if not words or not lines.has_room():
+            return
+        why = ""
+        if isinstance(event, e.AttemptUnroutable | e.AttemptUndecodable):
+            why = f": {event.failure.message}"
+        # Error trackers group lines by this text, so the words are not an argument.
+        text = f"job %s (%s) {words}: attempt %d, queue %s, waited %.2f s, ran %.2f s%s"
+        logger.log(
+            level,
+            text,
+            job.job_id,
+            job.wire_name,
+            job.attempt,
+            job.queue,
+            end.waited,
+            end.ran,
+            why,
+            extra=self.fields(job),
+        )
+
+    def discarded(self, job: LeasedJob) -> None:
+        """Log nothing: the pump has logged why."""
+
+    def failed(
+        self,
+        end: AttemptEnd,
+        error: BaseException,
+        failure: Failure,
+        *,
+        decision: RetryDecision | None = None,
+    ) -> None:
+        """Log the exception of a job function, once, and what happens next.
+
+        Without a ``decision``, there is no further attempt. A broken log handler does no harm.
+        """
+        if not self._problems.has_room():
+            return
+        job, printable = end.job, is_printable(error)
+        follows = _follows(job, decision)
+        logger.log(
+            logging.WARNING if follows else logging.ERROR,
+            "job %s (%s) failed on attempt %d, %s: %s, queue %s, waited %.2f s, ran %.2f s",
+            job.job_id,
+            job.wire_name,
+            job.attempt,
+            follows or "no further attempt",
+            # Handlers would fail on text that cannot be encoded as UTF-8.
+            failure.error_class if printable else failure.traceback,
+            job.queue,
+            end.waited,
+            end.ran,
+            exc_info=error if printable else None,
+            extra=self.fields(job),
+        )
+
+    def forget(self, error: BaseException, *, on_loop: bool) -> None:
+        """Free the frames of an exception that has been logged.
+
+        Frames and their exception refer to each other. Until a garbage collection, they would keep
+        the job function's open resources, and the event loop's thread of an async one.
+        """
+        if on_loop:
+            # A frame may be that of a task which other jobs share. To clear it would end that task.
+            BaseException.with_traceback(error, None)
+        else:
+            clear_frames(error.__traceback__)
+
+    def fields(self, job: LeasedJob) -> Mapping[str, object]:
+        """Return the fields for structured logging that a line about ``job`` carries."""
+        return fields_of(job, pump=self.pump)
+
+    def catch_up(self) -> None:
+        """Log how many lines were left out, if nothing has ended since. Call it now and then."""
+        self._ends.catch_up()
+        self._problems.catch_up()
+
+
+class _LineLimiter:
+    """Limits the log lines per second. ``summary`` reports how many were skipped."""
+
+    def __init__(self, level: int, summary: str) -> None:
+        self._level = level
+        self._summary = summary
+        self._lock = threading.Lock()
+        self._second = 0
+        self._lines = 0
+        self._left_out = 0
+
+    def has_room(self) -> bool:
+        """Count one line, and return whether to log it."""
+        self.catch_up()
+        with self._lock:
+            self._lines += 1
+            has_room = self._lines <= MAX_LINES
+            self._left_out += not has_room
+        return has_room
+
+    def catch_up(self) -> None:
+        """Log how many lines of an earlier second were left out."""
+        second = int(time.perf_counter())
+        if second == self._second:
+            return
+        with self._lock:
+            left_out, self._left_out = self._left_out, 0
+            self._second, self._lines = second, 0
+        if left_out:
+            logger.log(self._level, self._summary, left_out)
+
+
+def kind_of(event: e.AttemptEnded, *, job: LeasedJob, signals: Signals) -> OutcomeKind:
+    """Return how the driver will judge the end of an attempt that still has its lease."""
+    if isinstance(event, e.AttemptSucceeded | e.AttemptCommitted):
+        return OutcomeKind.SUCCEEDED
+    signalled = signals.cancel_reason or (CancelReason.DRAIN if signals.stopping else None)
+    return judge(event, job=job, signalled=signalled, now=event.started_at).kind
+
+
+def fields_of(job: LeasedJob, *, pump: PumpInfo | None) -> dict[str, object]:
+    """Return the fields for structured logging of a line about ``job``, which ``pump`` runs."""
+    place = (None, None) if pump is None else (pump.group, str(pump.id))
+    values = (str(job.job_id), job.wire_name, job.queue, job.attempt, *place, trace_id(job))
+    return dict(zip(FIELDS, values, strict=True))
+
+
+def _follows(job: LeasedJob, decision: RetryDecision | None) -> str:
+    if decision is None or decision.final:
+        return ""
+    wait = decision.retry_after
+    if wait is None:
+        wait = Retry.decode(job.retry).delay(job_id=job.job_id, attempt=job.attempt)
+    return f"next attempt in {round(wait.total_seconds(), 1):g} s"

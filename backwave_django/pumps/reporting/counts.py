@@ -1,0 +1,54 @@
+"""Counts the attempts of one pump in memory, until a heartbeat stores the counts."""
+
+from __future__ import annotations
+
+import threading
+from typing import TYPE_CHECKING
+
+from backwave_django.core.jobs.attempt_counts import UNKNOWN_TYPE, Counts
+from backwave_django.core.jobs.outcomes import OutcomeKind
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from backwave_django.core.jobs.attempt_counts import AttemptCount
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.pumps.reporting.attempt_log import AttemptEnd
+
+
+class AttemptCounter:
+    """Adds up the attempts that end. Workers add, the pump takes; safe from any thread."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._counts = Counts()
+
+    def began(self, job: LeasedJob) -> None:
+        """Count nothing: the attempt may not end."""
+
+    def ended(self, end: AttemptEnd) -> None:
+        """Count one attempt."""
+        job, kind, started_at, finished_at, *_ = end
+        name = UNKNOWN_TYPE if kind is OutcomeKind.UNROUTABLE else job.wire_name
+        with self._lock:
+            self._counts.add(
+                name,
+                job.queue,
+                kind,
+                due_at=job.due_at,
+                started_at=started_at,
+                finished_at=finished_at,
+            )
+
+    def discarded(self, job: LeasedJob) -> None:
+        """Count nothing: if the attempt timed out, it is counted already."""
+
+    def put_back(self, counts: Iterable[AttemptCount]) -> None:
+        """Restore counts that were taken but could not be stored."""
+        with self._lock:
+            self._counts.put_back(counts)
+
+    def take(self) -> list[AttemptCount]:
+        """Return the counts since the last call."""
+        with self._lock:
+            return self._counts.take()

@@ -1,0 +1,35 @@
+"""Reports of Sentry's SDK, in processes that have set it up: each is about one attempt alone.
+
+The project decides what is sent, as ``docs/how-to/monitor.md`` shows.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import contextmanager, nullcontext
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from contextlib import AbstractContextManager
+
+
+def apart() -> AbstractContextManager[object]:
+    """Keep the user, tags and breadcrumbs that are set inside out of the reports of other jobs."""
+    # A project that sets the SDK up has imported it. Version 1 has no such scopes.
+    open_scope = getattr(sys.modules.get("sentry_sdk"), "isolation_scope", None)
+    return nullcontext() if open_scope is None else _without_breadcrumbs(open_scope)
+
+
+@contextmanager
+def _without_breadcrumbs(open_scope: Callable[[], AbstractContextManager[Any]]) -> Iterator[None]:
+    with open_scope() as scope:
+        scope.clear_breadcrumbs()  # those that the thread has left between jobs
+        yield
+
+
+def flush() -> None:
+    """Wait until reports are sent, for 2 s at most. ``os._exit()`` would lose them."""
+    sentry = sys.modules.get("sentry_sdk")
+    if sentry is not None:
+        sentry.flush(timeout=2.0)

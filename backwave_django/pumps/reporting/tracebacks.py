@@ -1,0 +1,201 @@
+"""Failure details: the parts of an exception that are stored for debugging.
+
+Every exception gives a readable result. No function here raises.
+"""
+
+from __future__ import annotations
+
+import traceback
+from functools import lru_cache
+from hashlib import blake2b
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import backwave_django
+from backwave_django.core.bounds import (
+    MAX_ERROR_CLASS_CHARS,
+    MAX_MESSAGE_CHARS,
+    MAX_TRACEBACK_CHARS,
+)
+from backwave_django.core.jobs.outcomes import Failure
+from backwave_django.core.texts import is_storable, make_storable
+
+if TYPE_CHECKING:
+    from types import TracebackType
+
+#: Backwave's own frames show how a job function was called, never why it failed.
+_OWN: Final = f"{Path(backwave_django.__file__).resolve().parent}/"
+#: The frames in a fingerprint: enough to tell call paths apart, few enough to group well.
+_FINGERPRINT_FRAMES: Final = 5
+_LONGEST_CHAIN: Final = 20
+#: The middle of a deep recursion is not useful, and formatting it is slow.
+_MAX_FRAMES: Final = 200
+_MAX_STACKS: Final = 256
+#: The error class stored for a crash. It is never raised.
+_CRASHED: Final = "backwave_django.JobCrashed"
+_UNREADABLE: Final = Failure(
+    "unknown", "<an exception that cannot be shown>", "the traceback cannot be shown\n", "unknown"
+)
+
+
+def describe(error: BaseException) -> Failure:
+    """Return the detail of ``error``, cut to its bounds and clean enough for any database."""
+    try:
+        name = class_name(type(error))
+        return Failure(
+            error_class=make_storable(name)[:MAX_ERROR_CLASS_CHARS],
+            message=_fit(_text(error), maximum=MAX_MESSAGE_CHARS),
+            traceback=_fit(_traceback(error), maximum=MAX_TRACEBACK_CHARS),
+            fingerprint=_fingerprint(name, _app_frames(error)),
+        )
+    except BaseException:  # the class itself raises when it is asked for its name
+        return _UNREADABLE
+
+
+def crash(how: str, where: str) -> Failure:
+    """Return the details of an attempt that killed its process, with the traceback ``where``."""
+    traceback = _fit(where, maximum=MAX_TRACEBACK_CHARS)
+    return Failure(_CRASHED, how, traceback, _fingerprint(_CRASHED, [how]))
+
+
+def is_printable(error: BaseException) -> bool:
+    """Return whether the messages of ``error`` and its causes fit any UTF-8 stream."""
+    current: BaseException | None = error
+    try:
+        for _ in range(_LONGEST_CHAIN):
+            if current is None:
+                break
+            text = _text(current)
+            if not is_storable(text):
+                return False
+            bool(current)  # logging tests its truth, and an exception may override that
+            isinstance(current, BaseExceptionGroup)  # the same for its ``__class__``
+            cause = current.__cause__
+            current = current.__context__ if cause is None else cause
+    except BaseException:  # its attributes are the author's code
+        return False
+    return True
+
+
+def class_name(kind: type[BaseException]) -> str:
+    """Return the dotted import path of an exception's class."""
+    module = getattr(kind, "__module__", None)
+    name = str(getattr(kind, "__qualname__", kind.__name__))
+    return name if module in {None, "builtins"} else f"{module}.{name}"
+
+
+def cut(text: str, *, maximum: int) -> str:
+    """Return ``text`` within ``maximum`` characters, both of its ends kept."""
+    return (
+        text
+        if len(text) <= maximum
+        else _join_ends(text, text, missing=len(text) - maximum, maximum=maximum)
+    )
+
+
+def _join_ends(begin: str, end: str, *, missing: int, maximum: int) -> str:
+    """Return as much of both ends as fits beside a line that states how much is ``missing``."""
+    notice = f"\n... {missing:,} characters cut ...\n"
+    head = (maximum - len(notice)) * 2 // 3
+    tail = maximum - len(notice) - head
+    return f"{begin[:head]}{notice}{end[-tail:]}"
+
+
+def _fit(text: str, *, maximum: int) -> str:
+    """Return clean text within ``maximum``. Only the ends are cleaned, as that adds length."""
+    if len(text) <= maximum:
+        return cut(make_storable(text), maximum=maximum)
+    begin, end = make_storable(text[:maximum]), make_storable(text[-maximum:])
+    return _join_ends(begin, end, missing=len(text) - maximum, maximum=maximum)
+
+
+def _text(error: BaseException) -> str:
+    for form in (str, repr):
+        try:
+            text = form(error)
+        except BaseException:  # noqa: S112 - job code may raise anything
+            continue
+        return text
+    return f"<{type(error).__name__} that cannot be shown>"
+
+
+def _traceback(error: BaseException) -> str:
+    try:
+        report = traceback.TracebackException(type(error), error, None, limit=0, compact=True)
+        _add_stacks(report, error)
+        return "".join(report.format())
+    except BaseException:  # deep groups, no memory, hostile attributes
+        return f"{class_name(type(error))}: the traceback cannot be shown\n"
+
+
+def _add_stacks(report: traceback.TracebackException, error: BaseException) -> None:
+    """Give ``report`` the frames of ``error``, and do the same for all that led to it."""
+    pending: list[tuple[traceback.TracebackException | None, Any]] = [(report, error)]
+    while pending:
+        shown, raised = pending.pop()
+        if shown is not None:
+            shown.stack = _stack_of(raised.__traceback__)
+            pending.append((shown.__cause__, raised.__cause__))
+            pending.append((shown.__context__, raised.__context__))
+            if shown.exceptions:
+                pending += zip(shown.exceptions, raised.exceptions, strict=True)
+
+
+class _Stack(traceback.StackSummary):
+    """The frames of a traceback without the package's own, formatted once."""
+
+    def __init__(self, first: TracebackType | None) -> None:
+        frames = traceback.extract_tb(first, limit=-_MAX_FRAMES)
+        super().__init__([each for each in frames if not each.filename.startswith(_OWN)] or frames)
+        self._lines = super().format()
+
+    def format(self, **_options: object) -> list[str]:
+        return self._lines
+
+
+_stacks: Final[dict[object, _Stack]] = {}
+
+
+def _stack_of(first: TracebackType | None) -> _Stack:
+    """Return the stack of a traceback, the same one for all failures on the same path.
+
+    Python looks at the file of each frame and parses its line, which takes several times as long
+    as a short job.
+    """
+    places, step = [], first
+    while step is not None:
+        code = step.tb_frame.f_code
+        places.append((code.co_filename, code, step.tb_lasti))
+        step = step.tb_next
+    path = tuple(places[-_MAX_FRAMES:])
+    stack = _stacks.get(path)
+    if stack is None:
+        if len(_stacks) >= _MAX_STACKS:
+            _stacks.clear()
+        stack = _stacks[path] = _Stack(first)
+    return stack
+
+
+def _app_frames(error: BaseException) -> list[str]:
+    """Return the innermost frames as file and function, without line numbers.
+
+    A fingerprint must outlive an edit further up in the file.
+    """
+    frames: list[str] = []
+    step = error.__traceback__
+    while step is not None:
+        code = step.tb_frame.f_code
+        if not code.co_filename.startswith(_OWN):
+            frames.append(f"{_file_name(code.co_filename)}:{code.co_name}")
+        step = step.tb_next
+    return frames[-_FINGERPRINT_FRAMES:]
+
+
+@lru_cache(maxsize=1024)
+def _file_name(path: str) -> str:
+    return Path(path).name
+
+
+def _fingerprint(name: str, frames: list[str]) -> str:
+    text = "\n".join([name, *frames])
+    return blake2b(text.encode("utf-8", "backslashreplace"), digest_size=8).hexdigest()

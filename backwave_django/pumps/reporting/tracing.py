@@ -1,0 +1,105 @@
+"""A span for each attempt, in processes that have set up OpenTelemetry."""
+
+from __future__ import annotations
+
+from functools import wraps
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.logs import SafeLogger
+from backwave_django.telemetry import attributes, context_of, get_tracer, mark_failed
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from uuid import UUID
+
+    from opentelemetry.trace import Span, Tracer
+
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.pumps.reporting.attempt_log import AttemptEnd
+
+T = TypeVar("T")
+
+logger = SafeLogger("backwave.job")
+
+_GOOD: Final = {
+    OutcomeKind.SUCCEEDED,
+    OutcomeKind.CANCELLED,
+    OutcomeKind.SNOOZED,
+    OutcomeKind.RELEASED,
+}
+
+
+def _log_errors(method: Callable[[Tracing, T], None]) -> Callable[[Tracing, T], None]:
+    """Log what a project's sampler raises, because jobs must not fail then."""
+
+    @wraps(method)
+    def call(tracing: Tracing, subject: T) -> None:
+        try:
+            method(tracing, subject)
+        except Exception:
+            logger.exception("could not trace an attempt")
+
+    return call
+
+
+class Tracing:
+    """Traces the attempts of one pump. Spans of a job function are children of its attempt's."""
+
+    def __init__(self, *, group: str) -> None:
+        self._group = group
+        self._spans: dict[UUID, Span] = {}
+
+    @_log_errors
+    def began(self, job: LeasedJob) -> None:
+        """Begin a span, and make it the current one of the job function."""
+        tracer = get_tracer()
+        if tracer is None:
+            return
+        from opentelemetry import context, trace  # noqa: PLC0415 - optional
+
+        # An attempt that could not get a process of its own begins again on a thread.
+        span = self._spans[job.lease_id] = self._spans.get(job.lease_id) or self._begin(tracer, job)
+        context.attach(trace.set_span_in_context(span))
+
+    @_log_errors
+    def ended(self, end: AttemptEnd) -> None:
+        """End the span of an attempt, and record how it ended."""
+        span = self._spans.pop(end.job.lease_id, None)
+        if span is not None:
+            _describe(span, end)
+            span.end()
+
+    @_log_errors
+    def discarded(self, job: LeasedJob) -> None:
+        """End the span of an attempt that lost its lease."""
+        span = self._spans.pop(job.lease_id, None)
+        if span is not None:
+            mark_failed(span, "lease_lost")
+            span.end()
+
+    def _begin(self, tracer: Tracer, job: LeasedJob) -> Span:
+        from opentelemetry import trace  # noqa: PLC0415 - optional
+
+        enqueued = context_of(job.trace)
+        sent = trace.get_current_span(enqueued).get_span_context()
+        return tracer.start_span(
+            f"process {job.queue}",
+            context=enqueued,
+            kind=trace.SpanKind.CONSUMER,
+            links=[trace.Link(sent)] if sent.is_valid else [],
+            attributes=attributes("process", [job])
+            | {
+                "messaging.message.id": str(job.job_id),
+                "messaging.consumer.group.name": self._group,
+                "backwave.attempt": job.attempt,
+            },
+        )
+
+
+def _describe(span: Span, end: AttemptEnd) -> None:
+    span.set_attribute("backwave.outcome", end.kind.value)
+    span.set_attribute("backwave.wait_seconds", end.waited)
+    if end.kind not in _GOOD:
+        failure = getattr(end.event, "failure", None)
+        mark_failed(span, failure.error_class if failure else end.kind.value)

@@ -1,0 +1,87 @@
+"""Whether and when a failed attempt is retried, according to its job type.
+
+If neither the job nor its type gives a delay, the driver uses the retry policy's.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from backwave_django.core.durations import as_wait
+from backwave_django.core.errors import JobTimedOut
+from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.signals import GiveUp, RetryAfter, Snooze
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.exception_groups import leaves
+
+if TYPE_CHECKING:
+    from datetime import timedelta
+
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.jobs.declare.registry import AnyJobType
+
+logger = SafeLogger("backwave.job")
+
+
+class RetryDecision(NamedTuple):
+    """The retry decision after a failure.
+
+    ``final``: there will be no further attempt. ``gave_up``: the job ends even if attempts are
+    left. ``retry_after``: a wait that replaces the policy's.
+    """
+
+    final: bool
+    gave_up: bool = False
+    retry_after: timedelta | None = None
+
+
+def decide(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None) -> RetryDecision:
+    """Return the decision for ``error``. ``job_type`` is ``None`` if the job was not routed.
+
+    ``GiveUp`` and ``RetryAfter`` from the job function override its declaration.
+    """
+    if not _may_retry(error, job=job, job_type=job_type):
+        return RetryDecision(final=True, gave_up=True)
+    if job.attempt >= Retry.decode(job.retry).max_attempts:
+        return RetryDecision(final=True)
+    if isinstance(error, RetryAfter):
+        # Checked again, because a subclass may set it by itself.
+        return RetryDecision(final=False, retry_after=as_wait(error.delay, option="delay"))
+    return RetryDecision(final=False, retry_after=_compute_delay(error, job=job, job_type=job_type))
+
+
+def _may_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None) -> bool:
+    """Return whether ``error`` allows another attempt. In a group, each exception must allow it."""
+
+    def allows(kind: type[BaseException]) -> bool:
+        if issubclass(kind, GiveUp | RetryAfter | Snooze):
+            return not issubclass(kind, GiveUp)
+        # The author's retry rules apply only to errors known to come from the job function.
+        return not job.at_most_once if job_type is None else job_type.retries(kind)
+
+    kinds = [type(each) for each in leaves(error)]
+    if job_type is not None and job_type.names_group(type(error)):
+        return allows(type(error)) and not any(issubclass(kind, GiveUp) for kind in kinds)
+    return all(map(allows, kinds))
+
+
+def is_last(job: LeasedJob) -> bool:
+    """Return whether no further attempt follows if this one exceeds its timeout."""
+    job_type = registry.declared(job.wire_name)
+    retries = not job.at_most_once and (job_type is None or job_type.retries(JobTimedOut))
+    return not retries or job.attempt >= Retry.decode(job.retry).max_attempts
+
+
+def _compute_delay(
+    error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None
+) -> timedelta | None:
+    """Return the wait that the job type computes. If that fails, the policy decides."""
+    if job_type is None or job_type.retry_delay is None:
+        return None
+    try:
+        delay = job_type.retry_delay(job.attempt, error)
+        return None if delay is None else as_wait(delay, option="retry_delay")
+    except Exception:
+        logger.exception("retry_delay of %s failed, using the retry policy", job.wire_name)
+        return None

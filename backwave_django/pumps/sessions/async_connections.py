@@ -1,0 +1,122 @@
+"""Django's connections of an async attempt, whose calls run on changing threads.
+
+The connection object stays with the attempt, with any state that its job function has set on it,
+such as a tenant. The session below it goes back after each call, and the next call gets it or
+another one.
+"""
+
+from __future__ import annotations
+
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakSet
+
+from django.db import connections
+
+from backwave_django.pumps.sessions.connections import (
+    BorrowedConnection,
+    close_connections,
+    this_thread,
+)
+from backwave_django.store.database.connecting import log_fallback
+
+if TYPE_CHECKING:
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
+    from backwave_django.pumps.sessions.connections import AttemptConnections
+    from backwave_django.pumps.sessions.pool import Source
+
+#: libpq's states of a session that works, or is in a transaction, broken or not.
+_ACTIVE: Final = 1
+_IN_ERROR: Final = 3
+
+
+class AsyncAttemptConnections:
+    """The connections of one attempt. One thread uses them at a time."""
+
+    def __init__(self, connections_of_pump: AttemptConnections) -> None:
+        self._of_pump = connections_of_pump
+        self._loans: list[_AsyncBorrowedConnection] = []
+
+    def arrive(self) -> None:
+        """Make the calling thread use these connections, and add those that it opens."""
+        this_thread.lend = self._lend
+        for loan in self._loans:
+            loan.arrive()
+            connections[loan.wrapper.alias] = loan.wrapper
+
+    def leave(self) -> bool:
+        """Give back the sessions, and return whether the attempt is done with the calling thread.
+
+        It is not as long as a transaction or a cursor is open. Raises nothing.
+        """
+        if not self._of_pump.is_watching or any(loan.is_in_use() for loan in self._loans):
+            return False
+        for loan in self._loans:
+            loan.give_back()
+            with suppress(AttributeError):  # a job function may have deleted it
+                del connections[loan.wrapper.alias]
+        this_thread.lend = None
+        return True
+
+    def end(self) -> None:
+        """Close all connections, even with an open transaction or cursor. Raises nothing."""
+        while self._loans:
+            loan = self._loans.pop()
+            loan.arrive()
+            loan.end()
+            with suppress(AttributeError):
+                del connections[loan.wrapper.alias]
+        if not self._of_pump.is_watching:
+            close_connections()
+
+    def _lend(self, wrapper: BaseDatabaseWrapper) -> None:
+        of_pump = self._of_pump
+        loan = _AsyncBorrowedConnection(wrapper, of_pump.source_of(wrapper), slots=of_pump.slots)
+        self._loans.append(loan)
+
+
+class _AsyncBorrowedConnection(BorrowedConnection):
+    """A connection of an async attempt, which tracks its open cursors and transactions."""
+
+    def __init__(self, wrapper: BaseDatabaseWrapper, source: Source, *, slots: int) -> None:
+        super().__init__(wrapper, source, slots=slots)
+        self._cursors: WeakSet[Any] = WeakSet()
+        self._open_cursor = wrapper.chunked_cursor
+        wrapper.chunked_cursor = self._chunked_cursor  # type: ignore[method-assign]  # of this one alone
+        if not hasattr(wrapper, "_thread_ident"):
+            log_fallback("Django's _thread_ident", "any thread may use an async job's connection")
+            wrapper.inc_thread_sharing()
+
+    def arrive(self) -> None:
+        """Let the calling thread use the connection, which Django allows one thread alone."""
+        self.wrapper._thread_ident = threading.get_ident()  # type: ignore[attr-defined]  # noqa: SLF001 - no other way
+
+    def is_in_use(self) -> bool:
+        """Return whether the next call needs the session that this one has used."""
+        wrapper = self.wrapper
+        return wrapper.in_atomic_block or (
+            wrapper.connection is not None
+            and (not wrapper.autocommit or bool(self._cursors) or _is_in_transaction(wrapper))
+        )
+
+    def end(self) -> None:
+        """Give the session back, and lend no other. Raises nothing."""
+        vars(self.wrapper).pop("chunked_cursor", None)
+        super().end()
+
+    def _chunked_cursor(self) -> Any:
+        cursor = self._open_cursor()
+        self._cursors.add(cursor)
+        return cursor
+
+
+def _is_in_transaction(wrapper: Any) -> bool:
+    """Return whether code has sent a BEGIN without Django's knowledge."""
+    if wrapper.vendor == "postgresql":
+        return bool(_ACTIVE <= wrapper.connection.info.transaction_status <= _IN_ERROR)
+    try:
+        return bool(getattr(wrapper.connection, "in_transaction", False))
+    except wrapper.Database.Error:  # the job function has closed it
+        return False

@@ -1,0 +1,88 @@
+"""Attempts that wait for a connection, because the server has none left."""
+
+from __future__ import annotations
+
+import threading
+import time
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final
+
+from backwave_django.conf import get_config
+from backwave_django.core.signals import Cancelled
+from backwave_django.logs import SafeLogger
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from backwave_django.jobs.runtime.cancellation import Signals
+    from backwave_django.pumps.sessions.session import ServerSession
+
+logger = SafeLogger("backwave.job")
+
+#: The signals of the running attempt, which end its wait.
+current_signals: Final[ContextVar[Signals | None]] = ContextVar("backwave_signals", default=None)
+
+_FIRST_PAUSE_SECONDS: Final = 0.1
+#: The server starts a process for each connection that it refuses.
+_LONGEST_PAUSE_SECONDS: Final = 1.0
+_SILENCE_SECONDS: Final = 60.0
+#: The messages of a full PostgreSQL or PgBouncer. A refused connection has no error code.
+_FULL: Final = ("too many", "connection slots", "no more connections")
+#: For any other refusal. It may be a restart, or the same words in another language.
+_WAIT_SECONDS: Final = 10.0
+
+
+class _WaitLogger:
+    """Logs how many connections are needed, at intervals, however many attempts wait."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._silent_until = 0.0
+
+    def log_wait(self, alias: str, error: Exception, *, slots: int) -> None:
+        with self._lock:
+            now = time.perf_counter()
+            if now < self._silent_until:
+                return
+            self._silent_until = now + _SILENCE_SECONDS
+        logger.warning(
+            "jobs are waiting, because database %r refuses more connections; allow %d for this "
+            "process, or lower POOL_SIZE: %s",
+            alias,
+            slots,
+            " ".join(str(error).split()),
+        )
+
+
+_wait_logger: Final = _WaitLogger()
+
+
+def acquire_with_backoff(
+    lend: Callable[[], ServerSession], wrapper: Any, *, slots: int
+) -> ServerSession:
+    """Return a session from ``lend``, waiting for other attempts to end if necessary.
+
+    Only connections to the jobs' database wait. Raises what ``lend`` raises, or ``Cancelled`` as
+    ``ctx.wait`` does.
+
+    The attempt is not released instead, because it would repeat all that it has done so far.
+    """
+    pause, began = _FIRST_PAUSE_SECONDS, time.perf_counter()
+    while True:
+        try:
+            return lend()
+        except wrapper.Database.OperationalError as error:
+            signals = current_signals.get()
+            if signals is None or wrapper.alias != get_config().database:
+                raise
+            # A server that does not answer has not refused anything.
+            if type(error).__name__ == "ConnectionTimeout":
+                raise
+            if any(words in str(error) for words in _FULL):
+                _wait_logger.log_wait(wrapper.alias, error, slots=slots)
+                began = time.perf_counter()
+            elif time.perf_counter() - began > _WAIT_SECONDS:
+                raise
+        if reason := signals.wait(pause):
+            raise Cancelled(reason)
+        pause = min(pause * 1.5, _LONGEST_PAUSE_SECONDS)

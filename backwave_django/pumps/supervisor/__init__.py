@@ -1,0 +1,1 @@
+"""The parent of several processes, reloading and probes. Start with ``supervisor``."""

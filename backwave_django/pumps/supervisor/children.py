@@ -1,0 +1,158 @@
+"""Child processes that run the same command as this one."""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from django.utils.autoreload import get_child_arguments
+
+from backwave_django.pumps.own_process.protocol import Channel
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+#: The hidden option that gives a child the file descriptor that closes when its parent ends.
+CHILD_OPTION: Final = "--child-of"
+_KILL_SECONDS: Final = 1.0
+_LISTEN_SECONDS: Final = 0.2
+
+
+class Child:
+    """One child process. ``ended`` is called with it, on a thread of its own, when it exits.
+
+    It has a process group of its own, so that a terminal's Ctrl-C does not reach it. Its parent
+    asks it to drain through a socket and not by a signal: a supervisor may signal every process of
+    a service, and the child would take its parent's for a second signal. The socket closes when
+    the parent dies, and the child drains then too.
+    """
+
+    def __init__(self, *, ended: Callable[[Child], object]) -> None:
+        self._socket, theirs = socket.socketpair()
+        with theirs:
+            self._process = subprocess.Popen(  # noqa: S603 - our own command line
+                [*get_child_arguments(), CHILD_OPTION, str(theirs.fileno())],
+                pass_fds=(theirs.fileno(),),
+                process_group=0,
+            )
+        #: The exit code that it announced. A job function can end its process with any code, also
+        #: with one that has a meaning, but it announces none.
+        self.announced: int | None = None
+        #: Whether its pumps have started.
+        self.is_ready = False
+        #: A file of its code that has changed, under ``--reload``.
+        self.changed = ""
+        self._last_message_at = time.perf_counter()
+        self._ended = ended
+        self._thread = threading.Thread(target=self._wait, name="backwave-child", daemon=True)
+        self._thread.start()
+
+    @property
+    def pid(self) -> int:
+        """Its process id."""
+        return self._process.pid
+
+    @property
+    def code(self) -> int | None:
+        """Its exit code: negative for a signal that killed it, ``None`` while it runs."""
+        return self._process.returncode
+
+    @property
+    def silent_seconds(self) -> float:
+        """The seconds since the child last reported that it is alive, or was started."""
+        return time.perf_counter() - self._last_message_at
+
+    def drain(self) -> None:
+        """Ask it to drain. Asking again changes nothing."""
+        with suppress(OSError):  # it has ended, and the socket may be closed
+            self._socket.send(b"d")
+
+    def kill(self) -> None:
+        """Kill the child. It ends within a second."""
+        self._process.kill()
+
+    def wait(self, *, seconds: float = _KILL_SECONDS) -> bool:
+        """Wait for its end; return whether it came."""
+        try:
+            self._process.wait(seconds)
+        except subprocess.TimeoutExpired:
+            return False
+        return True
+
+    def is_waited_for(self) -> bool:
+        """Return whether the child or its ``ended`` callback is still running."""
+        return self._thread.is_alive()
+
+    def join(self, *, seconds: float) -> None:
+        """Wait until the ``ended`` callback has returned."""
+        self._thread.join(seconds)
+
+    def _wait(self) -> None:
+        channel, is_over = Channel(self._socket), False
+        with self._socket:
+            # The child's own children may hold the other end open, so do not wait for EOF.
+            while not is_over:
+                is_over = self.wait(seconds=_LISTEN_SECONDS)
+                for message in channel.receive():
+                    self._last_message_at = time.perf_counter()
+                    self.is_ready = message.get("ready", self.is_ready)
+                    self.changed = message.get("changed", self.changed)
+                    self.announced = message.get("exit", self.announced)
+        self._ended(self)
+
+
+def end_all(children: tuple[Child, ...]) -> None:
+    """Kill children now, even if they are running jobs."""
+    for child in children:
+        child.kill()
+    for child in children:
+        child.wait()
+
+
+class ParentProcess:
+    """The parent of this process, seen from the process that a ``Child`` started."""
+
+    def __init__(self, descriptor: int) -> None:
+        # A duplicate is closed in the jobs' own children.
+        self._socket: Final = socket.socket(fileno=os.dup(descriptor))
+        os.close(descriptor)
+        self._line = Channel(self._socket)
+
+    def ready(self) -> None:
+        """Report that all pumps are running."""
+        self._line.try_send(ready=True)
+
+    def stopping(self) -> None:
+        """Report that this process is shutting down."""
+        self._line.try_send(ready=False)
+
+    def alive(self) -> None:
+        """Report that this process still supervises its pumps."""
+        self._line.try_send()
+
+    def report_change(self, path: str) -> None:
+        """Report that a file of this process's code has changed."""
+        self._line.try_send(changed=path)
+
+    def follow(self, *, drain: Callable[[], object]) -> None:
+        """Call ``drain``, on a thread of its own, when the parent asks for it or dies."""
+
+        def watch() -> None:
+            asked = b""
+            with suppress(ConnectionResetError):
+                asked = self._socket.recv(1)
+            if not asked:
+                sys.stderr.write("backwave: the parent process has died, shutting down\n")
+            drain()
+
+        threading.Thread(target=watch, name="backwave-parent", daemon=True).start()
+
+    def announce(self, code: int) -> None:
+        """Report that this process exits with ``code`` on purpose, and not because of a job."""
+        self._line.send(exit=code)

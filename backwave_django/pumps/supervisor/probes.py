@@ -1,0 +1,172 @@
+"""``--http-bind``: health and metrics over HTTP, for all pumps of one command."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from contextlib import contextmanager, suppress
+from datetime import datetime, timedelta
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from socket import AF_INET, AF_INET6, SHUT_RD, socket
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
+
+from django.db import connections
+from django.db.utils import Error as DatabaseError
+
+from backwave_django.core.errors import ConfigurationError, StoreError
+from backwave_django.logs import SafeLogger
+from backwave_django.monitor.database import database_clock
+from backwave_django.monitor.health.metrics import metrics_text
+from backwave_django.monitor.health.openmetrics import CONTENT_TYPE
+from backwave_django.monitor.pumps import PumpLiveness, pump_views
+from backwave_django.pumps.clock import SystemClock
+from backwave_django.pumps.identity import this_process
+from backwave_django.store.database.time_limits import StatementTimeout
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterator
+
+logger = SafeLogger("backwave.pump")
+
+_PLAIN: Final = "text/plain; charset=utf-8"
+_HEALTHY: Final = frozenset({PumpLiveness.LIVE, PumpLiveness.LATE})
+#: How long a client may take to send its whole request.
+REQUEST_TIME: Final = timedelta(seconds=10)
+#: Each connection has a thread.
+MAX_CONNECTIONS: Final = 64
+#: How many requests may wait for the database. The other connections stay free for ``/livez``.
+MAX_QUERIES: Final = 8
+
+
+class ProbeResponse(NamedTuple):
+    """The response to one request."""
+
+    text: str
+    status: HTTPStatus = HTTPStatus.OK
+    content_type: str = _PLAIN
+
+
+class Probes:
+    """Answers for the ``pumps`` pumps in the processes that ``pids`` returns."""
+
+    def __init__(self, *, pids: Callable[[], Collection[int]], pumps: int) -> None:
+        self._pids = pids
+        self._pumps = pumps
+        self._host = this_process()
+        self._queries = threading.BoundedSemaphore(MAX_QUERIES)
+
+    def answer(self, path: str) -> ProbeResponse:
+        """Return the response for a path. Leaves no connection open."""
+        paths = {"/livez": self._alive, "/readyz": self._ready, "/metrics": self._metrics}
+        if path not in paths:
+            return ProbeResponse(f"use one of: {', '.join(paths)}\n", HTTPStatus.NOT_FOUND)
+        if path == "/livez":
+            return self._alive()
+        if not self._queries.acquire(blocking=False):
+            return ProbeResponse(
+                "too many requests wait for the database\n", HTTPStatus.SERVICE_UNAVAILABLE
+            )
+        try:
+            return paths[path]()
+        except (DatabaseError, StoreError, StatementTimeout) as error:
+            reason = " ".join(str(error).split())
+            return ProbeResponse(
+                f"no answer from the database: {reason}\n", HTTPStatus.SERVICE_UNAVAILABLE
+            )
+        finally:
+            self._queries.release()
+            connections.close_all()
+
+    def _alive(self) -> ProbeResponse:
+        """Answer without the database: a restart of this process would not bring that back."""
+        return ProbeResponse("ok\n")
+
+    def _ready(self) -> ProbeResponse:
+        pids, host = set(self._pids()), self._host
+        well = sum(
+            view.pulse in _HEALTHY and view.pump.pid in pids
+            for view in pump_views(clock=database_clock(), gone=False)
+            if (view.pump.hostname, view.pump.pid_namespace) == (host.hostname, host.pid_namespace)
+        )
+        status = HTTPStatus.OK if well >= self._pumps else HTTPStatus.SERVICE_UNAVAILABLE
+        return ProbeResponse(f"{well} of {self._pumps} pumps are running\n", status)
+
+    def _metrics(self) -> ProbeResponse:
+        return ProbeResponse(metrics_text(), content_type=CONTENT_TYPE)
+
+
+class _Handler(BaseHTTPRequestHandler):
+    """Answers GET and HEAD."""
+
+    probes: ClassVar[Probes]
+    timeout = REQUEST_TIME.total_seconds()  # a client that reads nothing must not keep a thread
+
+    def do_GET(self) -> None:
+        answer = self.probes.answer(self.path.partition("?")[0])
+        body = answer.text.encode()
+        self.send_response(answer.status)
+        self.send_header("Content-Type", answer.content_type)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(body)
+
+    do_HEAD = do_GET  # noqa: N815 - the library's name
+
+    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the library's name
+        """Log requests at debug level, because a probe comes every few seconds."""
+        logger.debug("http: %s", format % args)
+
+
+class _Server(ThreadingHTTPServer):
+    """Has a limit on connections, and stops reading from each at its deadline."""
+
+    request_queue_size = MAX_CONNECTIONS
+
+    def __init__(self, address: tuple[str, int], probes: Probes) -> None:
+        self.address_family = AF_INET6 if ":" in address[0] else AF_INET
+        self._deadlines: dict[socket, datetime] = {}
+        self._clock = SystemClock()
+        super().__init__(address, type("Handler", (_Handler,), {"probes": probes}))
+
+    def verify_request(self, request: Any, _address: Any) -> bool:
+        self._deadlines[request] = self._clock.now() + REQUEST_TIME
+        return len(self._deadlines) <= MAX_CONNECTIONS
+
+    def service_actions(self) -> None:
+        for request, deadline in self._deadlines.copy().items():
+            if deadline <= self._clock.now():
+                with suppress(OSError):  # its thread may have closed it just now
+                    request.shutdown(SHUT_RD)
+
+    def shutdown_request(self, request: Any) -> None:
+        self._deadlines.pop(request, None)
+        super().shutdown_request(request)
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Print a traceback, unless the client went away."""
+        if not isinstance(sys.exception(), ConnectionError):
+            super().handle_error(request, client_address)
+
+
+@contextmanager
+def serving(probes: Probes, address: tuple[str, int]) -> Iterator[int]:
+    """Serve ``probes`` on an address, on threads, while the block runs; yield the port.
+
+    Raises ``ConfigurationError`` if the address cannot be used.
+    """
+    host, port = address
+    try:
+        server = _Server(address, probes)
+    except OSError as error:
+        raise ConfigurationError(
+            f"--http-bind {host}:{port} cannot be used: {error}.",
+            "Use a free port of this machine.",
+        ) from error
+    threading.Thread(target=server.serve_forever, name="backwave-http", daemon=True).start()
+    try:
+        yield server.server_address[1]
+    finally:
+        server.shutdown()
+        server.server_close()

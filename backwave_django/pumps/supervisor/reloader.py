@@ -1,0 +1,138 @@
+"""``--reload``: a parent that restarts its child when code changes, for development."""
+
+from __future__ import annotations
+
+import threading
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING, Final
+
+from django.utils.autoreload import (
+    StatReloader,
+    autoreload_started,
+    file_changed,
+    iter_all_python_module_files,
+)
+
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.event_loop.task_groups import LIBRARY_PATHS
+from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, StopSignals, code_of
+from backwave_django.pumps.supervisor.children import Child, end_all
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+logger = SafeLogger("backwave.pump")
+
+LOOK_SECONDS: Final = 1.0
+
+
+def snapshot() -> dict[Path, float]:
+    """Return when each imported file was last changed, and each module beside the project's.
+
+    A child that cannot start may have failed in a module that this process has never imported.
+    """
+    paths = set(iter_all_python_module_files())
+    folders = {path.parent for path in paths if not str(path).startswith(LIBRARY_PATHS)}
+    paths.update(path for folder in folders for path in folder.glob("*.py"))
+    found: dict[Path, float] = {}
+    for path in paths:
+        try:
+            found[path] = path.stat().st_mtime
+        except OSError:
+            continue  # deleted, or being replaced by an editor right now
+    return found
+
+
+def watch_files(report: Callable[[str], None]) -> None:
+    """Watch the files of this process as ``runserver`` does, and report what needs a restart.
+
+    The parent does not know the modules that job functions import while they run.
+    """
+
+    class Watcher(StatReloader):
+        def notify_file_changed(self, path: object) -> None:
+            # Django reloads templates and translations without a restart.
+            if not any(done for _, done in file_changed.send(sender=self, file_path=path)):
+                report(str(path))
+
+    watcher = Watcher()
+    autoreload_started.send(sender=watcher)
+    threading.Thread(target=watcher.run_loop, name="backwave-reload", daemon=True).start()
+
+
+class Reloader:
+    """Keeps one child running the code as it is on disk.
+
+    On a change the child drains, and the next one starts when it is gone. A child that fails, by
+    a syntax error for example, is started again with the next change.
+    """
+
+    def __init__(self) -> None:
+        self._events: SimpleQueue[Child | int] = SimpleQueue()
+        self._files = snapshot()
+        self._child: Child | None = None
+        self._stale = False
+        self._draining = False
+        self._code = DRAINED
+
+    def run(self, *, ends_process: bool = False) -> int:
+        """Run until a signal ends it; return the exit code of the last child.
+
+        With ``ends_process``, later signals are ignored, because the caller exits with this code.
+        """
+        put = self._events.put
+        with StopSignals(first=put, again=put, ends_process=ends_process):
+            self._start()
+            while not (self._draining and self._child is None):
+                try:
+                    event = self._events.get(timeout=LOOK_SECONDS)
+                except Empty:
+                    self._check_files()
+                    continue
+                if isinstance(event, Child):
+                    self._on_child_ended(event)
+                elif self._draining:
+                    end_all((self._child,) if self._child else ())
+                    return code_of(event)
+                else:
+                    self._draining = True
+                    if self._child is not None:
+                        self._child.drain()
+        return self._code
+
+    def pids(self) -> tuple[int, ...]:
+        """Return the id of the running process, if there is one. Safe from any thread."""
+        child = self._child
+        return () if child is None else (child.pid,)
+
+    def _start(self) -> None:
+        self._stale = False
+        self._child = Child(ended=self._events.put)
+
+    def _check_files(self) -> None:
+        files = snapshot()
+        changed = sorted(str(path) for path, at in files.items() if self._files.get(path, at) != at)
+        self._files = files
+        if self._child is not None and self._child.changed and not self._stale:
+            changed.append(self._child.changed)
+        if not changed or self._draining:
+            return
+        logger.info("%s changed, restarting", changed[0])
+        if self._child is None:
+            self._start()
+        elif not self._stale:
+            self._stale = True
+            self._child.drain()
+
+    def _on_child_ended(self, child: Child) -> None:
+        self._child = None
+        self._code = child.code or DRAINED
+        if self._draining:
+            return
+        if self._stale:
+            self._start()
+        elif child.announced in {DRAINED, ABANDONED}:
+            self._draining = True  # it stopped by its stop rule
+        else:
+            logger.error("the process ended with exit code %s, waiting for a change", child.code)

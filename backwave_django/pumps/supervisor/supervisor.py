@@ -1,0 +1,170 @@
+"""``--processes N``: a parent that keeps N children running."""
+
+from __future__ import annotations
+
+import signal
+from dataclasses import dataclass, field
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING, Final
+
+from backwave_django.logs import SafeLogger
+from backwave_django.pumps.node.restarts import Restarts
+from backwave_django.pumps.node.shutdown import (
+    ABANDONED,
+    DRAINED,
+    DYING,
+    HALTED,
+    StopSignals,
+    code_of,
+)
+from backwave_django.pumps.node.systemd import ServiceManager
+from backwave_django.pumps.supervisor.children import Child, end_all
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from backwave_django.pumps.clock import Clock
+
+logger = SafeLogger("backwave.pump")
+
+MAX_DEATHS: Final = 5
+WINDOW_SECONDS: Final = 60.0
+_RECOVERY_SECONDS: Final = 5.0
+_LOOK_SECONDS: Final = 1.0
+#: Children report every second that they are alive.
+_SILENT_SECONDS: Final = 3.0
+#: The exit codes of an orderly stop: on a shutdown request, or by a stop rule.
+_ORDERLY: Final = frozenset({DRAINED, ABANDONED})
+
+
+@dataclass(slots=True, eq=False)
+class ProcessSlot:
+    """One of the N processes: its current child, or when the next one starts."""
+
+    number: int
+    child: Child | None = None
+    start_at: float | None = 0.0
+    restarts: Restarts = field(
+        default_factory=lambda: Restarts(maximum=MAX_DEATHS, window_seconds=WINDOW_SECONDS)
+    )
+
+    def died(self, *, at: float) -> bool:
+        """Note a death; return whether there were too many within a minute."""
+        wait = self.restarts.wait_after(at=at)
+        self.start_at = None if wait is None else at + wait
+        return wait is None
+
+
+class Supervisor:
+    """Starts children, restarts dead ones, and forwards signals.
+
+    ``recover`` gets the pid of a child that did not end by itself, on a thread that may take long.
+    """
+
+    def __init__(self, *, processes: int, clock: Clock, recover: Callable[[int], object]) -> None:
+        self._clock = clock
+        self._manager = ServiceManager()
+        self._recover = recover
+        self._dead: list[Child] = []
+        self._slots = [ProcessSlot(number) for number in range(1, processes + 1)]
+        self._events: SimpleQueue[Child | int] = SimpleQueue()
+        self._draining = False
+        self._codes: list[int] = []
+
+    def run(self, *, ends_process: bool = False) -> int:
+        """Run until all children have ended permanently; return the exit code.
+
+        With ``ends_process``, later signals are ignored, because the caller exits with this code.
+        """
+        put = self._events.put
+        with StopSignals(first=put, again=put, ends_process=ends_process):
+            while True:
+                self._start_due()
+                self._notify_manager()
+                if not any(slot.child or slot.start_at is not None for slot in self._slots):
+                    for child in self._dead:
+                        child.join(seconds=_RECOVERY_SECONDS)
+                    return self._exit_code()
+                event = self._next_event()
+                if isinstance(event, Child):
+                    self._on_child_ended(event)
+                elif event is not None:
+                    if self._draining:
+                        end_all(self._running_children())
+                        return code_of(event)
+                    self._drain()
+
+    def pids(self) -> tuple[int, ...]:
+        """Return the ids of the running processes. Safe from any thread."""
+        return tuple(child.pid for child in self._running_children())
+
+    def _notify_manager(self) -> None:
+        """Report to systemd for the children, but not as healthy while any of them hangs."""
+        if all(slot.child and slot.child.is_ready for slot in self._slots):
+            self._manager.ready()
+        if all(child.silent_seconds < _SILENT_SECONDS for child in self._running_children()):
+            self._manager.alive()
+
+    def _start_due(self) -> None:
+        for slot in self._slots:
+            if slot.start_at is not None and slot.start_at <= self._clock.mark():
+                slot.start_at = None
+                slot.child = Child(ended=self._over)
+                logger.info("started process %d with pid %d", slot.number, slot.child.pid)
+
+    def _over(self, child: Child) -> None:
+        """Report the exit before recovering jobs, so the restart need not wait.
+
+        Runs on the child's thread.
+        """
+        self._events.put(child)
+        if child.announced not in _ORDERLY:
+            self._recover(child.pid)
+
+    def _next_event(self) -> Child | int | None:
+        starts = [slot.start_at for slot in self._slots if slot.start_at is not None]
+        waits = [start - self._clock.mark() for start in starts]
+        try:
+            return self._events.get(timeout=max(0.0, min([_LOOK_SECONDS, *waits])))
+        except Empty:
+            return None
+
+    def _on_child_ended(self, child: Child) -> None:
+        slot = next(slot for slot in self._slots if slot.child is child)
+        slot.child = None
+        code = child.code
+        assert code is not None, "an ended child has a code"
+        self._dead = [*(each for each in self._dead if each.is_waited_for()), child]
+        if child.announced in _ORDERLY or self._draining:
+            # A child that SIGTERM killed before it set its handlers had not started any job.
+            died = DRAINED if code == -signal.SIGTERM else DYING
+            self._codes.append(died if child.announced is None else child.announced)
+            return
+        logger.error("process %d (pid %d) died with exit code %d", slot.number, child.pid, code)
+        if child.announced == HALTED:  # it has tried often enough
+            self._codes.append(HALTED)
+            self._drain()
+            return
+        if slot.died(at=self._clock.mark()):
+            logger.error("process %d died %d times in a minute", slot.number, MAX_DEATHS)
+            self._codes.append(DYING)
+            self._drain()
+
+    def _drain(self) -> None:
+        self._draining = True
+        self._manager.stopping()
+        for slot in self._slots:
+            slot.start_at = None
+        for child in self._running_children():
+            child.drain()
+
+    def _running_children(self) -> tuple[Child, ...]:
+        children = [slot.child for slot in self._slots]
+        return tuple(child for child in children if child is not None)
+
+    def _exit_code(self) -> int:
+        if HALTED in self._codes:
+            return HALTED
+        if any(code not in _ORDERLY for code in self._codes):
+            return DYING
+        return ABANDONED if ABANDONED in self._codes else DRAINED

@@ -1,0 +1,126 @@
+"""Unroutable jobs: which pumps may claim them next, and when they are quarantined."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
+from backwave_django.core.jobs.outcomes import Unroutable, should_quarantine
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.store.database.statements import Statement
+from backwave_django.store.hints import announce_any
+from backwave_django.store.pumps import running_pumps
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from datetime import datetime
+    from uuid import UUID
+
+    from backwave_django.core.jobs.outcomes import Outcome
+    from backwave_django.store.database.session import Session
+    from backwave_django.store.pumps import RunningPump
+
+
+class _UnroutableJob(NamedTuple):
+    """A job that no worker could begin, as it was before this attempt."""
+
+    id: UUID
+    queue: str
+    wire_name: str
+    payload_version: int
+    unroutable_since: datetime | None
+    due_at: datetime
+    pump_id: UUID
+
+
+_UNROUTABLE_JOBS: Final = Statement(
+    """
+SELECT j.id, j.queue, j.wire_name, j.payload_version, j.unroutable_since, j.due_at, l.pump_id
+FROM {job} j JOIN {lease} l ON l.job_id = j.id WHERE j.id {any:jobs}
+""",
+    _UnroutableJob,
+)
+RETRY_UNROUTABLE: Final = Statement(
+    """
+UPDATE {job} SET due_at = %(now)s WHERE id IN (
+  SELECT j.id FROM {job} j WHERE j.state = 'scheduled' AND j.unroutable_since IS NOT NULL
+    AND j.due_at > %(now)s AND j.queue {any:queues} {skip_locked:j})
+"""
+)
+
+
+def retry_unroutable(session: Session, queues: Sequence[str], *, now: datetime) -> None:
+    """Make the jobs due that no pump could run, because a pump with new code may have started."""
+    session.executor.execute(RETRY_UNROUTABLE, {"queues": list(queues), "now": now})
+
+
+@dataclass(slots=True)
+class LeftToOthers:
+    """Job types that a pump leaves alone for a while, because it cannot run them and others can.
+
+    They are kept for each pump as ``name version``, with the time until which that holds.
+    """
+
+    _until: dict[tuple[UUID, str], datetime] = field(default_factory=dict)
+
+    def leave(self, job: _UnroutableJob, *, until: datetime) -> None:
+        """Record that the pump that released ``job`` must not claim its type."""
+        self._until[job.pump_id, f"{job.wire_name} {job.payload_version}"] = until
+
+    def by(self, pump_id: UUID, *, now: datetime) -> list[str]:
+        """Return the job types that a pump leaves alone at ``now``."""
+        if not self._until:
+            return []
+        self._until = {key: until for key, until in self._until.items() if until > now}
+        return [job_type for pump, job_type in self._until if pump == pump_id]
+
+
+def resolve_unroutable(
+    session: Session, outcomes: Sequence[Outcome], *, now: datetime
+) -> Sequence[Outcome]:
+    """Return the outcomes as they are to be applied. Few jobs are unroutable at all.
+
+    A job that another running pump can run keeps its place, and the pump that released it leaves
+    its type to the others. A job for which ``should_quarantine`` is true is quarantined.
+    """
+    back = {outcome.job_id for outcome in outcomes if outcome.unroutable}
+    if not back:
+        return outcomes
+    pumps = running_pumps(session, now=now)
+    rows = session.executor.fetch(_UNROUTABLE_JOBS, {"jobs": list(back)})
+    jobs = {row.id: row for row in rows}
+    return [
+        _resolve_one(session, outcome, jobs[outcome.job_id], pumps, now=now)
+        if outcome.unroutable and outcome.job_id in jobs
+        else outcome
+        for outcome in outcomes
+    ]
+
+
+def _resolve_one(
+    session: Session,
+    outcome: Outcome,
+    job: _UnroutableJob,
+    pumps: Sequence[RunningPump],
+    *,
+    now: datetime,
+) -> Outcome:
+    why = outcome.unroutable
+    assert why is not None, "only what was handed back is judged"
+    able = [
+        pump.id for pump in pumps if pump.can_run(job.queue, job.wire_name, job.payload_version)
+    ]
+    since, grace = job.unroutable_since or now, session.settings.unroutable_grace
+    if should_quarantine(why, since=since, grace=grace, is_known=bool(able), now=now):
+        return outcome._replace(state=JobState.QUARANTINED, cause=Cause.UNROUTABLE, due_at=None)
+    if why is Unroutable.ARGUMENTS or not able or job.pump_id in able:
+        return outcome
+    session.memory(LeftToOthers).leave(job, until=now + MAX_UNROUTABLE_DELAY)
+    return outcome._replace(due_at=job.due_at)
+
+
+def notify_other_pumps(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> None:
+    """Notify pumps of unroutable jobs that kept their place."""
+    if any(one.unroutable and one.due_at is not None and one.due_at <= now for one in outcomes):
+        announce_any(session)

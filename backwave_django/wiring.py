@@ -1,0 +1,147 @@
+"""The wiring that connects the parts of Backwave once Django has loaded the models.
+
+``jobs`` cannot import models, so it reaches the tables through the adapters here.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Final
+
+from django.conf import settings
+from django.db import connections
+from django.db.models.signals import post_migrate
+from django.utils.module_loading import import_string
+
+from backwave_django import (
+    checks,  # noqa: F401 - Importing it registers them.
+    operations,
+)
+from backwave_django.conf import get_config
+from backwave_django.core.schedules.schedule import DeclareResult
+from backwave_django.jobs import ports
+from backwave_django.jobs.declare.discovery import import_job_modules
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.tasks.adapter import task_at
+from backwave_django.monitor.database import database_clock
+from backwave_django.monitor.health.migrations import find_unapplied
+from backwave_django.monitor.jobs.explain import explain
+from backwave_django.monitor.jobs.records import DatabaseAncestors, read_history, read_record
+from backwave_django.monitor.workflows import read_workflow
+from backwave_django.store import default_store
+from backwave_django.store.sync import sync_schedules
+from backwave_django.trials import REQUEUE_REST
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from typing import TextIO
+    from uuid import UUID
+
+    from django.apps import AppConfig
+
+    from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
+    from backwave_django.core.jobs.job import Enqueued, NewJob
+    from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
+
+#: The prefixes of Django's own backends, which need not be imported to rule them out.
+_DJANGOS_OWN: Final = ("django.tasks.", "django_tasks.")
+
+
+def wire(app: AppConfig) -> None:
+    """Connect the adapters and receivers, and import the project's jobs."""
+    ports.wire(
+        ports.Ports(
+            intake=_Intake(),
+            jobs=_JobAccess(),
+            ancestors=DatabaseAncestors(),
+            flows=_WorkflowAccess(),
+            now=database_clock,
+        )
+    )
+    registry.built_in[REQUEUE_REST.wire_name] = REQUEUE_REST
+    if _stores_tasks():
+        registry.resolver = task_at
+    import_job_modules(besides=app)
+    post_migrate.connect(_sync_schedules, sender=app)
+
+
+def _sync_schedules(
+    *, using: str, verbosity: int = 1, stdout: TextIO | None = None, **_: object
+) -> None:
+    """Bring the schedules that code declares into the database, once it has all our tables.
+
+    ``flush`` sends the signal too, without ``stdout``.
+    """
+    if using != get_config().database or find_unapplied(connections[using]):
+        return
+    store = default_store()
+    for row in sync_schedules(store, now=store.clock()):
+        if verbosity and row.result is not DeclareResult.UNCHANGED:
+            detail = f" ({row.detail})" if row.detail else ""
+            (stdout or sys.stdout).write(f"  Schedule {row.name}: {row.result}{detail}\n")
+
+
+def _stores_tasks() -> bool:
+    """Return whether an alias in ``TASKS`` is our backend, or one that is built on it."""
+    # Before Django 6, a project may have a setting of this name for something else.
+    tasks = getattr(settings, "TASKS", None)
+    aliases = tasks.values() if isinstance(tasks, dict) else ()
+    paths = [
+        alias["BACKEND"] for alias in aliases if isinstance(alias, dict) and "BACKEND" in alias
+    ]
+    return any(_is_ours(path) for path in paths if not path.startswith(_DJANGOS_OWN))
+
+
+def _is_ours(path: str) -> bool:
+    # Here, because it loads the task framework, which other projects may not have.
+    from backwave_django.tasks import BackwaveBackend  # noqa: PLC0415
+
+    try:
+        backend = import_string(path)
+    except ImportError:
+        return False  # Django reports it where the alias is used
+    return isinstance(backend, type) and issubclass(backend, BackwaveBackend)
+
+
+class _Intake:
+    """The adapter that sends new jobs to the store, on Django's connection."""
+
+    def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+        return default_store().enqueue(jobs)
+
+    def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+        return default_store().start_workflow(workflow, jobs)
+
+
+class _JobAccess:
+    """The adapter that reads jobs through the monitor and changes them through operations."""
+
+    def read(self, job_id: UUID) -> ports.JobRecord | None:
+        return read_record(job_id, using=get_config().database)
+
+    def history(self, job_id: UUID) -> ports.JobHistory | None:
+        return read_history(job_id, using=get_config().database)
+
+    def explain(self, job_id: UUID) -> tuple[ports.Reason, ...]:
+        return explain(job_id, clock=database_clock())
+
+    def cancel(self, job_id: UUID, *, actor: Actor) -> ActionAnswer:
+        return operations.cancel([job_id], actor=actor, now=database_clock())[0]
+
+
+class _WorkflowAccess:
+    """The adapter that reads workflows through the monitor and changes them through operations."""
+
+    def read(self, workflow_id: UUID) -> ports.WorkflowRecord | None:
+        return read_workflow(workflow_id)
+
+    def cancel(self, workflow_id: UUID, *, actor: Actor) -> WorkflowAnswer:
+        return operations.cancel_workflow(workflow_id, actor=actor, now=database_clock())
+
+    def retry(self, workflow_id: UUID, *, scope: RetryScope, actor: Actor) -> WorkflowAnswer:
+        return operations.retry_workflow(
+            workflow_id, scope=scope, actor=actor, now=database_clock()
+        )
+
+    def restart(self, workflow_id: UUID, *, actor: Actor) -> WorkflowAnswer:
+        return operations.restart_workflow(workflow_id, actor=actor, now=database_clock())

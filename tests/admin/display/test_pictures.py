@@ -1,0 +1,129 @@
+"""Pictures say what the tables say, for thirty steps and for thousands."""
+
+import re
+from datetime import timedelta
+from uuid import UUID
+
+import pytest
+from django.urls import reverse
+from django.utils import timezone
+
+from backwave_django import monitor
+from backwave_django.admin.display.graph import MAX_COLUMNS, MAX_ROWS, draw
+from backwave_django.core.jobs.states import JobState
+from backwave_django.monitor.jobs.graph import GraphNode, WorkflowGraph
+from tests.admin.conftest import VIEW, text_of
+from tests.factories import (
+    DependencyFactory,
+    JobFactory,
+    LeaseFactory,
+    OutcomeFactory,
+    ScheduleFactory,
+    WorkflowFactory,
+)
+
+SECOND = timedelta(seconds=1)
+MINUTE = timedelta(minutes=1)
+
+
+def node(number, state=JobState.SUCCEEDED):
+    return GraphNode(UUID(int=number), "imports.part", state, f"part {number}")
+
+
+def picture(nodes, edges):
+    pairs = tuple((UUID(int=parent), UUID(int=child)) for parent, child in edges)
+    return draw(WorkflowGraph(tuple(nodes), pairs, ()), url=lambda _bunch: "", state=str)
+
+
+def test_parents_stand_left_of_their_children():
+    found = picture([node(3), node(2), node(1)], [(1, 2), (2, 3), (1, 3)])
+    places = {box.label: float(box.x) for box in found.boxes}
+    assert places["part 1"] < places["part 2"] < places["part 3"]
+    assert len(found.lines) == 3
+
+
+def test_thousands_of_jobs_share_boxes_but_a_failure_has_its_own():
+    parts = [node(number) for number in range(2, 3_000)]
+    parts[1_500] = node(1_502, JobState.DEAD_LETTERED)
+    found = picture([node(1), *parts], [(1, part.id.int) for part in parts])
+    assert [(box.label, box.kind) for box in found.boxes] == [
+        ("part 1", "succeeded"),
+        ("part 1502", "dead-lettered"),
+        ("imports.part × 2,997", "succeeded"),  # noqa: RUF001 - a sign of multiplication
+    ]
+    assert len(found.lines) == 2
+
+
+def test_long_chain_is_cut_around_its_failure():
+    states = {700: JobState.DEAD_LETTERED}
+    chain = [node(number, states.get(number, JobState.SUCCEEDED)) for number in range(1, 1_000)]
+    found = picture(chain, [(number, number + 1) for number in range(1, 999)])
+    assert found.cut
+    assert len(found.boxes) == MAX_COLUMNS <= 2 * MAX_ROWS
+    assert "part 700" in [box.label for box in found.boxes]
+
+
+@pytest.mark.django_db
+def test_workflow_shows_its_failure_above_its_steps(person):
+    flow = WorkflowFactory.create()
+    parent = JobFactory.create(
+        workflow=flow.pk, state="dead_lettered", run=1, wire_name="imports.parse"
+    )
+    OutcomeFactory.create(job=parent, message="supplier file has 0 rows")
+    child = JobFactory.create(workflow=flow.pk, state="cancelled", cause="parent")
+    DependencyFactory.create(parent=parent, child=child, settled=True)
+    page = reverse("admin:backwave_workflow_change", args=[flow.pk])
+    text = text_of(person("view_workflow", "view_job", "view_job_sensitive").get(page))
+    assert "Step imports.parse failed." in text
+    assert text.index("supplier file has 0 rows") < text.index("<rect")
+    text = text_of(person("view_workflow").get(page))
+    assert "TimeoutError" in text
+    assert "supplier file" not in text
+    assert reverse("admin:backwave_job_change", args=[parent.pk]) not in text
+
+
+@pytest.mark.django_db
+def test_schedule_that_fails_every_time_is_not_green(person):
+    now = timezone.now()
+    for name, states in {
+        "broken": ["leased", "dead_lettered", "dead_lettered", "expired", "succeeded"],
+        "shaky": ["dead_lettered", "succeeded", "dead_lettered"],
+    }.items():
+        ScheduleFactory.create(name=name, cursor=now, next_at=now + 60 * MINUTE)
+        for number, state in enumerate(states):
+            JobFactory.create(schedule=name, scheduled_for=now - number * MINUTE, state=state)
+    views = monitor.schedule_views(clock=now)
+    assert [(view.schedule.name, view.label) for view in views] == [
+        ("broken", "failing"),
+        ("shaky", "active"),
+    ]
+    text = text_of(
+        person(*VIEW, "view_schedule").get(reverse("admin:backwave_schedule_changelist"))
+    )
+    assert "The last runs failed." in text
+    assert "The busiest time is 2 a.m.: 2 runs begin within 15 minutes." in text
+
+
+@pytest.mark.django_db
+def test_job_shows_how_long_it_waited_and_ran(person):
+    now = timezone.now()
+    job = JobFactory.create(state="leased", run=2, spent=1, created_at=now - 20 * MINUTE)
+    started = now - 18 * MINUTE
+    OutcomeFactory.create(job=job, run=1, started_at=started, finished_at=started + 30 * SECOND)
+    LeaseFactory.create(job=job, acquired_at=started + 5 * MINUTE, expires_at=now + MINUTE)
+    response = person().get(reverse("admin:backwave_job_change", args=[job.pk]))
+    text_of(response)
+    timeline = response.context["timeline"]
+    assert [text for _x, _y, text in timeline.texts] == ["2 min", "4 min 30 s"]
+    assert [box.title for box in timeline.boxes] == ["Attempt 1: failed → scheduled", "running"]
+    assert timeline.boxes[0].label == "30 s"
+
+
+@pytest.mark.django_db
+def test_main_chart_has_a_scale_for_successes_and_for_failures(admin_client):
+    now = timezone.now()
+    JobFactory.create_batch(3, state="succeeded", terminal_at=now)
+    JobFactory.create(state="dead_lettered", terminal_at=now)
+    page = text_of(admin_client.get(reverse("admin:app_list", args=["backwave"])))
+    found = re.findall(r'<text x="-6" y="([\d.]+)%">(\d+)<', page)
+    assert found == [("3", "3"), ("97", "1"), ("73.5", "0")]

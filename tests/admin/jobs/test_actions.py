@@ -1,0 +1,215 @@
+"""Actions on jobs: the page asks first, each has its own permission, and the counts are honest."""
+
+import pytest
+from django.contrib.admin.models import LogEntry
+from django.test import Client
+from django.urls import reverse
+
+from backwave_django.admin.jobs.selection import MAX_LISTED
+from backwave_django.models import Job, OperatorAction
+from tests.admin.conftest import VIEW, confirm, text_of, told
+from tests.factories import JobFactory, LeaseFactory, OperatorActionFactory
+
+pytestmark = pytest.mark.django_db
+
+LIST = reverse("admin:backwave_job_changelist")
+PERMISSIONS = {
+    "requeue": "requeue_job",
+    "cancel": "cancel_job",
+    "run_now": "run_job_now",
+    "move": "move_job",
+    "delete": "delete_job",
+}
+
+
+def page(action, job):
+    return reverse(f"admin:backwave_job_{action}", args=[job.pk])
+
+
+def chosen(action, *jobs, **values):
+    return {"action": action, "_selected_action": [str(job.pk) for job in jobs], **values}
+
+
+def confirmed(action, *jobs, **values):
+    return chosen(action, *jobs, seen="0", reason="because", **values)
+
+
+def state_of(job):
+    return Job.objects.get(pk=job.pk).state
+
+
+def test_choosing_an_action_asks_first_and_changes_nothing(person):
+    due, ended = JobFactory.create(), JobFactory.create(state="succeeded")
+    running = LeaseFactory.create().job
+    client = person(*VIEW, "cancel_job")
+    text = text_of(client.post(LIST, chosen("cancel", due, ended, running)))
+    for words in (
+        "The action does not apply to 1 of the jobs.",
+        "Running jobs get a stop request but may still finish.",
+        f"backwave_cancel {running.pk} {ended.pk} {due.pk}",
+        'class="bw-danger" value="Cancel jobs"',
+    ):
+        assert words in text
+    assert [state_of(job) for job in (due, ended, running)] == ["scheduled", "succeeded", "leased"]
+    assert not OperatorAction.objects.exists()
+
+
+def test_confirmed_action_happens_and_is_counted_honestly(person):
+    due, ended = JobFactory.create(), JobFactory.create(state="succeeded")
+    running = LeaseFactory.create().job
+    client = person(*VIEW, "cancel_job")
+    response = client.post(LIST, confirmed("cancel", due, ended, running), follow=True)
+    assert told(response) == [
+        "Cancelled 1 job. Asked 1 running job to stop. 1 job could not be changed."
+    ]
+    assert state_of(due) == "cancelled"
+    entry = OperatorAction.objects.get(target=str(due.pk))
+    assert (entry.source, entry.reason, entry.result) == ("admin", "because", "done")
+    assert entry.actor_name.startswith("person-")
+
+
+def test_action_on_one_job_is_in_its_history_and_leads_back_to_its_page(person):
+    dead = JobFactory.create(state="dead_lettered")
+    client = person(*VIEW, "requeue_job")
+    assert page("requeue", dead) in text_of(
+        client.get(reverse("admin:backwave_job_change", args=[dead.pk]))
+    )
+    response = confirm(client, page("requeue", dead), reason="because")
+    assert response.redirect_chain == [(reverse("admin:backwave_job_change", args=[dead.pk]), 302)]
+    assert told(response) == ["Requeued 1 job."]
+    assert state_of(dead) == "scheduled"
+    (entry,) = LogEntry.objects.all()
+    assert (entry.object_id, entry.change_message) == (str(dead.pk), "Requeue job")
+
+
+def test_job_that_was_acted_on_before_can_be_chosen_from_the_list_again(person):
+    dead = JobFactory.create(state="dead_lettered")
+    OperatorActionFactory.create(action="requeue", target=str(dead.pk))
+    client = person(*VIEW, "requeue_job")
+    asked = client.post(LIST, chosen("requeue", dead))
+    values = {**chosen("requeue", dead), "seen": asked.context["seen"]}
+    assert told(client.post(LIST, values, follow=True)) == ["Requeued 1 job."]
+
+
+def test_list_keeps_its_filters_after_an_action(person):
+    dead = JobFactory.create(state="dead_lettered")
+    url = f"{LIST}?state=dead_lettered"
+    response = person(*VIEW, "requeue_job").post(url, confirmed("requeue", dead))
+    assert response["Location"] == url
+
+
+def test_sent_twice_is_done_once_and_says_so(person):
+    dead = JobFactory.create_batch(10, state="dead_lettered")
+    client = person(*VIEW, "requeue_job")
+    first = client.post(LIST, confirmed("requeue", *dead), follow=True)
+    second = client.post(LIST, confirmed("requeue", *dead), follow=True)
+    assert told(first) == ["Requeued 10 jobs."]
+    assert told(second) == ["10 jobs could not be changed."]
+    assert OperatorAction.objects.filter(result="done", part_of__isnull=False).count() == 10
+
+
+def test_requeue_reports_what_meets_a_live_unique_key(person):
+    JobFactory.create(unique_key="k")
+    dead = JobFactory.create_batch(2, state="dead_lettered", unique_key="k", unique_live=None)
+    other = JobFactory.create(state="dead_lettered")
+    client = person(*VIEW, "requeue_job")
+    response = client.post(LIST, confirmed("requeue", *dead, other), follow=True)
+    assert told(response) == [
+        "Requeued 1 job. Skipped 2 jobs, because other jobs have their unique keys."
+    ]
+
+
+def test_run_now_makes_jobs_due(person):
+    job = JobFactory.create(due_at="2099-01-01T00:00Z")
+    client = person(*VIEW, "run_job_now")
+    response = client.post(LIST, confirmed("run_now", job), follow=True)
+    assert told(response) == ["1 job is due now."]
+
+
+def test_refusal_of_one_job_is_reported_in_words(person):
+    job = JobFactory.create(state="succeeded")
+    client = person(*VIEW, "requeue_job")
+    assert "This action has nothing to change now." in text_of(client.get(page("requeue", job)))
+    response = confirm(client, page("requeue", job))
+    assert told(response) == ["Nothing was changed: a job that is succeeded cannot be requeued."]
+
+
+@pytest.mark.parametrize("action", PERMISSIONS)
+def test_user_who_may_only_view_acts_in_no_way(person, action):
+    jobs = {
+        "requeue": JobFactory.create(state="dead_lettered"),
+        "cancel": JobFactory.create(),
+        "run_now": JobFactory.create(due_at="2099-01-01T00:00Z"),
+        "move": JobFactory.create(),
+        "delete": JobFactory.create(state="succeeded"),
+    }
+    job = jobs[action]
+    before = Job.objects.values().get(pk=job.pk)
+    client = person()
+    assert client.post(LIST, confirmed(action, job)).status_code == 403
+    assert client.post(LIST, chosen(action, job, select_across="1", index="0")).status_code == 403
+    client.get(LIST, confirmed(action, job))
+    assert Job.objects.values().get(pk=job.pk) == before
+    assert not OperatorAction.objects.exists()
+    assert f'value="{action}"' not in text_of(client.get(LIST))
+
+
+@pytest.mark.parametrize(("action", "permission"), PERMISSIONS.items())
+def test_one_permission_allows_one_action(person, action, permission):
+    job = JobFactory.create()
+    client = person(*VIEW, permission)
+    for each in PERMISSIONS:
+        expected = 200 if each == action else 403
+        assert client.post(LIST, chosen(each, job)).status_code == expected
+        assert client.get(page(each, job)).status_code == expected
+
+
+def test_permission_to_act_without_permission_to_view_is_not_enough(person):
+    client = person("cancel_job")
+    assert client.post(LIST, confirmed("cancel", JobFactory.create())).status_code == 403
+
+
+def test_without_csrf_token_nothing_happens(django_user_model):
+    user = django_user_model.objects.create_superuser("root")
+    client = Client(enforce_csrf_checks=True)
+    client.force_login(user)
+    job = JobFactory.create()
+    assert client.post(LIST, confirmed("cancel", job)).status_code == 403
+    assert state_of(job) == "scheduled"
+
+
+@pytest.mark.parametrize("action", ["", "delete_selected", "_act", "get_urls"])
+def test_unknown_action_does_nothing(admin_client, action):
+    job = JobFactory.create()
+    response = admin_client.post(LIST, confirmed(action, job), follow=True)
+    assert told(response) == ["Nothing was changed: choose an action."]
+    assert state_of(job) == "scheduled"
+
+
+def test_none_and_too_many_jobs_do_nothing(admin_client):
+    many = chosen("cancel", *Job.objects.bulk_create(JobFactory.build_batch(501)))
+    deleted = chosen("cancel", JobFactory.build())
+    for values in ({"action": "cancel"}, deleted, many):
+        response = admin_client.post(LIST, values, follow=True)
+        assert told(response) == ["Nothing was changed: choose 1 to 500 jobs."]
+
+
+def test_select_across_acts_only_on_selected_jobs(admin_client):
+    ticked, other = JobFactory.create(), JobFactory.create()
+    admin_client.post(LIST, confirmed("cancel", ticked, select_across="1"))
+    assert [state_of(job) for job in (ticked, other)] == ["cancelled", "scheduled"]
+
+
+def test_reason_that_is_too_long_is_asked_again(admin_client):
+    job = JobFactory.create()
+    values = {**confirmed("cancel", job), "reason": "x" * 2001}
+    text = text_of(admin_client.post(LIST, values))
+    assert "at most 2000 characters" in text
+    assert state_of(job) == "scheduled"
+
+
+def test_page_that_asks_lists_the_first_jobs(admin_client):
+    jobs = JobFactory.create_batch(MAX_LISTED + 3)
+    response = admin_client.post(LIST, chosen("cancel", *jobs))
+    assert f"{MAX_LISTED + 3} jobs" in text_of(response)
+    assert len(response.context["about"].samples) == MAX_LISTED

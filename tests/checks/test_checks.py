@@ -1,0 +1,253 @@
+"""System checks: each reports under its id, names the setting and says what to write."""
+
+import copy
+import json
+
+import pytest
+from django.conf import settings
+from django.core import checks as django_checks
+from django.core.checks import Error, registry, run_checks
+from django.db import connections
+from django.db.utils import ConnectionHandler
+from django.test import override_settings
+
+from backwave_django import checks, conf
+from backwave_django.checks import databases as database_checks
+from backwave_django.checks import settings as setting_checks
+from backwave_django.checks.databases import check_databases, check_server
+from backwave_django.checks.settings import check_paths, check_queues, check_settings
+from backwave_django.conf import config
+from backwave_django.jobs.declare.job_type import Declaration, JobType
+from backwave_django.jobs.declare.registry import Registry
+
+SQLITE_OPTIONS = {
+    "transaction_mode": "IMMEDIATE",
+    "init_command": "PRAGMA journal_mode = WAL; PRAGMA synchronous=NORMAL;",
+}
+
+
+def ids(messages):
+    return [message.id for message in messages]
+
+
+@pytest.fixture
+def databases(monkeypatch):
+    """Let the checks see other settings of databases; nothing is connected to."""
+
+    def see(more=None, /, **changes):
+        values = {**copy.deepcopy(settings.DATABASES), **(more or {})}
+        values["default"] = {**values["default"], "OPTIONS": {}, **changes}
+        for module in (database_checks, config):
+            monkeypatch.setattr(module, "connections", ConnectionHandler(values))
+
+    return see
+
+
+@pytest.fixture
+def job_types(monkeypatch):
+    """A registry for one test: other tests declare what they like."""
+    registry = Registry()
+    for module in (setting_checks, database_checks):
+        monkeypatch.setattr(module, "registry", registry)
+    return registry
+
+
+def test_the_project_of_these_tests_is_clean(job_types):
+    assert run_checks(tags=["backwave"]) == []
+
+
+def test_all_checks_are_registered():
+    registered = registry.registry.get_checks(include_deployment_checks=True)
+    assert {getattr(checks, name) for name in checks.__all__} <= set(registered)
+
+
+def test_wrong_setting_is_an_error_with_its_id_and_what_is_valid():
+    with override_settings(BACKWAVE={"GROUPS": {"a": {"POOL_SIZE": 0}}}):
+        (found,) = run_checks(tags=["backwave"])
+    assert found == Error(
+        'BACKWAVE["GROUPS"]["a"]["POOL_SIZE"] is 0.',
+        hint="Set a whole number, 1 or more.",
+        id="backwave.E007",
+    )
+
+
+def test_limit_of_a_queue_that_cannot_be_is_an_error():
+    with override_settings(BACKWAVE={"LIMITS": {"mail": {"LIMIT": 5, "RATE": "0/second"}}}):
+        (found,) = run_checks(tags=["backwave"])
+    assert found == Error(
+        'BACKWAVE["LIMITS"]["mail"]["RATE"] is \'0/second\'.',
+        hint="Use 1 to 1,000,000 starts.",
+        id="backwave.E037",
+    )
+
+
+def test_heartbeat_as_long_as_the_lease_is_an_error():
+    with override_settings(BACKWAVE={"GROUPS": {"a": {"HEARTBEAT_INTERVAL": 60}}}):
+        (found,) = check_settings()
+    assert found.id == "backwave.E015"
+    assert "LEASE_DURATION (1 min)" in (found.hint or "")
+
+
+def test_f086_project_without_time_zones_is_an_error():
+    with override_settings(USE_TZ=False):
+        (found,) = check_settings()
+    assert (found.id, found.hint) == ("backwave.E030", "Set USE_TZ = True.")
+
+
+@pytest.mark.parametrize(
+    ("values", "identifier", "words"),
+    [
+        ({"SERVICES": "nowhere.register"}, "backwave.E021", "nowhere"),
+        ({"SERVICES": "testproject.settings.BASE_DIR"}, "backwave.E021", "cannot be called"),
+        ({"SERVICES": "register"}, "backwave.E021", "register"),
+        ({"MIDDLEWARE": ["shop.nowhere.first"]}, "backwave.E022", "shop"),
+    ],
+)
+def test_path_that_leads_nowhere_is_an_error(values, identifier, words):
+    with override_settings(BACKWAVE=values):
+        (found,) = check_paths()
+    assert found.id == identifier
+    assert words in found.msg
+
+
+def test_job_type_whose_queue_no_group_serves_is_a_warning(job_types):
+    def body() -> None: ...
+
+    for name in ("a", "b", "c", "d"):
+        job_types.add(JobType(body, Declaration(wire_name=f"shop.{name}", queue="bulk")))
+    with override_settings(BACKWAVE={}):
+        found = check_queues()
+    assert found == [
+        django_checks.Warning(
+            "shop.a, shop.b, shop.c and 1 more use queue 'bulk', but no group serves it.",
+            hint='Add "bulk" to the QUEUES of a group in BACKWAVE["GROUPS"].',
+            id="backwave.W001",
+        )
+    ]
+
+
+def test_job_type_with_a_served_queue_is_clean(job_types):
+    def body() -> None: ...
+
+    job_types.add(JobType(body, Declaration(wire_name="shop.a")))
+    with override_settings(BACKWAVE={}):
+        assert check_queues() == []
+
+
+def test_sqlite_without_wal_and_immediate_is_warned_about(databases):
+    databases(ENGINE="django.db.backends.sqlite3", NAME="/tmp/x.sqlite3")  # noqa: S108 - not opened
+    (warning,) = check_databases()
+    assert warning.id == "backwave.W002"
+    advised = json.loads(str(warning.hint).partition(": ")[2])
+    assert set(advised) == {"init_command", "transaction_mode"}
+    databases(ENGINE="django.db.backends.sqlite3", NAME="x.sqlite3", OPTIONS=advised)
+    assert check_databases() == []
+
+
+def test_sqlite_as_documented_is_clean(databases):
+    databases(ENGINE="django.db.backends.sqlite3", NAME="x.sqlite3", OPTIONS=SQLITE_OPTIONS)
+    assert check_databases() == []
+
+
+@pytest.mark.parametrize("name", [":memory:", "file:jobs?mode=memory&cache=shared"])
+def test_sqlite_in_memory_is_warned_about(databases, name):
+    databases(ENGINE="django.db.backends.sqlite3", NAME=name)
+    assert ids(check_databases()) == ["backwave.W006"]
+
+
+def test_database_without_statements_is_an_error(databases):
+    databases(ENGINE="django.db.backends.dummy")
+    (found,) = check_databases()
+    assert found.id == "backwave.E031"
+    assert "PostgreSQL or SQLite" in (found.hint or "")
+
+
+def test_pool_that_is_smaller_than_the_group_is_warned_about(databases):
+    pool = {"min_size": 1, "max_size": 3}
+    databases(ENGINE="django.db.backends.postgresql", NAME="x", OPTIONS={"pool": pool})
+    with override_settings(BACKWAVE={"GROUPS": {"a": {"POOL_SIZE": 4, "PUMPS": 2}, "b": {}}}):
+        small, other = check_databases()
+    assert (small.id, other.id) == ("backwave.W005", "backwave.W005")
+    assert "holds 3 connections" in small.msg
+    assert '"max_size" to 8 or more' in (small.hint or "")
+    assert '"max_size" to 20 or more' in (other.hint or "")
+
+
+def test_pool_that_is_large_enough_is_clean(databases):
+    databases(ENGINE="django.db.backends.postgresql", NAME="x", OPTIONS={"pool": {"max_size": 20}})
+    with override_settings(BACKWAVE={}):
+        assert check_databases() == []
+
+
+def test_pool_needs_room_for_the_calls_of_async_jobs_alone(databases, job_types):
+    async def body() -> None: ...
+
+    job_types.add(JobType(body, Declaration(wire_name="shop.ask", queue="llm")))
+    databases(ENGINE="django.db.backends.postgresql", NAME="x", OPTIONS={"pool": {"max_size": 20}})
+    groups = {"llm": {"QUEUES": ["llm"], "POOL_SIZE": 1000}}
+    with override_settings(BACKWAVE={"GROUPS": groups}):
+        assert check_databases() == []
+
+
+def test_pool_with_its_own_default_is_warned_about(databases):
+    databases(ENGINE="django.db.backends.postgresql", NAME="x", OPTIONS={"pool": True})
+    with override_settings(BACKWAVE={}):
+        assert ids(check_databases()) == ["backwave.W005"]
+
+
+POOLED = {
+    "ENGINE": "django.db.backends.postgresql",
+    "NAME": "x",
+    "DISABLE_SERVER_SIDE_CURSORS": True,
+}
+
+
+def test_pooler_needs_a_way_past_it_and_nothing_prepared(databases):
+    databases(**POOLED, OPTIONS={"prepare_threshold": 5})
+    with override_settings(BACKWAVE={}):
+        listening, prepared = check_databases()
+    assert (listening.id, prepared.id) == ("backwave.W007", "backwave.W008")
+    assert 'BACKWAVE["DIRECT_DATABASE"] to an alias that bypasses' in (listening.hint or "")
+
+
+def test_pooler_with_a_way_past_it_is_clean(databases):
+    databases({"direct": {**POOLED, "DISABLE_SERVER_SIDE_CURSORS": False}}, **POOLED)
+    with override_settings(BACKWAVE={"DIRECT_DATABASE": "direct"}):
+        assert check_databases() == []
+        assert conf.get_config().is_pooled
+
+
+def test_disabled_cursors_without_a_pooler_can_be_told_apart(databases):
+    databases(**POOLED)
+    with override_settings(BACKWAVE={"DIRECT_DATABASE": "default"}):
+        assert check_databases() == []
+        assert not conf.get_config().is_pooled
+
+
+def test_wrong_settings_are_reported_alone(databases):
+    databases(ENGINE="django.db.backends.dummy")
+    with override_settings(BACKWAVE={"HINTS": 1}):
+        assert ids(run_checks(tags=["backwave"])) == ["backwave.E027"]
+
+
+@pytest.mark.django_db
+def test_the_server_of_these_tests_is_new_enough():
+    assert check_server(databases=list(connections)) == []
+
+
+@pytest.mark.vendor("sqlite")
+@pytest.mark.django_db
+def test_sqlite_without_returning_is_an_error(monkeypatch):
+    monkeypatch.setattr(database_checks, "OLDEST_SQLITE", (99, 0))
+    assert ids(check_server(databases=["default"])) == ["backwave.E032"]
+    assert check_server() == []
+
+
+@pytest.mark.parametrize("version", ["2.9.10 (dt dec pq3 ext lo64)", "3.1.20"])
+def test_driver_that_pumps_cannot_use_is_an_error(databases, monkeypatch, version):
+    databases(ENGINE="django.db.backends.postgresql")
+    assert check_databases() == []
+    monkeypatch.setattr("psycopg.__version__", version)
+    (message,) = check_databases()
+    assert message.id == "backwave.E060"
+    assert "backwave-django[postgres]" in message.hint

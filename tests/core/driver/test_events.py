@@ -1,0 +1,26 @@
+from uuid import UUID
+
+from backwave_django.core.driver import events as e
+from tests.core.drivers import IDLE, TICK, raised, returned
+
+MAIL, BULK = (e.DueHinted(queue=queue, priority=0) for queue in ("mail", "bulk"))
+DEAD = e.DeadPumpsFound(pumps=(UUID(int=1),))
+
+
+def test_ends_come_first_and_hints_last_each_as_one_event():
+    told = e.merge_events([MAIL, TICK, returned(1), MAIL, raised(2), BULK, IDLE, returned(3), MAIL])
+    assert told == [
+        e.AttemptsEnded((returned(1), raised(2), returned(3))),
+        TICK,
+        IDLE,
+        e.LanesHinted(hints=(MAIL, BULK)),
+    ]
+
+
+def test_other_events_come_once_and_in_order():
+    cancel, drain = e.CancelHinted(), e.DrainRequested()
+    assert e.merge_events([cancel, DEAD, cancel, drain, drain]) == [cancel, DEAD, drain]
+
+
+def test_no_input_reports_nothing():
+    assert e.merge_events([]) == []

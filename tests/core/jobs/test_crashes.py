@@ -1,0 +1,154 @@
+import pytest
+
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.jobs.crashes import Loss, NextState, after_loss
+from backwave_django.core.jobs.outcomes import Failure, OutcomeKind
+from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.jobs.states import Cause, JobState
+from tests.core.driver.test_driver_timeouts import HURRY
+from tests.core.drivers import (
+    DRAIN,
+    PATIENT,
+    T0,
+    TICK,
+    applied,
+    at,
+    cancel,
+    claimed,
+    gave_in,
+    job,
+    lease,
+    quiet,
+    raised,
+    rested,
+    told,
+)
+
+SEGFAULT = Failure("backwave_django.JobCrashed", "killed by SIGSEGV")
+
+
+def crashed(number: int) -> e.AttemptCrashed:
+    return e.AttemptCrashed(lease_id=lease(number), started_at=T0, failure=SEGFAULT)
+
+
+def lost(times: int, *, at_most_once: bool = False) -> NextState:
+    """What follows from a loss after so many others."""
+    loss = Loss(job(1).job_id, T0, times, at_most_once, PATIENT.encode())
+    return after_loss(loss, now=at(100))
+
+
+def test_lost_job_keeps_its_place_three_times_then_waits_like_a_failure():
+    assert [lost(times).due_at for times in range(6)] == [T0, T0, T0, at(110), at(120), at(140)]
+
+
+def test_tenth_loss_in_a_row_is_the_end():
+    assert [lost(times).state for times in (8, 9)] == ["scheduled", "dead_lettered"]
+    assert lost(9).cause is Cause.LAPSED
+
+
+def test_job_that_must_not_start_twice_ends_with_its_first_loss():
+    assert lost(0, at_most_once=True) == NextState(JobState.DEAD_LETTERED, cause=Cause.INTERRUPTED)
+
+
+@pytest.mark.parametrize(
+    ("fields", "due_at", "cause"),
+    [
+        ({}, at(11), None),
+        ({"crashed": 1, "spent": 1}, at(21), None),
+        ({"crashed": 2, "retry": Retry().encode()}, None, Cause.CRASHED),
+        ({"spent": 2}, None, Cause.CRASHED),
+        ({"at_most_once": True}, None, Cause.CRASHED),
+    ],
+)
+def test_crash_is_retried_like_a_failure_but_never_a_third_time(fields, due_at, cause):
+    driver = rested(job(1, **fields), pool_size=1)
+    outcome = told(driver.step(crashed(1), now=at(1)))
+    assert (outcome.kind, outcome.due_at, outcome.cause) == (OutcomeKind.CRASHED, due_at, cause)
+    assert outcome.failure == SEGFAULT
+
+
+def test_process_that_ended_together_with_others_is_a_loss():
+    driver = rested(job(1, lost=1), pool_size=1)
+    event = e.AttemptLost(lease_id=lease(1), started_at=T0)
+    outcome = told(driver.step(event, now=at(1)))
+    assert (outcome.kind, outcome.due_at, outcome.failure) == (OutcomeKind.LAPSED, T0, None)
+
+
+def begun(driver, *jobs, now=T0):
+    """Let a claim bring jobs; return which of them get a process of their own."""
+    (execute,) = (one for one in driver.step(claimed(*jobs), now=now) if isinstance(one, c.Execute))
+    return {job.job_id.int for job in jobs if job.lease_id in execute.own_process}
+
+
+def after_first(event, *, now, **settings):
+    """A driver whose first body has ended, with the next claim under way."""
+    driver = rested(job(1), pool_size=1, **settings)
+    driver.step(event, now=now)
+    driver.step(applied(1), now=now)
+    return driver
+
+
+def test_suspects_get_a_process_of_their_own():
+    driver = after_first(raised(1), now=at(1))
+    suspects = (job(2), job(3, lost=1), job(4, crashed=1))
+    for one, apart in zip(suspects, (set(), {3}, {4}), strict=True):
+        driver = after_first(raised(1), now=at(1))
+        assert begun(driver, one, now=at(1)) == apart
+
+
+def test_async_jobs_stay_together_after_one_loss_unless_they_are_declared_to_have_a_process():
+    on_loop = {"on_loop": frozenset({"shop.pack"})}
+    driver = after_first(raised(1), now=at(1), **on_loop)
+    assert begun(driver, job(2, lost=1), now=at(1)) == set()
+    for suspect in (job(2, lost=2), job(2, crashed=1)):
+        assert begun(after_first(raised(1), now=at(1), **on_loop), suspect, now=at(1)) == {2}
+    driver = after_first(raised(1), now=at(1), **on_loop, own_process=frozenset({"shop.pack"}))
+    assert begun(driver, job(2), now=at(1)) == {2}
+
+
+def test_after_a_crash_the_whole_type_is_suspected_for_an_hour():
+    assert begun(after_first(crashed(1), now=at(1)), job(2), now=at(1)) == {2}
+    other = job(2, wire_name="shop.count")
+    assert begun(after_first(crashed(1), now=at(1)), other, now=at(1)) == set()
+    assert begun(after_first(crashed(1), now=at(1)), job(2), now=at(3601)) == set()
+
+
+def test_type_that_ignored_its_timeout_is_suspected():
+    driver = rested(job(1), pool_size=1, timeouts=HURRY)
+    quiet(driver, 3)
+    assert driver.step(TICK, now=at(8))[0] == c.ReplaceSlot(lease_id=lease(1))
+    assert begun(driver, job(2), now=at(8)) == {2}
+
+
+def test_timeout_runs_once_the_process_is_there():
+    driver = after_first(raised(1), now=at(1), timeouts=HURRY)
+    assert begun(driver, job(2, lost=1), now=at(1)) == {2}
+    assert not any(isinstance(one, c.SignalCancel) for one in driver.step(TICK, now=at(4.5)))
+    driver.step(e.AttemptBegan(lease_id=lease(2)), now=at(4.5))
+    driver.step(e.AttemptBegan(lease_id=lease(9)), now=at(4.5))  # it has ended meanwhile
+    assert cancel(2, CancelReason.TIMEOUT) in driver.step(TICK, now=at(7.5))
+
+
+def test_shutdown_ends_what_must_not_start_twice_and_may_have_begun():
+    driver = rested(job(1, at_most_once=True), pool_size=1)
+    driver.step(DRAIN, now=T0)
+    outcome = told(driver.step(gave_in(1, now=at(2)), now=at(2)))
+    assert (outcome.kind, outcome.state, outcome.cause) == (
+        OutcomeKind.RELEASED,
+        JobState.DEAD_LETTERED,
+        Cause.INTERRUPTED,
+    )
+
+
+def test_shutdown_gives_back_what_has_not_begun():
+    driver = rested(job(1, at_most_once=True), pool_size=1)
+    event = e.AttemptReleased(lease_id=lease(1), started_at=T0)
+    assert told(driver.step(event, now=T0)).state is JobState.SCHEDULED
+
+
+def test_timeout_of_what_must_not_start_twice_is_final():
+    driver = rested(job(1, at_most_once=True), pool_size=1, timeouts=HURRY)
+    driver.step(TICK, now=at(3))
+    assert told(driver.step(e.InboxEmpty(), now=at(3))).cause is Cause.TIMED_OUT

@@ -1,0 +1,52 @@
+"""What counts as a failure, and when one is new, known or back."""
+
+from datetime import timedelta
+
+import pytest
+
+from backwave_django.core.jobs.failure_groups import (
+    KnownFailure,
+    fingerprint_of,
+    is_worth_noting,
+    may_be_back,
+)
+from backwave_django.core.jobs.outcomes import Failure, Outcome
+from tests.builders import FAILURE, HOUR, MINUTE, SECOND, T0, failed, released, succeeded, timed_out
+from tests.core.drivers import job
+
+JOB = job(1)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "fingerprint"),
+    [
+        (succeeded(JOB), None),
+        (released(JOB), None),
+        (failed(JOB), FAILURE.fingerprint),
+        (timed_out(JOB)._replace(failure=Failure("JobTimedOut", "")), "timed_out"),
+        (timed_out(JOB)._replace(failure=None), "timed_out"),
+    ],
+)
+def test_failures_have_what_was_raised_in_common_or_else_what_happened(
+    outcome: Outcome, fingerprint: str | None
+) -> None:
+    assert fingerprint_of(outcome) == fingerprint
+
+
+def test_failure_is_noted_when_it_is_new_and_then_once_a_minute() -> None:
+    known = KnownFailure(last_at=T0, is_acknowledged=False)
+    assert is_worth_noting(None, now=T0)
+    assert not is_worth_noting(known, now=T0 + MINUTE - SECOND)
+    assert is_worth_noting(known, now=T0 + MINUTE)
+
+
+@pytest.mark.parametrize(
+    ("after", "spent", "is_back"),
+    [(HOUR, 0, True), (HOUR, 1, False), (HOUR - SECOND, 0, False)],
+)
+def test_only_a_first_attempt_after_a_quiet_hour_may_mean_that_a_failure_is_back(
+    after: timedelta, spent: int, *, is_back: bool
+) -> None:
+    known = KnownFailure(last_at=T0, is_acknowledged=False)
+    assert may_be_back(known, spent=spent, now=T0 + after) is is_back
+    assert not may_be_back(None, spent=spent, now=T0 + after)

@@ -1,0 +1,84 @@
+import pytest
+
+from backwave_django.core.bounds import MAX_BATCH
+from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.jobs.outcomes import (
+    ATTEMPTS,
+    NOT_STARTED,
+    Outcome,
+    OutcomeKind,
+    Unroutable,
+    after_request,
+    should_quarantine,
+    unroutable_since,
+)
+from backwave_django.core.jobs.states import Cause, JobState
+from tests.builders import MINUTE, SECOND, T0, claim_request, new_job, succeeded, uid
+
+UNSPENT = {"succeeded", "cancelled", "snoozed", "released", "lapsed"} | NOT_STARTED
+
+
+@pytest.mark.parametrize("kind", OutcomeKind)
+def test_failures_spend_an_attempt_and_nothing_else_does(kind):
+    outcome = Outcome(uid(1), uid(2), kind, JobState.SCHEDULED, T0, T0)
+    assert outcome.spends is (kind not in UNSPENT)
+
+
+def test_f157_texts_of_jobs_and_outcomes_hold_no_payload_and_no_output():
+    new = new_job(1, payload='"hunter2"')
+    leased = LeasedJob(
+        *(uid(1), uid(2), "shop.pay", "default", 1, 0, '"hunter2"', 1, "{}", T0),
+        *(None, None, None, None, None, None, None),
+        *("8;10;3;3600;0", T0, None, T0, 0),
+    )
+    outcome = succeeded(leased, output='"hunter2"', log="hunter2")
+    for thing in (new, leased, outcome, (leased, [outcome])):
+        assert "hunter2" not in repr(thing)
+        assert "hunter2" not in f"{thing}"
+    assert "shop.pay" in repr(leased)
+
+
+def test_every_kind_says_what_it_means_for_its_attempt():
+    assert list(ATTEMPTS) == list(OutcomeKind)
+    assert {kind.value for kind in NOT_STARTED} == {"unroutable", "undecodable", "expired"}
+
+
+@pytest.mark.parametrize("state", JobState)
+def test_a_requested_cancellation_beats_everything_but_a_success(state):
+    wanted = (state, None) if state == "succeeded" else ("cancelled", "operator")
+    assert after_request(state, None, cancel_requested=True) == wanted
+    assert after_request(state, Cause.FAILED, cancel_requested=False) == (state, "failed")
+
+
+@pytest.mark.parametrize(
+    ("why", "seconds", "known", "hopeless"),
+    [
+        (Unroutable.UNKNOWN_TYPE, 59, False, False),
+        (Unroutable.UNKNOWN_TYPE, 60, False, True),
+        (Unroutable.NEWER_VERSION, 60, True, False),
+        (Unroutable.ARGUMENTS, 59, False, False),
+        (Unroutable.ARGUMENTS, 60, True, True),
+    ],
+)
+def test_job_that_nobody_can_run_is_given_up_after_its_grace(why, seconds, known, hopeless):
+    now = T0 + seconds * SECOND
+    told = should_quarantine(why, since=T0, grace=MINUTE, is_known=known, now=now)
+    assert told is hopeless
+
+
+@pytest.mark.parametrize(
+    ("kind", "known", "since"),
+    [
+        (OutcomeKind.UNROUTABLE, None, T0 + MINUTE),
+        (OutcomeKind.UNROUTABLE, T0, T0),
+        (OutcomeKind.UNDECODABLE, T0, T0),
+        (OutcomeKind.FAILED, T0, None),
+    ],
+)
+def test_job_is_unroutable_from_its_first_release_until_a_job_function_runs(kind, known, since):
+    assert unroutable_since(kind, known, now=T0 + MINUTE) == since
+
+
+def test_claim_takes_no_more_jobs_than_one_statement_may():
+    assert claim_request(limit=3).size == 3
+    assert claim_request(limit=MAX_BATCH + 1).size == MAX_BATCH

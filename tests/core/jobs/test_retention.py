@@ -1,0 +1,60 @@
+from datetime import timedelta
+
+import pytest
+
+from backwave_django.core.jobs.retention import JobRetention, Retention
+from backwave_django.core.jobs.states import TERMINAL
+from tests.builders import DAY, HOUR, T0
+
+KEEP_ALL = Retention.standing_for(None) or Retention()
+
+
+@pytest.mark.parametrize("state", sorted(TERMINAL))
+def test_every_terminal_state_has_an_age(state):
+    days = 30 if state in {"dead_lettered", "quarantined"} else 7
+    assert Retention().horizon(state, queue="mail", now=T0) == T0 - days * DAY
+
+
+def test_records_have_an_age():
+    assert Retention().horizon("operator_actions", now=T0) == T0 - 365 * DAY
+    assert Retention().horizon("dead_pumps", now=T0) == T0 - DAY
+
+
+def test_what_is_kept_for_ever_has_no_horizon():
+    retention = Retention(succeeded=None, quarantined=timedelta(0))
+    assert retention.horizon("succeeded", queue="mail", now=T0) is None
+    assert retention.horizon("quarantined", queue="mail", now=T0) == T0
+
+
+def test_none_in_place_of_ages_keeps_everything():
+    assert set(KEEP_ALL.values().values()) == {None}
+    assert not KEEP_ALL.deletes
+    assert Retention(succeeded=None).deletes
+
+
+def test_queues_of_a_group_have_its_ages():
+    retention = Retention().with_groups([(("mail", "sms"), JobRetention(succeeded=HOUR))])
+    assert retention.horizon("succeeded", queue="sms", now=T0) == T0 - HOUR
+    assert retention.horizon("expired", queue="sms", now=T0) == T0 - 7 * DAY
+    assert retention.horizon("succeeded", queue="other", now=T0) == T0 - 7 * DAY
+    assert retention.horizon("dead_pumps", now=T0) == T0 - DAY
+
+
+def test_a_queue_that_groups_share_has_the_longest_age():
+    groups = [
+        (("mail",), JobRetention(succeeded=HOUR, expired=None)),
+        (("mail",), JobRetention(succeeded=2 * HOUR)),
+    ]
+    for order in (groups, groups[::-1]):
+        retention = Retention().with_groups(order)
+        assert retention.horizon("succeeded", queue="mail", now=T0) == T0 - 2 * HOUR
+        assert retention.horizon("expired", queue="mail", now=T0) is None
+
+
+def test_a_group_as_the_project_needs_no_ages_of_its_own():
+    assert Retention().with_groups([(("mail",), Retention())]) == Retention()
+
+
+def test_one_queue_that_is_purged_is_enough_to_purge():
+    assert KEEP_ALL.with_groups([(("mail",), JobRetention())]).deletes
+    assert not KEEP_ALL.with_groups([(("mail",), KEEP_ALL)]).deletes

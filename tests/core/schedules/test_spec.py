@@ -1,0 +1,17 @@
+"""What a stored schedule must contain before a job is made of it."""
+
+from typing import Any
+
+import pytest
+
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.schedule import ScheduleSpec
+
+
+@pytest.mark.parametrize("name", ["payload_version", "priority"])
+def test_text_where_a_number_belongs_is_refused(name):
+    wrong: dict[str, Any] = {name: "high"}
+    spec = ScheduleSpec(name="a", rule=Rule(), wire_name="a.b", queue="q", payload="{}", **wrong)
+    with pytest.raises(InvalidOption, match=name):
+        spec.check()

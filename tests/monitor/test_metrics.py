@@ -1,0 +1,171 @@
+"""Metrics and health, as monitoring systems read them."""
+
+import re
+from datetime import timedelta
+from io import StringIO
+from pathlib import Path
+
+import pytest
+from django.core.management import call_command
+from django.test import RequestFactory
+from prometheus_client.openmetrics.parser import text_string_to_metric_families
+
+from backwave_django import monitor, views
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.jobs.attempt_counts import STEPS, Counts
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.models import Pump
+from backwave_django.store import default_store
+from tests.factories import JobFactory, LeaseFactory, LimitFactory, PumpFactory, QueueFactory
+
+DOCS = Path(__file__).parent.parent.parent / "docs" / "monitoring"
+NAME = re.compile(r"\bbackwave_\w+")
+
+pytestmark = pytest.mark.django_db
+
+ODD = 'odd"\\\nname'
+GROUPS = {"web": {"QUEUES": ["default", "mail"]}, "bulk": {"QUEUES": ["imports"]}}
+
+
+@pytest.fixture
+def clock():
+    return monitor.database_clock()
+
+
+def sample(name, **labels):
+    """Return the value of one sample of what the command prints."""
+    out = StringIO()
+    call_command("backwave_metrics", stdout=out)
+    for family in text_string_to_metric_families(out.getvalue()):
+        for each in family.samples:
+            if (each.name, each.labels) == (name, labels):
+                return each.value
+    raise AssertionError(f"no {name} {labels} in:\n{out.getvalue()}")
+
+
+def end(store, at, kind, *, ran=2.0):
+    counts, started_at = Counts(), at - timedelta(seconds=ran)
+    due_at = started_at - timedelta(seconds=0.02)
+    counts.add(ODD, "mail", kind, due_at=due_at, started_at=started_at, finished_at=at)
+    store.add_attempts(counts.take())
+
+
+def test_attempts_are_counted_by_outcome_with_histograms(clock):
+    store = default_store()
+    for days in range(3):
+        end(store, clock - timedelta(days=days), OutcomeKind.SUCCEEDED)
+    end(store, clock, OutcomeKind.FAILED, ran=200_000.0)
+    end(store, clock, OutcomeKind.UNDECODABLE, ran=0)
+    where = {"type": ODD, "queue": "mail"}
+    assert sample("backwave_attempts_total", **where, outcome="succeeded") == 3
+    assert sample("backwave_attempts_total", **where, outcome="undecodable") == 1
+    buckets = [
+        sample("backwave_attempt_run_seconds_bucket", **where, le=bound)
+        for bound in ("1.0", "3.0", "10000.0", "+Inf")
+    ]
+    assert buckets == [0, 3, 3, 4]
+    assert sample("backwave_attempt_run_seconds_sum", **where) == 200_006
+    assert sample("backwave_attempt_wait_seconds_bucket", **where, le=str(STEPS[1])) == 4
+
+
+def test_rules_and_dashboard_ask_for_metrics_that_there_are(clock):
+    end(default_store(), clock, OutcomeKind.SUCCEEDED)
+    PumpFactory.create(seen_at=clock)
+    out = StringIO()
+    call_command("backwave_metrics", stdout=out)
+    there = set(NAME.findall(out.getvalue()))
+    for page in (DOCS / "alerts.yml", DOCS / "dashboard.json"):
+        asked = set(NAME.findall(page.read_text())) - {"backwave_status", "backwave_why"}
+        assert asked
+        assert asked <= there, page
+
+
+def test_status_shows_how_attempts_ended_in_the_last_hour(clock):
+    for minutes in (1, 10, 70):
+        end(default_store(), clock - timedelta(minutes=minutes), OutcomeKind.SUCCEEDED)
+    end(default_store(), clock, OutcomeKind.LAPSED)
+    out = StringIO()
+    call_command("backwave_status", stdout=out)
+    assert "attempts in the last hour: 2 succeeded, 1 lost with its process\n" in out.getvalue()
+
+
+def test_an_autoscaler_reads_how_many_slots_a_group_could_use(clock, settings):
+    settings.BACKWAVE = {"GROUPS": GROUPS}
+    JobFactory.create_batch(3, queue="default")
+    JobFactory.create(queue="default", due_at=clock + timedelta(hours=1))
+    LeaseFactory.create(queue="default")
+    JobFactory.create_batch(5, queue="mail")
+    LimitFactory.create(key="queue:mail", limit=2)
+    JobFactory.create_batch(2, queue="imports")
+    assert sample("backwave_slots_wanted", group="web") == 3 + 1 + 2
+    assert sample("backwave_slots_wanted", group="bulk") == 2
+    assert sample("backwave_pumps", group="bulk") == 0
+    QueueFactory.create(name="imports", paused=True)
+    assert sample("backwave_slots_wanted", group="bulk") == 0
+    assert sample("backwave_queue_open", queue="imports") == 0
+    assert sample("backwave_queue_jobs", queue="imports", state="due") == 2
+    assert sample("backwave_jobs", state="scheduled") == 11
+
+
+def test_the_fleet_is_counted_by_group(clock):
+    PumpFactory.create_batch(2, seen_at=clock, executing=3)
+    PumpFactory.create(seen_at=clock - timedelta(hours=1), executing=5)
+    found = [sample(f"backwave_{name}", group="default") for name in ("pumps", "slots_in_use")]
+    assert found == [2, 6]
+    JobFactory.create(due_at=clock - timedelta(minutes=2))
+    assert sample("backwave_oldest_due_seconds", queue="default") >= 120
+
+
+def test_metrics_are_for_those_who_know_the_token():
+    view = views.metrics(token="s3cret")  # noqa: S106 - of the test
+    for given, status in (("", 401), ("Bearer wrong", 401), ("Bearer s3cret", 200)):
+        assert (
+            view(RequestFactory().get("/", headers={"Authorization": given})).status_code == status
+        )
+    assert views.metrics(token=None)(RequestFactory().get("/")).status_code == 200
+    with pytest.raises(ConfigurationError, match="empty"):
+        views.metrics(token="")
+
+
+def health():
+    response = views.health(RequestFactory().get("/"))
+    return response.status_code, response.content.decode()
+
+
+def test_health_is_bad_while_work_is_not_being_done_and_recovers(clock):
+    JobFactory.create()
+    assert health() == (503, "unserved\n")
+    PumpFactory.create(seen_at=clock)
+    assert health() == (200, "ok\n")
+
+
+def test_a_halted_pump_is_not_a_problem_once_it_was_replaced(clock):
+    def found():
+        return [(alert.code, alert.severe) for alert in monitor.alerts(clock=clock)]
+
+    hour, minute = timedelta(hours=1), timedelta(minutes=1)
+    halted = {"health": "halted", "seen_at": clock - minute, "stopped_at": clock - minute}
+    PumpFactory.create_batch(2, **halted, started_at=clock - hour)
+    assert found() == [("halted", True)] * 2
+    assert health() == (503, "halted\n")
+    PumpFactory.create(seen_at=clock, started_at=clock - hour)
+    assert found() == [("halted", False)] * 2, "others of the group work on"
+    assert sample("backwave_group_health", group="default", health="degraded") == 1
+    PumpFactory.create(seen_at=clock, started_at=clock)
+    assert found() == [("halted", False)]
+    PumpFactory.create(group="other", seen_at=clock, started_at=clock)
+    assert found() == [("halted", False)]
+    PumpFactory.create(seen_at=clock, started_at=clock)
+    assert found() == []
+    assert sample("backwave_group_health", group="default", health="healthy") == 1
+    Pump.objects.filter(stopped_at=None).update(health="stopped", stopped_at=clock)
+    assert found() == []
+    assert sample("backwave_group_health", group="default", health="stopped") == 1
+
+
+def test_jobs_are_counted_by_type_and_unknown_types_share_one_label():
+    for key in (None, "gateway"):
+        JobFactory.create(wire_name="shop.charge", limit_key=key)
+        JobFactory.create(wire_name=f"gone.{key}", state="dead_lettered")
+    assert sample("backwave_type_jobs", type="shop.charge", state="scheduled") == 2
+    assert sample("backwave_type_jobs", type="(unknown)", state="dead_lettered") == 2

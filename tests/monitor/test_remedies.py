@@ -1,0 +1,461 @@
+"""Every remedy is followed to the letter: its button, its link or its command. The work finishes.
+
+A new alert or reason fails the last test until a test here follows it.
+"""
+
+import ast
+import re
+import shlex
+import threading
+from collections.abc import Callable
+from datetime import timedelta
+from io import StringIO
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.core.management import call_command
+from django.db import connections
+from django.urls import reverse
+from django.utils import timezone
+
+import backwave_django as backwave
+from backwave_django import monitor, operations
+from backwave_django.core.actions import Actor
+from backwave_django.core.jobs.leases import Beat
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.models import Job, Limit, Pump, Queue, Schedule
+from backwave_django.monitor.health import doctor
+from backwave_django.pumps.identity import this_process
+from backwave_django.store import default_store
+from backwave_django.testing import Harness
+from tests import factories as f
+from tests.admin.conftest import confirm, text_of, told
+from tests.pumps.waiting import PATIENCE_SECONDS
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+ONCE = backwave.Retry(max_attempts=1)
+HOUR = timedelta(hours=1)
+QUICK = {"POLL_INTERVAL": 0.02, "MAINTENANCE_INTERVAL": 0.05, "HEARTBEAT_INTERVAL": 0.05}
+#: The codes that the tests below follow.
+FOLLOWED: set[str] = set()
+#: These say how things are and ask for nothing, or for something outside of Backwave.
+NOT_FOLLOWED = {
+    "alert clock",
+    *(f"reason {code}" for code in ("ended", "lost", "crashed", "duplicate", "parent", "share")),
+    *(f"reason {code}" for code in ("deadline", "not_due", "paused", "window", "limit", "rate")),
+    *(f"reason {code}" for code in ("claimable", "unsettled", "no_lease", "lapsed", "pump_gone")),
+    *(f"reason {code}" for code in ("running", "cancel_requested")),
+}
+SEEN: list[int] = []
+
+
+@backwave.job("remedies.step", retry=ONCE)
+def step() -> None: ...
+
+
+@backwave.job("remedies.parse", retry=ONCE)
+def parse() -> None: ...
+
+
+@backwave.job("remedies.atomic", atomic=True)
+def atomic() -> None: ...
+
+
+@backwave.job("remedies.patient", retry=backwave.Retry(max_attempts=2))
+def patient() -> None: ...
+
+
+@backwave.job("remedies.resuming", retry=ONCE)
+def resuming(ctx: backwave.JobContext = backwave.context()) -> None:
+    SEEN.append(ctx.position)
+    if ctx.position is None:
+        with ctx.checkpoint(5):
+            pass
+        raise ValueError("after the fifth row")
+
+
+def follows(*codes: str) -> Callable[[Any], Any]:
+    FOLLOWED.update(codes)
+    return lambda test: test
+
+
+@pytest.fixture(autouse=True)
+def _one_group(settings):
+    settings.BACKWAVE = {"GROUPS": {"our group": {"QUEUES": ["default", "mail"], **QUICK}}}
+
+
+def alert(code: str) -> monitor.Alert:
+    return next(each for each in doctor.examine(node_clock=timezone.now()) if each.code == code)
+
+
+def alerts() -> list[str]:
+    """Return all but the system checks, which are about the job types of other tests too."""
+    found = doctor.examine(node_clock=timezone.now())
+    return [each.code for each in found if not each.code.startswith("backwave.")]
+
+
+def reason(job_id: Any, code: str) -> str:
+    """Return one reason, once it is sure that ``backwave_why`` prints it."""
+    out = StringIO()
+    call_command("backwave_why", str(job_id), stdout=out)
+    text = next(each.text for each in backwave.JobHandle(job_id).explain() if each.code == code)
+    assert text[-30:] in out.getvalue()
+    return text
+
+
+def follow(advice: str, *, jobs: int = 1) -> None:
+    """Run the command in some advice. Pumps end after ``jobs`` attempts."""
+    words = shlex.split(advice.partition("python manage.py ")[2])
+    if words[0] != "runpumps":
+        call_command(*words, stdout=StringIO())
+        return
+
+    def run() -> None:
+        try:
+            call_command(*words, f"--max-jobs={jobs}", stdout=StringIO())
+        finally:
+            connections.close_all()
+
+    thread = threading.Thread(target=run, daemon=True)
+    thread.start()
+    thread.join(PATIENCE_SECONDS)
+    assert not thread.is_alive(), "the pump found nothing to do"
+
+
+def run_pumps(*, jobs: int = 1) -> None:
+    follow("python manage.py runpumps", jobs=jobs)
+
+
+def links(client: Any) -> dict[str, Any]:
+    page = client.get(reverse("admin:app_list", args=["backwave"]))
+    return {link.label: link for row in page.context["alerts"] for link in row.links}
+
+
+def press(client: Any, label: str, **values: object) -> tuple[str, list[str]]:
+    """Press an alert's button and confirm. Return the question and the result."""
+    link = links(client)[label]
+    asked = client.post(link.url, {"action": link.action, "everything": "1"})
+    sent = {"action": link.action, "seen": asked.context["seen"], **values}
+    done = client.post(link.url, {**dict(asked.context["about"].hidden), **sent}, follow=True)
+    return text_of(asked), told(done)
+
+
+def assert_finished() -> None:
+    assert set(Job.objects.values_list("state", flat=True)) == {"succeeded"}
+    assert alerts() == []
+
+
+def fail(job_type: Any, *, times: int = 1) -> None:
+    with Harness() as harness:
+        for _ in range(times):
+            harness.fail_next(job_type, ValueError())
+        harness.run_until_idle()
+
+
+def failed_chain() -> Any:
+    """Return the last job of a workflow whose middle step is dead-lettered."""
+    backwave.chain(step.s(), parse.s(), step.s()).enqueue()
+    fail(parse)
+    return Job.objects.get(state="cancelled").pk
+
+
+def a_pump(*, silent: float, **values: Any) -> Pump:
+    seen_at = timezone.now() - timedelta(seconds=silent)
+    known = {"group": "our group", "wire_names": dict(registry.known())}
+    return f.PumpFactory.create(seen_at=seen_at, started_at=seen_at - HOUR, **(known | values))
+
+
+@follows("alert failing")
+@pytest.mark.parametrize("way", ["button", "command"])
+def test_requeue_of_a_failed_step_finishes_its_workflow(admin_client, way):
+    failed_chain()
+    if way == "command":
+        follow(alert("failing").remedy)
+    else:
+        asked, result = press(admin_client, "Requeue jobs…")
+        assert "1 dependent job was cancelled as a result. It is requeued too." in asked
+        assert result == ["Requeued 1 job. 1 dependent job is waiting again."]
+    run_pumps(jobs=2)
+    assert_finished()
+
+
+def test_ten_first_finishes_every_workflow(admin_client):
+    for _ in range(11):
+        backwave.chain(parse.s(), step.s()).enqueue()
+    fail(parse, times=11)
+    assert "11 dependent jobs were" in press(admin_client, "Requeue jobs…", number="10")[0]
+    run_pumps(jobs=23)
+    assert_finished()
+
+
+@follows("reason requeue_parents")
+def test_cancelled_step_names_what_to_requeue():
+    follow(reason(failed_chain(), "requeue_parents"))
+    run_pumps(jobs=2)
+    assert_finished()
+
+
+@follows("reason stranded")
+@pytest.mark.parametrize("way", ["button", "command"])
+def test_step_that_an_earlier_release_left_cancelled_comes_back(admin_client, way):
+    last = failed_chain()
+    Job.objects.filter(state="dead_lettered").update(state="succeeded", cause="succeeded")
+    if way == "command":
+        follow(reason(last, "stranded"))
+    else:
+        url = reverse("admin:backwave_workflow_retry", args=[Job.objects.get(pk=last).workflow])
+        assert url in text_of(admin_client.get(url.replace("retry", "change")))
+        confirm(admin_client, url, scope="failed", reason="stranded")
+    run_pumps()
+    assert_finished()
+
+
+@follows("alert retrying")
+def test_job_is_retried_once_the_cause_is_fixed(admin_client):
+    handle = patient.enqueue()
+    fail(patient)
+    assert "retried automatically" in alert("retrying").remedy
+    assert str(handle.id) in text_of(admin_client.get(links(admin_client)["Show jobs"].url))
+    with Harness() as harness:
+        harness.advance(minutes=1)
+    assert_finished()
+
+
+def declare_alias(advice: str) -> None:
+    (alias,) = re.findall(r'aliases=\["(.*?)"\]', advice)
+
+    def renamed() -> None: ...
+
+    backwave.job(f"{alias}_renamed", aliases=[alias])(renamed)
+
+
+@follows("alert quarantined", "reason quarantined")
+@pytest.mark.parametrize("way", ["button", "command", "why"])
+def test_quarantined_jobs_of_a_renamed_type_run_with_an_alias(admin_client, way):
+    handle = step.enqueue()
+    Job.objects.update(wire_name=f"remedies.former_{way}", unroutable_since=timezone.now() - HOUR)
+    run_pumps()
+    found = alert("quarantined")
+    assert found.text.endswith("1 job is quarantined.")
+    assert str(handle.id) in text_of(admin_client.get(links(admin_client)["Show jobs"].url))
+    advice = reason(handle.id, "quarantined") if way == "why" else found.remedy
+    declare_alias(advice)
+    if way == "button":
+        press(admin_client, "Requeue jobs…")
+    else:
+        follow(advice)
+    run_pumps()
+    assert_finished()
+
+
+@follows("alert stranded", "reason unknown_type")
+def test_waiting_jobs_of_a_renamed_type_run_with_an_alias():
+    handle, old = step.enqueue(), a_pump(silent=1)
+    Job.objects.update(wire_name="remedies.former")
+    assert "add an alias" in alert("stranded").remedy
+    declare_alias(reason(handle.id, "unknown_type"))
+    old.delete()
+    run_pumps()
+    assert_finished()
+
+
+@follows("alert unserved", "reason no_pump")
+@pytest.mark.parametrize("way", ["alert", "why"])
+def test_command_starts_the_group_that_serves_the_queue(way):
+    handle = step.enqueue()
+    follow(alert("unserved").remedy if way == "alert" else reason(handle.id, "no_pump"))
+    assert_finished()
+
+
+@pytest.mark.parametrize("way", ["button", "settings"])
+def test_jobs_in_a_queue_without_a_group_are_moved_or_get_one(admin_client, settings, way):
+    handle = step.enqueue()
+    Job.objects.update(queue="emials")
+    for advice in (alert("unserved").remedy, reason(handle.id, "no_pump")):
+        assert 'No group in BACKWAVE["GROUPS"] has this queue.' in advice
+    if way == "button":
+        press(admin_client, "Change queue…", queue="mail")
+    else:
+        settings.BACKWAVE = {"GROUPS": {"our group": {"QUEUES": ["default", "emials"], **QUICK}}}
+    run_pumps()
+    assert Job.objects.get().state == "succeeded"
+    assert "unserved" not in alerts()
+
+
+@follows("reason busy")
+@pytest.mark.vendor("postgresql")
+def test_second_pump_takes_a_job_that_waits_for_a_slot():
+    later = timezone.now() + HOUR
+    f.LeaseFactory.create(pump_id=a_pump(silent=1, pool_size=1).pk, expires_at=later)
+    handle = step.enqueue()
+    follow(reason(handle.id, "busy"))
+    assert handle.refresh().state == "succeeded"
+
+
+@pytest.mark.vendor("sqlite")
+def test_sole_pump_of_atomic_jobs_is_restarted_with_more_slots():
+    pump = a_pump(silent=1, pool_size=1)
+    f.LeaseFactory.create(pump_id=pump.pk, expires_at=timezone.now() + HOUR)
+    handle = atomic.enqueue()
+    advice = reason(handle.id, "busy")
+    assert "raise POOL_SIZE and restart the pump" in advice
+    default_store().retire(pump_id=pump.pk, problem="", now=timezone.now())
+    follow(advice)
+    assert handle.refresh().state == "succeeded"
+
+
+@follows("reason saved")
+def test_requeued_job_continues_from_its_position():
+    handle = resuming.enqueue()
+    run_pumps()
+    assert "If you requeue it, it continues from there." in reason(handle.id, "saved")
+    follow(alert("failing").remedy)
+    run_pumps()
+    assert SEEN[-2:] == [None, 5]
+    assert_finished()
+
+
+@follows("alert paused")
+@pytest.mark.parametrize("way", ["button", "command"])
+def test_paused_queue_is_resumed(admin_client, way):
+    step.enqueue()
+    operations.pause("default", actor=Actor(name="maria"), now=timezone.now())
+    if way == "command":
+        follow(alert("paused").remedy)
+    else:
+        confirm(admin_client, links(admin_client)["Resume queue…"].url, reason="over")
+    run_pumps()
+    assert_finished()
+
+
+@follows("alert unreadable")
+def test_rate_and_window_that_cannot_be_read_are_replaced():
+    step.enqueue()
+    Limit.objects.create(key="queue:default", rate="fast", source="operator")
+    Queue.objects.create(name="default", window="at night")
+    for _ in range(2):
+        follow(alert("unreadable").remedy.replace("RATE", "9/second").replace("WINDOW", "always"))
+    run_pumps()
+    assert_finished()
+
+
+@follows("alert halted", "alert gone")
+@pytest.mark.vendor("postgresql")  # SQLite takes only one pump if a job type is atomic
+@pytest.mark.parametrize("code", ["halted", "gone"])
+def test_group_is_degraded_until_a_lost_pump_is_replaced(code):
+    step.enqueue()
+    a_pump(silent=1)
+    halted = {"health": "halted", "problem": "broken", "stopped_at": timezone.now()}
+    a_pump(silent=100, **(halted if code == "halted" else {}))
+    assert health() == "degraded"
+    follow(alert(code).remedy)
+    assert_finished()
+    assert health() == "healthy"
+
+
+def health() -> str:
+    return monitor.group_health(monitor.pump_views(clock=monitor.database_clock()))["our group"]
+
+
+@follows("alert late")
+def test_restart_on_the_same_host_replaces_a_killed_pump():
+    step.enqueue()
+    here = this_process()
+    killed = a_pump(
+        silent=50,
+        **{name: getattr(here, name) for name in ("hostname", "boot_id", "pid_namespace")},
+        pid=2**22 + 1,
+    )
+    follow(alert("late").remedy)
+    assert Pump.objects.get(pk=killed.pk).health == "halted"
+    assert_finished()
+
+
+@follows("alert degraded")
+def test_alert_about_database_errors_ends_with_the_next_good_heartbeat():
+    pump = a_pump(silent=1, health="degraded", problem="database is locked")
+    assert "retries automatically" in alert("degraded").remedy
+    beat = Beat(pump_id=pump.pk, leases=(), lease_duration=HOUR)
+    default_store().heartbeat(beat, now=timezone.now())
+    assert alerts() == []
+
+
+@follows("alert lapsed")
+def test_started_pump_recovers_an_expired_lease():
+    handle = step.enqueue()
+    Job.objects.update(state="leased", run=1)
+    f.LeaseFactory.create(job=Job.objects.get(), pump_id=handle.id)
+    follow(alert("lapsed").remedy)
+    assert_finished()
+
+
+@follows("alert leaseless", "alert orphan_lease", "alert dead_edge")
+def test_started_pump_repairs_what_was_deleted_by_hand():
+    parent, leaseless = step.enqueue(), step.enqueue()
+    step.options(after=parent, after_mode="on_any").enqueue()
+    Job.objects.filter(pk=leaseless.id).update(state="leased", run=1)
+    lease = f.LeaseFactory.create(pump_id=parent.id)
+    Job.objects.filter(pk__in=[parent.id, lease.job_id])._raw_delete("default")
+    for code in ("leaseless", "orphan_lease", "dead_edge"):
+        assert alert(code).remedy.startswith("Start a pump")
+    run_pumps(jobs=2)
+    assert_finished()
+
+
+def a_schedule(**values: Any) -> None:
+    ago = timezone.now().replace(second=0, microsecond=0) - timedelta(minutes=10)
+    due = {"next_at": ago, "cursor": ago - timedelta(minutes=1), "catch_up": "coalesce"}
+    f.ScheduleFactory.create(wire_name="remedies.step", **due, **values)
+
+
+@follows("alert overdue")
+def test_started_pump_runs_an_overdue_schedule():
+    a_schedule(cron="* * * * *")
+    follow(alert("overdue").remedy)
+    assert "succeeded" in Job.objects.values_list("state", flat=True)
+    assert "overdue" not in alerts()
+
+
+@follows("alert schedule")
+def test_schedule_continues_when_its_error_is_fixed(admin_client):
+    a_schedule(cron="at night")
+    assert "continues automatically" in alert("schedule").remedy
+    assert "at night" in text_of(admin_client.get(links(admin_client)["Show schedule"].url))
+    Schedule.objects.update(cron="* * * * *")
+    run_pumps()
+    assert "succeeded" in Job.objects.values_list("state", flat=True)
+    assert "schedule" not in alerts()
+
+
+@follows("alert purge")
+def test_command_deletes_what_is_past_its_retention():
+    f.JobFactory.create(state="succeeded")
+    follow(alert("purge").remedy)
+    assert (Job.objects.count(), alerts()) == (0, [])
+
+
+@follows("alert migration")
+def test_command_applies_the_missing_migration():
+    call_command("migrate", "backwave", "0024", verbosity=0)
+    try:
+        follow(alert("migration").remedy)
+        assert alerts() == []
+    finally:
+        call_command("migrate", "backwave", verbosity=0)
+
+
+def test_every_alert_and_every_reason_with_advice_is_followed():
+    kinds = {"Alert": "alert", "_found": "alert", "Reason": "reason"}
+    found, computed = set(), set()
+    for path in Path(monitor.__file__).parent.glob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Call) and (kind := kinds.get(ast.unparse(node.func))):
+                code = node.args[0]
+                if isinstance(code, ast.Constant):
+                    found.add(f"{kind} {code.value!s}")
+                else:
+                    computed.add((path.name, ast.unparse(code)))
+    assert found == FOLLOWED | NOT_FOLLOWED
+    assert computed == {("doctor.py", "code"), ("doctor.py", "str(message.id)")}

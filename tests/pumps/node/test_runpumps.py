@@ -1,0 +1,126 @@
+from datetime import timedelta
+
+import pytest
+from django.core.management import CommandError, call_command
+from django.db import connection, transaction
+from django.utils import timezone
+
+import backwave_django as backwave
+from backwave_django.models import Job, Lease, Limit
+from tests.conformance.subjects import held_row
+from tests.pumps.running import RunningNode
+from tests.pumps.waiting import until
+
+
+@backwave.job("command.note")
+def note() -> str:
+    return "ran"
+
+
+@backwave.job("command.count_leases")
+def count_leases() -> int:
+    return Lease.objects.count()
+
+
+@backwave.job("command.alone", limit=backwave.Limit("command.alone", 1))
+def alone() -> None: ...
+
+
+@pytest.mark.django_db
+def test_f055_inside_a_test_case_it_refuses_with_a_hint():
+    note.enqueue()
+    with pytest.raises(CommandError) as caught:
+        call_command("runpumps", "--drain")
+    assert "TransactionTestCase" in str(caught.value)
+    assert "backwave_harness" in str(caught.value)
+    assert Job.objects.count() == 1
+    assert connection.is_usable()
+
+
+@pytest.mark.django_db(transaction=True)
+def test_in_a_transaction_test_it_drains_and_returns(capsys):
+    handle = note.enqueue()
+    call_command("runpumps", "--drain")
+    assert handle.refresh().output == "ran"
+    assert "group default" in capsys.readouterr().out
+
+
+@pytest.mark.django_db(transaction=True)
+def test_window_of_the_settings_holds_when_pumps_run(settings):
+    begins = timezone.now() + timedelta(hours=3)
+    window = f"{begins:%H}:00-{begins + timedelta(hours=1):%H}:00 UTC"
+    settings.BACKWAVE = {"WINDOWS": {"default": window}}
+    handle = note.enqueue()
+    call_command("runpumps", "--drain")
+    assert handle.refresh().state == "scheduled"
+    settings.BACKWAVE = {}
+    call_command("runpumps", "--drain")
+    assert handle.refresh().output == "ran"
+
+
+@pytest.mark.django_db(transaction=True)
+def test_limit_of_the_settings_holds_when_pumps_run(settings):
+    # Not more of them on SQLite: types of other tests are atomic.
+    group = {"PUMPS": 2 if connection.vendor == "postgresql" else 1}
+    settings.BACKWAVE = {"GROUPS": {"default": group}, "LIMITS": {"default": 1}}
+    handles = count_leases.enqueue_many([()] * 12)
+    call_command("runpumps", "--drain")
+    assert [handle.refresh().output for handle in handles] == [1] * 12
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.vendor("postgresql")
+def test_pumps_start_and_work_while_others_keep_their_transactions_open(settings):
+    settings.BACKWAVE = {"LIMITS": {"default": 1}}
+    Limit.objects.create(key="queue:default", rate="1000/second", source="operator")
+    handles = count_leases.enqueue_many([()] * 12)
+    with transaction.atomic(), held_row(Limit, key="queue:default"):
+        alone.enqueue()
+        with RunningNode(PUMPS=2):
+            until(lambda: Job.objects.filter(state="succeeded").count() == len(handles))
+    assert [handle.refresh().output for handle in handles] == [1] * 12
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("option", [["--reload"], ["--processes", "2"]])
+def test_options_that_need_a_command_line_refuse_to_be_called(option):
+    with pytest.raises(CommandError, match="run it from a shell"):
+        call_command("runpumps", *option)
+
+
+GROUPS = {"GROUPS": {"web": {"QUEUES": ["critical"]}, "bulk": {"QUEUES": ["imports"]}}}
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [
+        (["--group", "nowhere"], 'BACKWAVE["GROUPS"] has: bulk, web'),
+        ([], "There is no group 'default'"),
+        (["--group", "web", "--group", "web"], "You passed --group web twice"),
+        (["--group", "web", "--queues", "imports"], "'imports', but no chosen group serves it"),
+        (["--group", "web", "--max-jobs", "0"], "not valid: use a whole number, 1 or more"),
+        (["--group", "web", "--processes", "two"], "not valid: use a whole number, 1 or more"),
+        (["--group", "web", "--once", "--drain"], "not allowed with argument"),
+    ],
+)
+def test_wrong_usage_is_refused_by_name(options, said, settings):
+    settings.BACKWAVE = GROUPS
+    with pytest.raises(CommandError) as caught:
+        call_command("runpumps", *options)
+    assert said in str(caught.value)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_middleware_that_is_not_there_is_refused(settings):
+    settings.BACKWAVE = {**GROUPS, "MIDDLEWARE": ["no.such.middleware"]}
+    with pytest.raises(CommandError, match="which cannot be imported"):
+        call_command("runpumps", "--group", "web", "--drain")
+
+
+def test_help_lists_units_and_exit_codes(capsys):
+    with pytest.raises(SystemExit):
+        call_command("runpumps", "--help")
+    told = capsys.readouterr().out
+    assert "143  ended by a second SIGTERM" in told
+    assert "SHUTDOWN_TIMEOUT (default: 30 s)" in told
+    assert "--child-of" not in told

@@ -1,0 +1,32 @@
+"""The process that forks a child for each attempt that has one to itself."""
+
+import subprocess
+import sys
+
+import pytest
+
+from backwave_django.pumps.own_process.client import IS_LINUX
+
+# A pump hangs up on a child that has just ended. The server hears of both at once, the end first.
+BOTH_AT_ONCE = """
+import os, socket, django
+django.setup()
+from backwave_django.pumps.own_process.forkserver import _ForkServer
+requests, theirs = socket.socketpair()
+(talk, far_talk), (life, far_life) = socket.socketpair(), socket.socketpair()
+socket.send_fds(requests, [b"c"], [far_talk.fileno(), far_life.fileno(), 2])
+talk.close()
+server = _ForkServer(theirs, may_fork=True)
+server._on_request()
+os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
+life.close()
+((hung_up, _),) = server._selector.select()
+server._wake.send(b".")
+server._reap()
+hung_up.data()
+"""
+
+
+@pytest.mark.skipif(not IS_LINUX, reason="only Linux is forked")
+def test_fork_server_survives_an_order_for_a_child_that_has_just_ended(child_environ):
+    subprocess.run([sys.executable, "-c", BOTH_AT_ONCE], env=child_environ, check=True, timeout=60)

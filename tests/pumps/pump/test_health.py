@@ -1,0 +1,94 @@
+from datetime import timedelta
+
+import pytest
+
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.driver import commands as c
+from backwave_django.core.jobs.leases import PumpHealth
+from backwave_django.jobs.ids import new_id
+from backwave_django.pumps.clock import SystemClock
+from backwave_django.pumps.pump.health import HealthTracker
+
+CLAIM = c.Claim(
+    request=ClaimRequest(
+        pump_id=new_id(), queues=("default",), limit=1, lease_duration=timedelta(minutes=1)
+    )
+)
+BEAT = c.Heartbeat(leases=())
+PURGE = c.Purge(limit=1)
+
+
+class Hands(SystemClock):
+    """A clock whose line is moved by hand."""
+
+    at = 0.0
+
+    def mark(self):
+        return self.at
+
+
+@pytest.fixture
+def clock():
+    return Hands()
+
+
+@pytest.fixture
+def vitals(clock):
+    return HealthTracker(name="pump", clock=clock, heartbeat_interval=timedelta(seconds=10))
+
+
+def said(caplog):
+    return [record.levelname for record in caplog.records]
+
+
+def test_a_pump_is_well_while_the_store_answers_in_time(vitals, clock):
+    assert not vitals.is_well()
+    vitals.note_answer(BEAT)
+    clock.at = 20
+    assert vitals.is_well()
+    clock.at = 22
+    assert not vitals.is_well()
+    vitals.note_answer(CLAIM)
+    assert vitals.is_well()
+    vitals.over = True
+    assert not vitals.is_well()
+
+
+def test_outage_is_logged_once_at_its_start_and_end(vitals, caplog):
+    caplog.set_level("INFO", logger="backwave.pump")
+    for _ in range(3):
+        vitals.note_fault((CLAIM,), "connection refused")
+        vitals.note_answer(BEAT)
+    status = vitals.status(executing=1, abandoned=0)
+    assert (status.health, status.problem) == (PumpHealth.DEGRADED, "connection refused")
+    vitals.note_answer(CLAIM)
+    assert said(caplog) == ["WARNING", "INFO"]
+    assert vitals.status(executing=1, abandoned=0).health is PumpHealth.HEALTHY
+
+
+def test_outage_is_logged_every_half_minute_with_its_duration(vitals, clock, caplog):
+    caplog.set_level("INFO", logger="backwave.pump")
+    for clock.at in range(0, 181, 10):
+        vitals.note_fault((BEAT,), "no route")
+    vitals.note_answer(BEAT)
+    assert [record.getMessage() for record in caplog.records] == [
+        "pump: database call failed, retrying: no route",
+        *(
+            f"pump: no working database for {lasted}, retrying: no route"
+            for lasted in ("30 s", "1 min", "90 s", "2 min", "150 s", "3 min")
+        ),
+        "pump: database recovered after 3 min",
+    ]
+
+
+def test_fault_of_an_unrepeated_command_clears_after_a_clean_interval(vitals):
+    vitals.note_fault((PURGE,), "lock time-out")
+    vitals.note_answer(BEAT)
+    assert vitals.degraded
+    vitals.note_answer(BEAT)
+    assert not vitals.degraded
+
+
+def test_draining_pump_reports_it(vitals):
+    vitals.draining = True
+    assert vitals.status(executing=0, abandoned=0).health is PumpHealth.DRAINING

@@ -1,0 +1,153 @@
+"""What pumps tell about attempts: log lines with fields, and counts."""
+
+import io
+import json
+import logging
+import time
+from datetime import timedelta
+
+import pytest
+import structlog
+
+import backwave_django as backwave
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.jobs.attempt_counts import ALL_TIME, UNKNOWN_TYPE
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.models import AttemptCount, Job, Pump
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.joblog import JobFilter
+from backwave_django.pumps.reporting.attempt_log import FIELDS, MAX_LINES, AttemptEnd, AttemptLogger
+from backwave_django.pumps.reporting.counts import AttemptCounter
+from backwave_django.store import default_store
+from tests.builders import T0
+from tests.pumps.attempting import Bench, leased
+from tests.pumps.running import RunningNode
+from tests.pumps.waiting import until
+
+
+@backwave.job("activity.pack", retry=backwave.Retry(max_attempts=1))
+async def pack(boxes: int = 1) -> None:
+    logging.getLogger("shop").info("packing", extra={"order": 7})
+    if not boxes:
+        raise ValueError("no boxes")
+
+
+ENDS = {"succeeded", "dead_lettered"}
+
+
+class JsonFormatter(logging.Formatter):
+    def format(self, record):
+        return json.dumps({name: str(value) for name, value in vars(record).items()})
+
+
+def structlog_formatter():
+    """As the page about logs has it."""
+    return structlog.stdlib.ProcessorFormatter(
+        processors=[
+            structlog.stdlib.ExtraAdder(),
+            structlog.stdlib.ProcessorFormatter.remove_processors_meta,
+            structlog.processors.format_exc_info,
+            structlog.processors.JSONRenderer(default=str),
+        ],
+    )
+
+
+@pytest.fixture(params=[JsonFormatter, structlog_formatter])
+def lines(request):
+    """The lines of a handler that writes JSON, as a function that reads them."""
+    sink = io.StringIO()
+    handler = logging.StreamHandler(sink)
+    handler.setFormatter(request.param())
+    handler.addFilter(JobFilter())
+    root = logging.getLogger()
+    before = root.level
+    root.addHandler(handler)
+    root.setLevel("INFO")
+    yield lambda: [json.loads(line) for line in sink.getvalue().splitlines()]
+    root.removeHandler(handler)
+    root.setLevel(before)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_log_lines_of_a_job_function_name_their_job(lines):
+    handle = pack.enqueue()
+    Job.objects.update(trace=f"00-{'a' * 32}-{'b' * 16}-01")
+    with RunningNode():
+        until(lambda: handle.refresh().state == "succeeded")
+        until(lambda: "activity.pack" in str(lines()[-1]))
+    pump = Pump.objects.get()
+    expected = [str(handle.id), "activity.pack", "default", "1", "test", str(pump.pk), "a" * 32]
+    found = [line for line in lines() if line.get("job_id") == str(handle.id)]
+    assert [[str(line[name]) for name in FIELDS] for line in found] == [expected] * 2
+    assert [str(line.get("order")) for line in found] == ["7", "None"]
+
+
+def test_a_busy_pump_logs_the_first_lines_of_a_second_and_counts_the_rest(caplog):
+    caplog.set_level("INFO", logger="backwave.job")
+    activity, many = AttemptLogger(), 10 * MAX_LINES
+    end = AttemptEnd(leased("activity.pack"), OutcomeKind.SUCCEEDED, T0, T0)
+    began = int(time.perf_counter())
+    for _ in range(many):
+        activity.ended(end)
+    until(lambda: int(time.perf_counter()) > began + 1)
+    activity.catch_up()
+    activity.catch_up()
+    said = [record.getMessage() for record in caplog.records]
+    single = [line for line in said if "succeeded" in line]
+    left_out = [int(line.split()[0]) for line in said if "more jobs" in line]
+    assert len(single) + sum(left_out) == many
+    assert len(single) <= 2 * MAX_LINES
+
+
+def test_every_way_to_end_is_one_line_and_one_count(caplog):
+    caplog.set_level("INFO", logger="backwave.job")
+    tally = AttemptCounter()
+    bench = Bench(observers=(tally,))
+    bench.run(pack)
+    bench.run(pack, 0, spent=2)
+    bench.run("activity.nowhere")
+    bench.run(pack, payload="no json")
+    late = Assignment(leased(pack))
+    bench.attempts.timed_out(late)
+    bench.attempts.timed_out(Assignment(leased(pack, spent=2)))
+    late.signals.cancel(CancelReason.TIMEOUT)
+    bench.attempts.run(late)  # its end was told already
+    drained = Assignment(leased(pack))
+    drained.signals.stop(timedelta(0))
+    bench.attempts.run(drained)
+    said = {record.getMessage().split(") ")[1].split(":")[0] for record in caplog.records}
+    assert said == {
+        "succeeded",
+        "failed on attempt 3, no further attempt",
+        "was released without using an attempt",
+        "could not be decoded",
+        "exceeded its timeout",
+        "exceeded its timeout, no further attempt",
+        "was released",
+    }
+    counts = {(count.key.kind, count.key.wire_name): count.number for count in tally.take()}
+    assert counts == {
+        ("succeeded", "activity.pack"): 1,
+        ("failed", "activity.pack"): 1,
+        ("unroutable", UNKNOWN_TYPE): 1,
+        ("undecodable", "activity.pack"): 1,
+        ("timed_out", "activity.pack"): 2,
+        ("released", "activity.pack"): 1,
+    }
+
+
+@pytest.mark.django_db(transaction=True)
+def test_counts_of_all_pumps_add_up_and_outlive_their_periods():
+    for _ in range(2):
+        begun = [pack.enqueue(), pack.enqueue(0)]
+        with RunningNode():
+            until(lambda: {each.refresh().state for each in begun} == ENDS)  # noqa: B023
+    rows = AttemptCount.objects.order_by("kind")
+    totals = rows.filter(period=ALL_TIME)
+    assert sum(totals.filter(kind="succeeded").values_list("number", flat=True)) == 2
+    assert sum(totals.filter(kind="failed").values_list("number", flat=True)) == 2
+    assert sum(rows.exclude(period=ALL_TIME).values_list("number", flat=True)) == 4
+    store = default_store()
+    store.purge(limit=10, now=store.clock() + timedelta(days=8))
+    assert not rows.exclude(period=ALL_TIME).exists()
+    assert sum(totals.values_list("number", flat=True)) == 4
