@@ -63,7 +63,7 @@ class BackwaveJobsAdminMixin:
         except InvalidOption:  # its key is too long for any job to be about it
             return response
         page = response.resolve_template(response.template_name)
-        section = _section(self.admin_site, text)
+        section = _section(self.admin_site, text, pauses=has_perm(request, "view_queue"))
         response.context_data = {
             **(response.context_data or {}),
             "backwave": {"page": page, **section},
@@ -72,12 +72,12 @@ class BackwaveJobsAdminMixin:
         return response
 
 
-def _section(site: admin.AdminSite, text: str) -> dict[str, Any]:
+def _section(site: admin.AdminSite, text: str, *, pauses: bool) -> dict[str, Any]:
     """Return the template context for the jobs about one subject."""
     clock = monitor.database_clock()
     found: Sequence[monitor.JobAbout] | None = None
     with suppress(StatementTimeout), statement_timeout():
-        found = monitor.jobs_about(text, clock=clock)
+        found = monitor.jobs_about(text, clock=clock, pauses=pauses)
     every = reverse(f"admin:{APP}_job_changelist", current_app=site.name)
     return {
         "timed_out": found is None,

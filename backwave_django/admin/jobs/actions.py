@@ -155,7 +155,7 @@ def _explain_blocked(chosen: JobSelection) -> Iterator[str]:
     """Yield the reasons why the jobs would keep waiting in their queues."""
     for view in monitor.queue_views(clock=monitor.database_clock(), names=chosen.queues()):
         if view.paused and view.switches is not None:
-            yield monitor.paused_text(view.switches, clock=view.clock)
+            yield monitor.paused_text(view.switches, clock=view.clock, details=chosen.sees_queues)
         elif not view.pumps:
             yield _("No running pump serves queue %(queue)s.") % {"queue": view.name}
 

@@ -166,7 +166,8 @@ class JobAdmin(ActingAdmin):
         if not 1 <= len(jobs) <= bounds.MAX_BATCH:
             raise UsageError(_("choose 1 to %(most)d jobs") % {"most": bounds.MAX_BATCH})
         hidden = tuple((ACTION_CHECKBOX_NAME, str(job.pk)) for job in jobs)
-        return JobSelection.of(jobs, back=request.get_full_path(), hidden=hidden)
+        back, sees = request.get_full_path(), has_perm(request, "view_queue")
+        return JobSelection.of(jobs, back=back, hidden=hidden, sees_queues=sees)
 
     def _select_all(self, request: HttpRequest, name: str, now: datetime) -> JobSelection:
         """Return all jobs that the list shows and the action applies to.
@@ -190,13 +191,14 @@ class JobAdmin(ActingAdmin):
         if FROM_FAILURES in request.POST and has_perm(request, "view_failuregroup"):
             hidden.append((FROM_FAILURES, "1"))
             back = self.url("changelist", model="failuregroup")
-        return JobSelection(jobs, kinds, back, hidden, selection=found, by=by)
+        sees = has_perm(request, "view_queue")
+        return JobSelection(jobs, kinds, back, hidden, selection=found, by=by, sees_queues=sees)
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> JobSelection | None:
         """Return one job."""
         job_id = as_id(key)
         jobs = [] if job_id is None else list(self.get_queryset(request).filter(pk=job_id))
-        return JobSelection.of(jobs) if jobs else None
+        return JobSelection.of(jobs, sees_queues=has_perm(request, "view_queue")) if jobs else None
 
     def about(self, target: JobSelection, *, clock: datetime) -> About:
         """Return how many jobs there are, and the first of them by name."""
@@ -213,6 +215,7 @@ class JobAdmin(ActingAdmin):
             clock=clock,
             failures=sees_sensitive(request),
             values=True,
+            pauses=target.sees_queues,
         )
         if found is None:
             raise Http404

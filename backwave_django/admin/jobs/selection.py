@@ -40,6 +40,7 @@ class JobSelection:
     For all jobs of a list, ``selection`` is set, and the conditions ``by`` describe it. Its jobs
     are counted up to one more than a request acts on. ``back`` is the URL of the list that the jobs
     were chosen from, and ``hidden`` holds the form fields that select them again.
+    ``sees_queues`` is true if the user may see who paused a queue, and why.
     """
 
     jobs: Sequence[Job]
@@ -48,6 +49,7 @@ class JobSelection:
     hidden: Sequence[tuple[str, str]] = ()
     selection: monitor.Selection | None = None
     by: Mapping[str, str] = field(default_factory=dict)
+    sees_queues: bool = False
 
     @classmethod
     def of(cls, jobs: Sequence[Job], **options: Any) -> JobSelection:

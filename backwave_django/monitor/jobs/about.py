@@ -26,14 +26,14 @@ class JobAbout(NamedTuple):
     reason: str
 
 
-def jobs_about(text: str, *, clock: datetime) -> Sequence[JobAbout]:
+def jobs_about(text: str, *, clock: datetime, pauses: bool = True) -> Sequence[JobAbout]:
     """Return the jobs about a subject that have not ended, then those that ended last."""
     jobs = Job.objects.using(get_config().database).filter(about=text).defer(*SENSITIVE_JOB)
     ordered = jobs.order_by("-terminal_at", "-pk")  # the index has this order, also for NULL
     alive = list(ordered.filter(terminal_at__isnull=True)[:MAX_SHOWN])
     ended = ordered.filter(terminal_at__isnull=False)
     found = [*alive, *ended[: MAX_SHOWN - len(alive)]]
-    around = ClaimContext(alive, clock=clock)
+    around = ClaimContext(alive, clock=clock, pauses=pauses)
 
     def reason(job: Job) -> str:
         return "" if job.state == JobState.SUCCEEDED else headline(iter_reasons(job, clock, around))

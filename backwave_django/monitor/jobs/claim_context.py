@@ -27,9 +27,13 @@ MAX_HOLDERS = 5
 
 
 class ClaimContext:
-    """A cache that reads each fact when it is first needed, once for all ``jobs``."""
+    """A cache that reads each fact when it is first needed, once for all ``jobs``.
 
-    def __init__(self, jobs: Sequence[Job], *, clock: datetime) -> None:
+    Reasons say who paused a queue, and why, only if ``pauses``.
+    """
+
+    def __init__(self, jobs: Sequence[Job], *, clock: datetime, pauses: bool = True) -> None:
+        self.pauses = pauses
         self._jobs = jobs
         self._clock = clock
         self.holders = cache(_holders)

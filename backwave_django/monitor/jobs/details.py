@@ -20,6 +20,7 @@ from backwave_django.models import (
     Pump,
 )
 from backwave_django.monitor.jobs.checkpoints import SavedValues, saved_values
+from backwave_django.monitor.jobs.claim_context import ClaimContext
 from backwave_django.monitor.jobs.explain import headline, iter_reasons, why
 from backwave_django.monitor.pumps import PumpView, view
 
@@ -84,12 +85,18 @@ class JobDetail(NamedTuple):
 
 
 def read_job(
-    job_id: UUID, *, clock: datetime, values: bool = False, failures: bool = False
+    job_id: UUID,
+    *,
+    clock: datetime,
+    values: bool = False,
+    failures: bool = False,
+    pauses: bool = True,
 ) -> JobDetail | None:
     """Return the job, or ``None``. ``clock`` is the database's time.
 
     Payload and output are read only if ``values``. Messages, tracebacks and logs are read only if
-    ``failures``. Data that is not shown stays in the database.
+    ``failures``. Data that is not shown stays in the database. The reasons say who paused a queue,
+    and why, only if ``pauses``.
     """
     alias = get_config().database
     actions = OperatorAction.objects.using(alias).filter(target_kind="job", target=str(job_id))
@@ -107,9 +114,12 @@ def read_job(
     attempts = _attempts(job_id, failures=failures)
     pumps = _pumps([lease.pump_id if lease else None, *(each.pump_id for each in attempts)])
     holder = pumps.get(lease.pump_id) if lease is not None else None
+    around = ClaimContext([job], clock=clock, pauses=pauses)
     return JobDetail(
         job=job,
-        reasons=why(job, clock=clock) if job.has_saved else tuple(iter_reasons(job, clock)),
+        reasons=why(job, clock=clock, around=around)
+        if job.has_saved
+        else tuple(iter_reasons(job, clock, around)),
         lease=lease,
         pump=view(holder, clock=clock) if isinstance(holder, Pump) else None,
         attempts=tuple(AttemptDetail(each, pumps.get(each.pump_id)) for each in attempts),

@@ -59,9 +59,9 @@ _DELAY_CAUSES = {
 }
 
 
-def why(job: Job, *, clock: datetime) -> tuple[Reason, ...]:
+def why(job: Job, *, clock: datetime, around: ClaimContext | None = None) -> tuple[Reason, ...]:
     """Return the reasons, the decisive one first. ``clock`` is the database's time."""
-    return (*iter_reasons(job, clock), *_explain_position(job, clock))
+    return (*iter_reasons(job, clock, around), *_explain_position(job, clock))
 
 
 def headline(reasons: Iterable[Reason]) -> str:
@@ -210,7 +210,7 @@ def _explain_scheduled(job: Job, clock: datetime, around: ClaimContext) -> Itera
         yield Reason("deadline", text % {"time": format_instant(job.deadline, now=clock)})
     if job.due_at > clock:
         yield Reason("not_due", _describe_not_due(job, clock))
-    yield from _queue_reasons(job.queue, around.queues.get(job.queue), clock)
+    yield from _queue_reasons(job.queue, clock, around)
     for key in keys_of(job.queue, job.limit_key):
         yield from _limit_reasons(around.limits[key], clock, around)
     yield from _pump_reasons(job, around.pumps)
@@ -234,9 +234,10 @@ def _describe_not_due(job: Job, clock: datetime) -> str:
     return _("The job is due %(time)s.") % {"time": due}
 
 
-def _queue_reasons(name: str, queue: Queue | None, clock: datetime) -> Iterator[Reason]:
+def _queue_reasons(name: str, clock: datetime, around: ClaimContext) -> Iterator[Reason]:
+    queue = around.queues.get(name)
     if queue is not None and is_paused(queue, now=clock):
-        yield Reason("paused", paused_text(queue, clock=clock))
+        yield Reason("paused", paused_text(queue, clock=clock, details=around.pauses))
     own = None if queue is None else queue.window
     window = own or declared_limits().windows.get(name)
     opening = opens_at(window, now=clock)
@@ -246,16 +247,16 @@ def _queue_reasons(name: str, queue: Queue | None, clock: datetime) -> Iterator[
         yield Reason("window", f"{text} {origin}")
 
 
-def paused_text(queue: Queue, *, clock: datetime) -> str:
-    """Return who paused the queue, when and why, and when the pause ends, in short sentences."""
+def paused_text(queue: Queue, *, clock: datetime, details: bool = True) -> str:
+    """Return that the queue is paused, and until when. ``details`` adds by whom, when and why."""
     sentences = [_("Queue %(queue)s is paused.") % {"queue": queue.name}]
-    if queue.paused_at is not None:
+    if details and queue.paused_at is not None:
         words = {"who": queue.paused_by, "when": format_instant(queue.paused_at, now=clock)}
         text = (
             _("%(who)s paused it %(when)s.") if queue.paused_by else _("The pause began %(when)s.")
         )
         sentences.append(text % words)
-    if queue.pause_reason:
+    if details and queue.pause_reason:
         sentences.append(_("Reason: “%(reason)s”.") % {"reason": queue.pause_reason})
     if queue.paused_until is not None:
         end = format_instant(queue.paused_until, now=clock)

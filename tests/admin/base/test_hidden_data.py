@@ -181,3 +181,21 @@ def test_an_error_of_the_store_does_not_quote_the_refused_row():
         translate_errors(cursor.execute)("UPDATE backwave_job SET queue = NULL")
     assert mark("argument") in str(refusal.value.__cause__)
     assert mark("argument") not in str(refusal.value)
+
+
+@pytest.mark.parametrize(("lacking", "is_shown"), [("", True), ("view_queue", False)])
+def test_pages_of_jobs_name_who_paused_their_queue_only_with_its_permission(
+    person, lacking, is_shown
+):
+    _keys, order = plant()
+    waiting = f.JobFactory.create(queue=mark("idlequeue"), about=f"shop.order:{order.pk}")
+    dead = f.JobFactory.create(queue=mark("idlequeue"), state="dead_lettered")
+    client = without(person, lacking)
+    for address in (
+        url("job_change", waiting.pk),
+        url("job_requeue", dead.pk),
+        reverse("admin:shop_order_change", args=[order.pk]),
+    ):
+        text = client.get(address).text
+        assert "is paused." in text, address
+        assert (mark("pauser") in text, mark("pausereason") in text) == (is_shown, is_shown)
