@@ -449,7 +449,7 @@ def test_command_applies_the_missing_migration():
 def test_every_alert_and_every_reason_with_advice_is_followed():
     kinds = {"Alert": "alert", "_found": "alert", "Reason": "reason"}
     found, computed = set(), set()
-    for path in Path(monitor.__file__).parent.glob("*.py"):
+    for path in Path(monitor.__file__).parent.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Call) and (kind := kinds.get(ast.unparse(node.func))):
                 code = node.args[0]

@@ -48,7 +48,7 @@ class Threads(Protocol):
 
 
 class AsyncConnections(Protocol):
-    """The connections of an attempt: ``CarriedConnections``, or those of a test."""
+    """The connections of an attempt: ``AsyncAttemptConnections``, or those of a test."""
 
     def arrive(self) -> None:
         """Make the calling thread use them."""

@@ -1,6 +1,6 @@
 """Who gets in where, at each address of the app's pages, found as Django finds it.
 
-What each action takes beside the permission to look is in ``test_acting``.
+What each action takes beside the permission to look is in ``test_actions``.
 """
 
 from collections import defaultdict

@@ -1,6 +1,6 @@
 """Bugs that were reported about other job systems in 2026, tried here over virtual time.
 
-``test_mishaps.py`` has one more, which needs an event loop.
+``test_faults.py`` has one more, which needs an event loop.
 """
 
 from datetime import datetime, timedelta
