@@ -7,8 +7,9 @@ Arguments are handed to pytest, except these:
 - ``--quick`` leaves out more, to end within a minute. It uses SQLite unless you name a database.
 - ``--field`` runs only ``tests/field``, which other runs leave out. Each of its tests puts real
   processes through one fault, and mostly waits.
-- ``--all`` runs each test on both, ``tests/field`` too. Otherwise, only the tests of the store and
-  of the pumps run on both, and each of the others runs on one of them.
+- ``--processes`` runs only the longer tests with real processes, which other runs leave out.
+- ``--all`` runs each test on both, those of ``--field`` and ``--processes`` too. Otherwise, only the
+  tests of the store and of the pumps run on both, and each of the others runs on one of them.
 
 PostgreSQL is a private server out of a wheel, unless ``DATABASE_URL`` names one.
 """
@@ -37,6 +38,17 @@ SHARES = "TESTS_SHARE_DATABASES"
 QUICK = "TESTS_QUICK"
 WORKERS = 3
 FIELD = "tests/field"
+# Tests of crashes and shutdowns are in every full run.
+PROCESSES = (
+    "tests/broker",
+    "tests/combinations",
+    "tests/shop/test_demo.py",
+    *(
+        f"tests/e2e/{path.name}"
+        for path in sorted(ROOT.glob("tests/e2e/test_*.py"))
+        if path.name not in {"test_crashes.py", "test_shutdown.py"}
+    ),
+)
 
 # What touches no database needs no second run.
 DATABASE_FREE = (
@@ -115,6 +127,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--short", action="store_true")
     parser.add_argument("--quick", action="store_true")
     parser.add_argument("--field", action="store_true")
+    parser.add_argument("--processes", action="store_true")
     parser.add_argument("--all", action="store_true")
     options, rest = parser.parse_known_args(arguments)
     databases = options.database or (("sqlite",) if options.quick else DATABASES)
@@ -124,8 +137,10 @@ def main(arguments: Sequence[str]) -> int:
     too_long: tuple[str, ...] = LONG + NOT_QUICK if options.quick else LONG if options.short else ()
     if options.field:
         rest.append(FIELD)
+    elif options.processes:
+        rest += PROCESSES
     elif not is_unabridged:
-        too_long += (FIELD,)
+        too_long += (FIELD, *PROCESSES)
     if options.quick:
         os.environ[QUICK] = "yes"
     results: dict[str, tuple[int, float]] = {}
@@ -169,6 +184,8 @@ def _url_of(database: str) -> Iterator[str]:
 
 def is_for(database: str, test: str) -> bool:
     """Tell whether a test, by its node id, runs on this database where two share the tests."""
+    if test.startswith("tests/conformance") and "[memory" in test:
+        return database == DATABASES[0]
     if test.startswith(DATABASE_FREE) or (test.startswith(ON_BOTH) and not test.startswith(LONG)):
         return True
     return DATABASES[crc32(test.encode()) % len(DATABASES)] == database
