@@ -8,8 +8,8 @@ Arguments are handed to pytest, except these:
 - ``--field`` runs only ``tests/field``, which other runs leave out. Each of its tests puts real
   processes through one fault, and mostly waits.
 - ``--processes`` runs only the longer tests with real processes, which other runs leave out.
-- ``--all`` runs each test on both, those of ``--field`` and ``--processes`` too. Otherwise, only the
-  tests of the store and of the pumps run on both, and each of the others runs on one of them.
+- ``--all`` runs each test on both, those of ``--field`` and ``--processes`` too. Otherwise, only
+  the tests of the store and of the pumps run on both, and each of the others runs on one of them.
 
 PostgreSQL is a private server out of a wheel, unless ``DATABASE_URL`` names one.
 """

@@ -43,7 +43,7 @@ FROM {job} j JOIN {lease} l ON l.job_id = j.id WHERE j.id {any:jobs}
 )
 RETRY_UNROUTABLE: Final = Statement(
     """
-UPDATE {job} SET due_at = %(now)s WHERE id IN (
+UPDATE {job} SET due_at = unroutable_since WHERE id IN (
   SELECT j.id FROM {job} j WHERE j.state = 'scheduled' AND j.unroutable_since IS NOT NULL
     AND j.due_at > %(now)s AND j.queue {any:queues} {skip_locked:j})
 """
@@ -51,7 +51,11 @@ UPDATE {job} SET due_at = %(now)s WHERE id IN (
 
 
 def retry_unroutable(session: Session, queues: Sequence[str], *, now: datetime) -> None:
-    """Make the jobs due that no pump could run, because a pump with new code may have started."""
+    """Make the jobs due that no pump could run, because a pump with new code may have started.
+
+    They are due from when they first were unroutable. ``now`` would be too late for the first claim
+    if the pump corrects its clock backwards.
+    """
     session.executor.execute(RETRY_UNROUTABLE, {"queues": list(queues), "now": now})
 
 

@@ -112,7 +112,9 @@ def test_job_that_no_pump_could_run_starts_with_a_new_pump():
     with body_of(lambda: None) as job:
         waits, retries = job.enqueue(), job.enqueue()
         Job.objects.update(due_at=timezone.now() + timedelta(hours=1))
-        Job.objects.filter(pk=waits.id).update(unroutable_since=timezone.now())
+        since = timezone.now() - timedelta(minutes=1)
+        Job.objects.filter(pk=waits.id).update(unroutable_since=since)
         drain()
     assert [outcome.job_id for outcome in Outcome.objects.all()] == [waits.id]
+    assert Job.objects.get(pk=waits.id).due_at == since
     assert retries.refresh().state == "scheduled"
