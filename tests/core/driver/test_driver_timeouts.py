@@ -314,3 +314,10 @@ def test_a_halt_signals_the_job_functions_that_run():
 
 def test_a_fresh_driver_wakes_at_once():
     assert fresh().wake_at == T0
+
+
+def test_driver_knows_when_the_next_running_job_times_out():
+    driver = rested(*jobs(1), timeouts=HURRY)
+    driver.step(e.AttemptBegan(lease_id=lease(1)), now=T0)
+    assert driver.timeout_at == at(3)
+    assert rested(*jobs(1)).timeout_at is None

@@ -7,6 +7,7 @@ from backwave_django.core.limits.keys import (
     PATTERN,
     UNLIMITED,
     Cap,
+    Declared,
     EffectiveLimit,
     Limits,
     Origin,
@@ -96,3 +97,10 @@ def test_star_at_the_end_makes_a_pattern_of_a_limit_key():
     assert (queue_key("mail"), queue_of("queue:mail"), queue_of("mail")) == (
         *("queue:mail", "mail", None),
     )
+
+
+def test_key_without_a_pattern_has_the_limit_of_its_job_type():
+    declared = Declared(DECLARED, by_job_type={"shop.pack": Cap(2)})
+    assert declared.limits_of({}) == DECLARED
+    known = declared.limits_of({"depot-7": "shop.pack", "gateway": "shop.pack"})
+    assert (known.caps["depot-7"], known.caps["gateway"]) == (Cap(2), Cap(4))
