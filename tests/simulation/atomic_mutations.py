@@ -55,6 +55,6 @@ ATOMIC = (
         "driver.slots:Slots.forget_committed",
         "(holdings.running, holdings.buffered, holdings.busy)",
         "(holdings.running,)",
-        first=5761,
+        first=1371,
     ),
 )
