@@ -88,6 +88,8 @@ class _Field:
         known = {text: n for n in values for text in (str(n), f"{n:02}")}
         known |= {name[:_SHORT_NAME]: n for n, name in enumerate(self.names, self.first)}
         begin, end = known.get(found[1], 0), known.get(found[2], self.count)
+        if found[3] and (found[1] == found[2] or begin == end):
+            return found[1]  # cronsim 2.5 reads 3-3/2 as 3/2, which goes on to the end
         # Months differ in length, so a step past the end of a month is undefined.
         if begin <= end or (found[3] and self is _MONTH_DAY):
             return item

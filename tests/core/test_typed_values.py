@@ -119,6 +119,7 @@ def test_a_cron_range_goes_around_the_end_of_its_field(data):
     ("text", "stored"),
     [
         (" @Daily\n", "0 0 * * *"),
+        ("0 3-3/2 * * *", "0 3 * * *"),
         ("0 9, 17 28-3 november-feb *", "0 9,17 28-31,1-3 11-12,1-2 *"),
         ("0  2 L * mon#2", "0  2 L * mon#2"),
         ("0 2 * * 7-3", "0 2 * * 0-3"),
