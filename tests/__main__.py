@@ -38,15 +38,16 @@ SHARES = "TESTS_SHARE_DATABASES"
 QUICK = "TESTS_QUICK"
 WORKERS = 3
 FIELD = "tests/field"
-# Tests of crashes and shutdowns are in every full run.
+# The tests of crashes are in every full run.
 PROCESSES = (
     "tests/broker",
     "tests/combinations",
     "tests/shop/test_demo.py",
+    "tests/torture",
     *(
         f"tests/e2e/{path.name}"
         for path in sorted(ROOT.glob("tests/e2e/test_*.py"))
-        if path.name not in {"test_crashes.py", "test_shutdown.py"}
+        if path.name != "test_crashes.py"
     ),
 )
 
