@@ -53,18 +53,24 @@ def test_commands_that_read_apps_and_tables_work(project):
     assert (project.place / "static" / "backwave" / "admin.css").exists()
 
 
+def dump(project):
+    """Django cuts times to milliseconds, and writes a whole second with or without ".000"."""
+    text = project.manage("dumpdata", "backwave", "--skip-checks")
+    return json.loads(text.replace('.000Z"', 'Z"'))
+
+
 def test_jobs_outlast_dumpdata_flush_and_loaddata(project):
     enqueue = "from notes.jobs import create_group; create_group.enqueue"
     project.shell(f"{enqueue}('ended')")
     project.manage("runpumps", "--drain")
     project.manage("backwave_pause", "default", "--reason", "moving")
     project.shell(f"{enqueue}('waiting')")
-    before = json.loads(project.manage("dumpdata", "backwave", "--skip-checks"))
+    before = dump(project)
     project.manage("dumpdata", "--natural-foreign", "--natural-primary", "-o", "all.json")
 
     assert "Schedule nightly: created" in project.manage("flush", "--no-input")
     project.manage("loaddata", "all.json")
-    assert json.loads(project.manage("dumpdata", "backwave", "--skip-checks")) == before
+    assert dump(project) == before
     project.manage("backwave_resume", "default", "--reason", "moved")
     project.manage("runpumps", "--drain")
     assert project.shell(GROUPS) == "ended waiting"
