@@ -120,8 +120,14 @@ class BackwaveBackend(BaseTaskBackend):
         args, kwargs = normalize_json(list(args)), normalize_json(dict(kwargs))
         run_after: object = task.run_after
         when = "delay" if isinstance(run_after, timedelta) else "due_at"
+        job_type = declared_job(task)
         options: Any = {"queue": task.queue_name, "priority": task.priority, when: run_after}
-        handle = declared_job(task).options(**options).enqueue(*args, **kwargs)
+        if job_type.set_by:
+            # The settings take precedence over @task, but not over using().
+            for option in ("queue", "priority"):
+                if options[option] == getattr(job_type.in_code, option):
+                    del options[option]
+        handle = job_type.options(**options).enqueue(*args, **kwargs)
         result = results.result_of_enqueue(task, handle, args, kwargs, backend=self.alias)
         framework_of_backend(self).signals.task_enqueued.send_robust(type(self), task_result=result)
         return result

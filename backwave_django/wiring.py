@@ -6,9 +6,11 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from django.conf import settings
+from django.core.signals import setting_changed
 from django.db import connections
 from django.db.models.signals import post_migrate
 from django.utils.module_loading import import_string
@@ -17,7 +19,7 @@ from backwave_django import (
     checks,  # noqa: F401 - Importing it registers them.
     operations,
 )
-from backwave_django.conf import get_config
+from backwave_django.conf import get_config, problems
 from backwave_django.core.schedules.schedule import DeclareResult
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.discovery import import_job_modules
@@ -63,6 +65,26 @@ def wire(app: AppConfig) -> None:
         registry.resolver = task_at
     import_job_modules(besides=app)
     post_migrate.connect(_sync_schedules, sender=app)
+    _wire_settings()
+    setting_changed.connect(_wire_settings)
+
+
+def _wire_settings(*, setting: str = "BACKWAVE", **_: object) -> None:
+    """Load and connect the features that the settings turn on, and disconnect the others."""
+    if setting != "BACKWAVE":
+        return
+    overrides = None
+    if _is_set("JOB_OPTIONS"):
+        from backwave_django.jobs.declare.overrides import Overrides  # noqa: PLC0415
+
+        overrides = Overrides(get_config().job_options)
+    registry.override(overrides)
+
+
+def _is_set(key: str) -> bool:
+    """Return whether ``BACKWAVE`` has this setting. If it is invalid, the checks report that."""
+    given = getattr(settings, "BACKWAVE", None)
+    return isinstance(given, Mapping) and bool(given.get(key)) and not problems()
 
 
 def _sync_schedules(

@@ -174,6 +174,7 @@ def test_unknown_group_is_answered_with_the_groups_there_are():
         ({"UNROUTABLE_GRACE": -1}, "E023", "Set a timedelta or a number of seconds, from 0 s"),
         ({"DIRECT_DATABASE": "direct"}, "E026", 'Set "default", or None.'),
         ({"TIMEOUT": 0}, "E018", "above 0 s, at most 3,660 days, or None"),
+        ({"JOB_OPTIONS": {"a.*": 3}}, "E050", '["a.*"] is 3. Set a dict of options'),
         ({"HINTS": 1}, "E027", "Set True or False."),
         ({"SCHEDULE_OWNER": ""}, "E029", "a text of 1 to 100 characters"),
         ({"WINDOWS": "20:00-06:00 UTC"}, "E034", 'Set a dict, such as {"reports": "20:00'),

@@ -16,6 +16,8 @@ from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
 from backwave_django.admin.display.charts import attempts_chart, clock_time, hours_chart
 from backwave_django.admin.run_form import RunForm, call_of
+from backwave_django.core.settings.fields import format_value
+from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.ids import as_id
 from backwave_django.models import JobType
 
@@ -127,4 +129,17 @@ def _description(view: monitor.TypeView) -> list[str]:
         return [_("Only other processes know this job type.")]
     text = inspect.getdoc(known) or ""
     queue = _("Jobs of this type go to queue %(queue)s.") % {"queue": known.queue}
-    return [*text.split("\n\n")[:1], queue]
+    overridden = [
+        _('%(option)s is %(value)s. Set by BACKWAVE["JOB_OPTIONS"]["%(key)s"], over the code.')
+        % {"option": option, "value": _format_option(known.option(option)), "key": key}
+        for option, key in known.set_by.items()
+    ]
+    return [*text.split("\n\n")[:1], queue, *overridden]
+
+
+def _format_option(value: object) -> str:
+    if isinstance(value, Limit):
+        return f"{value.numbers} ({value.key})"
+    if isinstance(value, tuple):
+        return f"[{', '.join(each.__qualname__ for each in value)}]"
+    return format_value(value)

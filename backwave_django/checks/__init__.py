@@ -9,7 +9,12 @@ from backwave_django.checks.databases import check_databases, check_server
 from backwave_django.checks.event_loop import check_event_loop
 from backwave_django.checks.processes import check_own_process
 from backwave_django.checks.schedules import check_schedules
-from backwave_django.checks.settings import check_paths, check_queues, check_settings
+from backwave_django.checks.settings import (
+    check_job_options,
+    check_paths,
+    check_queues,
+    check_settings,
+)
 from backwave_django.checks.tasks import check_backport
 from backwave_django.checks.upgrades import check_old_settings, check_single_attempts
 
@@ -18,6 +23,7 @@ __all__ = [
     "check_backport",
     "check_databases",
     "check_event_loop",
+    "check_job_options",
     "check_old_settings",
     "check_own_process",
     "check_paths",

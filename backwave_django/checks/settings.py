@@ -91,6 +91,27 @@ def check_queues(**_kwargs: object) -> list[checks.CheckMessage]:
     ]
 
 
+@checks.register(TAG)
+def check_job_options(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Report entries of ``JOB_OPTIONS`` that match no job type."""
+    if conf.problems() or not conf.get_config().job_options:
+        return []
+    from backwave_django.jobs.declare.overrides import matches  # noqa: PLC0415
+
+    names = [name for name, _version in registry.known()]
+    return [
+        checks.Warning(
+            f'BACKWAVE["JOB_OPTIONS"] has {key!r}, which matches no job type.',
+            hint="Use a name that manage.py backwave_manifest prints. * stands for any text.",
+            id="backwave.W020",
+        )
+        for key in conf.get_config().job_options
+        # Only a pump declares the tasks of a Celery app.
+        if not (key.startswith("celery:") or matches(key, names))
+        and ("*" in key or registry.find(key) is None)
+    ]
+
+
 def _warn_of_unserved(queue: str, names: Sequence[str]) -> str:
     verb = "uses" if len(names) == 1 else "use"
     return f"{_join_names(names)} {verb} queue {queue!r}, but no group serves it."

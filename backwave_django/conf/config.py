@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING
@@ -9,29 +10,35 @@ from typing import TYPE_CHECKING
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from backwave_django.conf import queues
-from backwave_django.core.bounds import MAX_GROUP_CHARS, MAX_OWNER_CHARS
+from backwave_django.core.bounds import MAX_GROUP_CHARS, MAX_OWNER_CHARS, MAX_WIRE_NAME_CHARS
 from backwave_django.core.contract import StoreSettings
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import GroupSettings, JobDefaults
 from backwave_django.core.settings.fields import NestedByName, setting
 from backwave_django.core.settings.validators import (
     DottedPath,
+    by_name,
     dotted_path,
     dotted_paths,
     flag,
     one_of,
     optional,
+    refusal,
     text,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from backwave_django.core.limits.keys import Cap
 
 
 def _alias(value: object, name: str) -> str:
     return one_of(*connections)(value, name)
+
+
+def _options(value: object, name: str) -> Mapping[str, object]:
+    if isinstance(value, Mapping):
+        return {str(option).strip().lower(): each for option, each in value.items()}
+    raise refusal(name, value, 'a dict of options, such as {"timeout": 60}')
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -91,6 +98,15 @@ class Config(StoreSettings, JobDefaults):
         check="E034",
         meaning="The local times at which a queue is served, by queue: "
         '`{"reports": "20:00-06:00 Europe/Zurich"}`. An operator\'s window takes precedence.',
+    )
+    job_options: Mapping[str, Mapping[str, object]] = setting(
+        by_name(
+            _options, named=text(maximum=MAX_WIRE_NAME_CHARS), example='{"mail.*": {"timeout": 60}}'
+        ),
+        {},
+        check="E050",
+        meaning="[Options for job types and tasks](../how-to/jobs-of-packages.md) by name or "
+        'pattern: `{"wagtail.*": {"timeout": 60}}`. They take precedence over the decorator.',
     )
     schedule_owner: str = setting(
         text(maximum=MAX_OWNER_CHARS),

@@ -129,24 +129,17 @@ class JobType(Generic[P, R]):
     ) -> None:
         self._function = JobFunction(code, first=first)
         _check(declaration, self._function)
-        self._declared = declaration
+        #: The options of the decorator, without those of the settings.
+        self.in_code: Final = declaration
+        self.configure(declaration, {})
         self._wire_name = declaration.wire_name
         self._upcasters: dict[int, Callable[[dict[str, Any]], dict[str, Any]]] = {}
         self._position_upcasters: dict[int, Callable[[Any], Any]] = {}
         self.version = 1 if declaration.version is None else declaration.version
         self.aliases: Final = declaration.aliases
-        self.queue: Final = declaration.queue
-        self.priority: Final = declaration.priority
-        self.retry: Final = declaration.retry
         self.retry_delay: Final = declaration.retry_delay
-        self.timeout: Final = declaration.timeout
-        self.timeout_mode: Final = declaration.timeout_mode
-        self.limit: Final = declaration.limit
         self.share: Final = declaration.share
         self.atomic: Final = declaration.atomic
-        self.at_most_once: Final = declaration.at_most_once
-        self.own_process: Final = declaration.own_process
-        self.memory_limit: Final = declaration.memory_limit
         self.tags: Final = declaration.tags
         self.schedulable: Final = declaration.schedulable
         self.encoded_tags: Final = encode_tags(declaration.tags)
@@ -159,6 +152,24 @@ class JobType(Generic[P, R]):
         functools.update_wrapper(self, self._function.called, updated=())
         self.__name__, self.__qualname__ = code.__name__, code.__qualname__
         self.__doc__ = code.__doc__
+
+    def configure(self, declaration: Declaration, set_by: Mapping[str, str]) -> None:
+        """Take the options that settings may change. ``set_by`` has the entry that set each."""
+        self._declared = declaration
+        self.set_by = set_by
+        self.queue = declaration.queue
+        self.priority = declaration.priority
+        self.retry = declaration.retry
+        self.timeout = declaration.timeout
+        self.timeout_mode = declaration.timeout_mode
+        self.limit = declaration.limit
+        self.at_most_once = declaration.at_most_once
+        self.own_process = declaration.own_process
+        self.memory_limit = declaration.memory_limit
+
+    def option(self, name: str) -> object:
+        """Return the value of an option of ``job`` that applies, from the code or the settings."""
+        return getattr(self._declared, name)
 
     def __repr__(self) -> str:
         return f"<job type {self._wire_name or self.label}>"

@@ -44,6 +44,21 @@ class Registry:
         self.built_in: dict[str, AnyJobType] = {}
         #: Looks up names that are not declared, because a task may be found by its dotted path.
         self.resolver: Callable[[str], AnyJobType | None] | None = None
+        self._overrides: Callable[[AnyJobType], None] | None = None
+
+    def override(self, overrides: Callable[[AnyJobType], None] | None) -> None:
+        """Pass each job type to ``overrides``, now and when one is added. ``None`` undoes that."""
+        with self._lock:
+            self._overrides = overrides
+            job_types = [found for _, found in self._iter_by_name()]
+            for job_type in job_types:
+                if overrides is not None:
+                    overrides(job_type)
+                elif job_type.set_by:
+                    job_type.configure(job_type.in_code, {})
+            for job_type in job_types:
+                if "limit" in job_type.set_by:
+                    self._refuse_other_cap(job_type)
 
     def add(self, job_type: AnyJobType) -> None:
         """Register a job type. A module that is loaded again replaces what it declared before.
@@ -165,6 +180,8 @@ class Registry:
             there = self._by_name.get(name)
             if there is not None and there.label != job_type.label:
                 raise DuplicateWireName(name, there.label, job_type.label)
+        if self._overrides is not None:
+            self._overrides(job_type)
         self._refuse_other_cap(job_type)
         # A new dict, so that lookups need no lock.
         self._by_name = {**self._by_name, **dict.fromkeys(names, job_type)}

@@ -89,8 +89,8 @@ def job_of(task: Task[P, R]) -> JobType[P, R]:
         raise InvalidDeclaration(f"{task!r} is not a task: decorate a function with @task")
     found = declared_job(task)
     for option, value, default in (
-        ("queue", task.queue_name, found.queue),
-        ("priority", task.priority, found.priority),
+        ("queue", task.queue_name, found.in_code.queue),
+        ("priority", task.priority, found.in_code.priority),
         ("due_at", task.run_after, None),
     ):
         if value != default:

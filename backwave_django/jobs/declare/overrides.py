@@ -1,0 +1,116 @@
+"""``BACKWAVE["JOB_OPTIONS"]``: options for job types whose code the project cannot change."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from pkgutil import resolve_name
+from typing import TYPE_CHECKING, Any, Final
+
+from backwave_django.core.errors import ConfigurationError, InvalidOption
+from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.settings.fields import settings_of
+from backwave_django.core.settings.validators import flag, optional, whole
+from backwave_django.core.texts import trim
+from backwave_django.jobs.declare.decorators import build_declaration
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from backwave_django.core.settings.validators import Reader
+    from backwave_django.jobs.declare.job_type import Declaration
+    from backwave_django.jobs.declare.registry import AnyJobType
+
+
+def _exceptions(value: object, name: str) -> object:
+    """Import dotted paths, because settings cannot import the exceptions of models."""
+    if isinstance(value, list | tuple):
+        return [_exceptions(each, name) for each in value]
+    try:
+        return resolve_name(trim(value)) if isinstance(value, str) else value
+    except (ImportError, AttributeError, ValueError) as error:
+        hint = f'must be a dotted path such as "builtins.OSError" ({error})'
+        raise InvalidOption(name, value, hint) from None
+
+
+def _retry(value: object, name: str) -> object:
+    if not isinstance(value, dict):
+        return value
+    given = {str(key).lower(): each for key, each in value.items()}
+    valid = [each.attribute for each in settings_of(Retry)]
+    if not given.keys() <= set(valid):
+        raise InvalidOption(name, value, f"must be a dict of {', '.join(valid)}")
+    return Retry(**given)
+
+
+def _as_given(value: object, _name: str) -> object:
+    return value
+
+
+_READERS: Final[Mapping[str, Reader[Any]]] = {
+    "queue": _as_given,
+    "priority": whole(minimum=-100, maximum=100),
+    "retry": _retry,
+    "retry_on": _exceptions,
+    "give_up_on": _exceptions,
+    "timeout": _as_given,
+    "timeout_mode": _as_given,
+    "limit": _as_given,
+    "at_most_once": flag,
+    "own_process": flag,
+    "memory_limit": optional(whole()),
+}
+
+
+def matches(pattern: str, names: Iterable[str]) -> bool:
+    """Return whether a key of the setting stands for one of these names."""
+    return any(fnmatchcase(name, pattern) for name in names)
+
+
+class Overrides:
+    """The entries of the setting. Raises ``ConfigurationError`` for an invalid one."""
+
+    def __init__(self, entries: Mapping[str, Mapping[str, object]]) -> None:
+        # The most specific comes last, so that it takes precedence.
+        order = sorted(entries, key=lambda key: ("*" not in key, len(key.replace("*", ""))))
+        self._entries = {key: _read(key, entries[key]) for key in order}
+
+    def __call__(self, job_type: AnyJobType) -> None:
+        """Give a job type the options of all entries that match its wire name or an alias."""
+        given: dict[str, Any] = {}
+        sources: dict[str, str] = {}
+        for key, options in self._entries.items():
+            if matches(key, (job_type.wire_name, *job_type.aliases)):
+                given |= options
+                sources |= dict.fromkeys(options, key)
+        merged = _merge(job_type.in_code, given)
+        if given.get("retry") and merged.at_most_once and not merged.retry_on:
+            raise ConfigurationError(
+                f'BACKWAVE["JOB_OPTIONS"]["{sources["retry"]}"] sets retry, which has no effect: '
+                f"{job_type.wire_name} runs at most once.",
+                'Set "retry_on" too, or "at_most_once": False.',
+            )
+        job_type.configure(merged, sources)
+
+
+def _read(key: str, entry: Mapping[str, object]) -> dict[str, Any]:
+    try:
+        for option in entry.keys() - _READERS.keys():
+            raise InvalidOption(option, entry[option], f"use one of {', '.join(_READERS)}")  # noqa: TRY301
+        given = {option: _READERS[option](value, option) for option, value in entry.items()}
+        checked = build_declaration(None, **given)
+    except InvalidOption as error:
+        raise ConfigurationError(f'BACKWAVE["JOB_OPTIONS"]["{key}"] has {error}.') from None
+    return {option: getattr(checked, option) for option in given}
+
+
+def _merge(declared: Declaration, given: Mapping[str, Any]) -> Declaration:
+    """Return the declaration with these options, and with what follows from them."""
+    merged = replace(declared, **given)
+    if merged.at_most_once and merged.retry_on is None:
+        merged = replace(merged, retry_on=())
+    if declared.at_most_once and not (
+        merged.at_most_once or merged.retry_on or "retry_on" in given
+    ):
+        merged = replace(merged, retry_on=None)
+    return merged if merged.own_process else replace(merged, memory_limit=None)
