@@ -4,7 +4,6 @@ Time begins at ``T0``, far from any real clock, so that an instant says which of
 """
 
 from collections.abc import Mapping
-from dataclasses import fields
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -67,7 +66,7 @@ def schedule_spec(name: str = "nightly", **options: Any) -> ScheduleSpec:
 
 def schedule_row(**values: Any) -> ScheduleRow:
     """Return a schedule as stores keep it; values of its specification are given beside its own."""
-    own = {field.name for field in fields(ScheduleRow)}
+    own = set(ScheduleRow.__struct_fields__)
     spec = {name: value for name, value in values.items() if name not in own}
     row = {name: value for name, value in values.items() if name in own}
     return ScheduleRow(spec=schedule_spec(**spec), **{"created_at": T0, **row})

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import Struct, field
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.settings.validators import flag, one_of, optional, refusal, text, whole
@@ -29,8 +30,7 @@ _KEYS: Final[dict[str, tuple[Reader[Any], str, str]]] = {
 }
 
 
-@dataclass(slots=True)
-class Translation:
+class Translation(Struct):
     """Settings without old keys, what these meant, and each old form with what to do instead."""
 
     settings: Any

@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
+from msgspec import Struct
+
 if TYPE_CHECKING:
     from uuid import UUID
 
@@ -61,8 +63,7 @@ class ActionAnswer:
     dependents: tuple[ActionAnswer, ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ScheduleAnswer:
+class ScheduleAnswer(Struct, frozen=True, kw_only=True):
     """The result of an operator action on one schedule, with a sentence for the operator."""
 
     name: str

@@ -20,9 +20,11 @@ reference. Common to all clauses:
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Protocol, Unpack
+
+from msgspec import Struct, field
 
 from backwave_django.core.actions import (
     ActionAnswer,
@@ -424,8 +426,7 @@ class StoreSettings(Section):
     observers: Observers = NOBODY
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ClaimRequest:
+class ClaimRequest(Struct, frozen=True, kw_only=True):
     """Lease at most ``limit`` due jobs of ``queues``, in that order, for ``pump_id``.
 
     ``hinted`` names (queue, priority) lanes that a wake-up hint named; ``key_cursor`` and
@@ -450,8 +451,7 @@ class ClaimRequest:
         return min(self.limit, MAX_BATCH)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ClaimAnswer:
+class ClaimAnswer(Struct, frozen=True, kw_only=True):
     """The leased jobs in claim order.
 
     ``short`` means that the store looked everywhere and found less than it was asked for.
@@ -469,16 +469,14 @@ class ClaimAnswer:
     share_cursor: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ReportAnswer:
+class ReportAnswer(Struct, frozen=True, kw_only=True):
     """One row per reported outcome, in order."""
 
     rows: tuple[Reported, ...]
     clock: datetime
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SweepAnswer:
+class SweepAnswer(Struct, frozen=True, kw_only=True):
     """How many rows a maintenance command handled; ``full`` means that more may be left."""
 
     count: int

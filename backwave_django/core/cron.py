@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from cronsim import CronSim, CronSimError
+from msgspec import Struct
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.texts import same_word, trim
@@ -60,8 +61,7 @@ _MONTHS = (
 _SHORT_NAME = 3
 
 
-@dataclass(frozen=True, slots=True)
-class _Field:
+class _Field(Struct, frozen=True):
     """The syntax of one field. It has ``count`` values, so a longer step never repeats."""
 
     name: str

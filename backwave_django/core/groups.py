@@ -8,6 +8,8 @@ from datetime import timedelta
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from msgspec import Struct
+
 from backwave_django.core.bounds import LARGEST_DERIVED_BATCH, MAX_BATCH, MAX_QUEUE_CHARS
 from backwave_django.core.durations import ABOVE_ZERO, in_words, stored_duration
 from backwave_django.core.jobs.retention import JobRetention
@@ -180,8 +182,7 @@ class GroupSettings(JobDefaults):
         return self.queues if isinstance(self.queues, Mapping) else None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StopRule:
+class StopRule(Struct, frozen=True, kw_only=True):
     """The rule for when a pump stops by itself. It waits for all jobs that it started.
 
     ``when_idle``: once nothing is due and nothing runs. ``once``: after one claim.

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from django.core.exceptions import AppRegistryNotReady
+from msgspec import Struct
 
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.jobs.payload.codec import UNNAMED, decode_call
@@ -153,8 +154,7 @@ class Ancestors(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class WorkflowRecord:
+class WorkflowRecord(Struct, frozen=True, kw_only=True):
     """One workflow as it stands: how many members are in each state, and its named steps."""
 
     id: UUID
@@ -184,8 +184,7 @@ class Flows(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Ports:
+class Ports(Struct, frozen=True, kw_only=True):
     """One complete wiring. ``now`` is the clock that ``delay`` and ``deadline`` count from.
 
     Only a harness sets ``advance``. It runs jobs over virtual time, until a condition is true.

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import threading
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from django.conf import settings
+from msgspec import Struct
 
 from backwave_django.core.bounds import MAX_SCHEDULE_CHARS
 from backwave_django.core.cron import read_cron, read_zone
@@ -33,8 +33,7 @@ _ANY_INSTANT: Final = datetime(2024, 1, 1, tzinfo=UTC)
 _RULE_HINT: Final = 'pass a cron expression, "0 2 * * *", or every=timedelta(...), not both'
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DeclaredSchedule:
+class DeclaredSchedule(Struct, frozen=True, kw_only=True):
     """One declared schedule. Default names and the default time zone are added later."""
 
     name: str | None

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
 from django.conf import settings
 from django.db import connections
 from django.utils import timezone
+from msgspec import Struct
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.declare.registry import registry
@@ -41,8 +41,7 @@ _IGNORED: Final = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class BeatSchedule:
+class BeatSchedule(Struct, frozen=True):
     """One row of beat's table, by column name."""
 
     row: dict[str, Any]

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct, field
 
 from backwave_django.core.bounds import NEWS_INTERVAL
 from backwave_django.core.errors import ConfigurationError, JobTimedOut
@@ -19,8 +21,7 @@ if TYPE_CHECKING:
     from backwave_django.conf import Config, GroupSettings
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NodePlan:
+class NodePlan(Struct, frozen=True, kw_only=True):
     """The groups that a process runs, in the order given, and when it ends by itself."""
 
     groups: tuple[GroupSettings, ...]

@@ -7,11 +7,11 @@ inside ``TestCase``, and a test of a job that is due in two days takes milliseco
 
 from __future__ import annotations
 
-from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Self
 
 from django.utils import timezone
+from msgspec.structs import replace
 
 from backwave_django.conf import get_config
 from backwave_django.jobs import ports

@@ -1,7 +1,6 @@
 """Further rules: workflows as a whole, and observers of every end of some job types."""
 
 from collections import Counter
-from dataclasses import replace
 from itertools import count
 from typing import Any
 from uuid import UUID
@@ -16,6 +15,7 @@ from backwave_django.core.jobs.states import TERMINAL, JobState
 from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
 from tests import builders as b
 from tests.conformance.machine import Differential, new_jobs
+from tests.values import replace
 
 OBSERVED = "shop.once"
 

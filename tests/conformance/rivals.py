@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from copy import deepcopy
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, fields
 from datetime import timedelta
 from itertools import count
 from typing import Any
@@ -29,6 +29,7 @@ from tests.builders import T0, uid
 from tests.conformance.observing import observe_database
 from tests.memory import MemoryStore, Snapshot
 from tests.memory.rows import ActionRow
+from tests.values import replace
 
 MakeOutcome = Callable[[LeasedJob], Outcome]
 

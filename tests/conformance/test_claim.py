@@ -1,5 +1,4 @@
 from collections.abc import Callable
-from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -29,6 +28,7 @@ from tests.builders import (
 from tests.conformance.facts import Facts, column, facts, numbers
 from tests.conformance.subjects import Subject
 from tests.memory import Snapshot
+from tests.values import replace
 
 Observe = Callable[[], Snapshot]
 TICK = timedelta(microseconds=1)

@@ -1,7 +1,5 @@
 """Jobs whose rows somebody deletes by hand, without a word to the store."""
 
-from dataclasses import replace
-
 from backwave_django.core.jobs.job import EdgeMode
 from backwave_django.core.jobs.outcomes import Verdict
 from backwave_django.core.jobs.states import Cause, JobState
@@ -9,6 +7,7 @@ from backwave_django.core.limits.keys import Cap, Declared, Limits
 from tests.builders import PUMP, SECOND, T0, after, claim_request, new_job, succeeded, uid
 from tests.conformance.facts import Facts, facts, states
 from tests.conformance.subjects import Subject
+from tests.values import replace
 
 ONE = Declared(Limits({"gateway": Cap(1)}))
 

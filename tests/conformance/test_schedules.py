@@ -1,7 +1,6 @@
 """Schedules that code declares and people make, and what is done to them by hand."""
 
 from collections.abc import Callable
-from dataclasses import replace
 from datetime import datetime
 
 import pytest
@@ -28,6 +27,7 @@ from tests.builders import (
     succeeded,
 )
 from tests.memory import Snapshot
+from tests.values import replace
 
 Observe = Callable[[], Snapshot]
 DONE, REFUSED, GONE = ActionResult.DONE, ActionResult.REFUSED, ActionResult.GONE

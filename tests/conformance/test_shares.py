@@ -1,7 +1,5 @@
 """Jobs of different shares take turns, whoever has the longest backlog."""
 
-from dataclasses import replace
-
 import pytest
 
 from backwave_django.core.bounds import MAX_KEYS_PER_CLAIM
@@ -9,6 +7,7 @@ from backwave_django.core.contract import ClaimRequest, Store
 from backwave_django.core.jobs.job import NewJob
 from tests.builders import ACTOR, HOUR, MINUTE, SECOND, T0, claim_request, new_job, succeeded
 from tests.conformance.facts import numbers
+from tests.values import replace
 
 
 def jobs(first: int, last: int, **options: object) -> list[NewJob]:

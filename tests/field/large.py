@@ -2,7 +2,6 @@
 
 import os
 from contextlib import closing
-from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from statistics import median, quantiles
@@ -19,6 +18,7 @@ from tests.field.ground import Ground
 from tests.field.stage import say
 from tests.fieldapp.ledger import now
 from tests.pumps.waiting import until
+from tests.values import replace
 
 QUEUES = ("default", "mail", "bulk")
 BATCH = 20

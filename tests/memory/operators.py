@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
@@ -15,6 +14,7 @@ from backwave_django.core.limits.windows import Window
 from tests.memory.endings import settle
 from tests.memory.rows import ActionRow
 from tests.memory.sweeps import forget, has_live_child
+from tests.values import replace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
@@ -24,6 +23,7 @@ from backwave_django.core.jobs.workflows import (
 from tests.memory.endings import settle
 from tests.memory.intake import enqueue
 from tests.memory.rows import ActionRow, WorkflowRow
+from tests.values import replace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,6 @@
 """Jobs that kill their process, jobs that must not start twice, and what must hold of both."""
 
 from collections.abc import Iterator
-from dataclasses import replace
 from random import Random  # noqa: TID251 - seeded by whoever draws a plan
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -11,6 +10,7 @@ from backwave_django.core.jobs.crashes import MAX_LOSSES, PROMPT_LOSSES
 from backwave_django.core.jobs.outcomes import OutcomeKind
 from tests.simulation.oracles import invariant
 from tests.simulation.plans import JobPlan, Plan
+from tests.values import replace
 
 if TYPE_CHECKING:
     from tests.simulation.bodies import Body

@@ -1,7 +1,7 @@
 """A virtual node: the real driver, and the shell's rules for carrying out what it wants."""
 
 from collections import Counter, deque
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -21,6 +21,7 @@ from tests.simulation.plans import Group, NodePlan
 from tests.simulation.transactions import begin
 from tests.simulation.trips import Errand, Trip
 from tests.simulation.vigil import Notes
+from tests.values import replace
 
 if TYPE_CHECKING:
     from tests.simulation.world import World

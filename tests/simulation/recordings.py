@@ -1,7 +1,7 @@
 """Recordings of real pumps, replayed: the same events must lead to the same decisions.
 
-Recordings come from strangers. So only classes of the core are built, and none of their code runs
-for that.
+Recordings come from strangers. So only classes of the core are built
+from plain values.
 """
 
 import gzip
@@ -9,7 +9,6 @@ import json
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from datetime import datetime, timedelta
 from enum import Enum
 from pathlib import Path
@@ -17,12 +16,15 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from msgspec import Struct
+
 from backwave_django.core import contract  # noqa: F401 - their classes are needed
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import Command
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.driver.recorder import describe
 from backwave_django.core.schedules import schedule  # noqa: F401 - their classes are needed
+from tests.values import replace
 
 PLAIN: dict[str, Callable[[Any], object]] = {
     "datetime.datetime": datetime.fromisoformat,
@@ -81,12 +83,17 @@ def restored(value: Any) -> Any:
     ((path, content),) = value.items()
     if path in PLAIN:
         return PLAIN[path](restored(content))
-    kind = _class(path)
+    return _built(_class(path), content)
+
+
+def _built(kind: Any, content: Any) -> Any:
     if issubclass(kind, Enum):
         return kind[content]
     parts = {name: restored(part) for name, part in content.items()}
     if issubclass(kind, tuple):
         return tuple.__new__(kind, parts.values())
+    if issubclass(kind, Struct):
+        return kind(**parts)
     made = object.__new__(kind)
     for name, part in parts.items():
         object.__setattr__(made, name, part)

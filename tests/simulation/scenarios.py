@@ -1,6 +1,5 @@
 """Plans drawn from a seed: one number decides the cluster, the work and what goes wrong."""
 
-from dataclasses import replace
 from random import Random  # noqa: TID251 - seeded here, and nowhere else in a run
 
 from backwave_django.core.jobs.states import TERMINAL
@@ -17,6 +16,7 @@ from tests.simulation.plans import (
     SchedulePlan,
 )
 from tests.simulation.turns import with_shares
+from tests.values import replace
 
 WIRE_NAMES = ("once", "twice", "hasty", "rare", "unknown")
 QUEUES = ("a", "b", "c")

@@ -1,11 +1,11 @@
 """From a plan that fails to the smallest part of it that fails in the same way."""
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import TypeVar
 
 from tests.simulation.plans import Plan
 from tests.simulation.world import run
+from tests.values import replace
 
 T = TypeVar("T")
 

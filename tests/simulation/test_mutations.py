@@ -1,4 +1,3 @@
-from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -10,6 +9,7 @@ from tests.simulation.reaction_mutations import REACTIONS
 from tests.simulation.scenarios import draw
 from tests.simulation.store_mutations import SHARES, STORE
 from tests.simulation.world import run
+from tests.values import replace
 
 #: Each bug has to show within so many seeds; most show in the first.
 SEEDS = 200

@@ -1,4 +1,3 @@
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -10,6 +9,7 @@ from tests.simulation.scenarios import draw
 from tests.simulation.shrinking import shrink
 from tests.simulation.swarm import search
 from tests.simulation.world import run
+from tests.values import replace
 
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 BLOCK = 20

@@ -1,7 +1,6 @@
 """Clients: they enqueue the jobs of a plan, in batches, and their commits send hints."""
 
 from collections import deque
-from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING
@@ -14,6 +13,7 @@ from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from tests.simulation.plans import JobPlan, SchedulePlan
 from tests.simulation.turns import share_of
+from tests.values import replace
 
 if TYPE_CHECKING:
     from tests.simulation.nodes import Node

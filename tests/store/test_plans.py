@@ -1,7 +1,6 @@
 """The hot statements never walk over the backlog."""
 
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -25,6 +24,7 @@ from backwave_django.store.upkeep.heartbeat import NEWS, OWNED, RENEW, SEEN
 from backwave_django.store.upkeep.purge import OLD, OLDEST
 from tests.builders import SECOND, T0, beat, claim_request, new_job, succeeded
 from tests.factories import JobFactory
+from tests.values import replace
 
 postgres = pytest.mark.vendor("postgresql")
 

@@ -1,6 +1,5 @@
 """More limit keys than one claim looks at: all get their turn, and nobody spins meanwhile."""
 
-from dataclasses import replace
 from datetime import datetime
 
 import pytest
@@ -10,6 +9,7 @@ from backwave_django.core.contract import ClaimAnswer
 from backwave_django.core.limits.rates import Rate
 from backwave_django.store import PumpStore, default_store
 from tests.builders import ACTOR, DAY, HOUR, MINUTE, T0, claim_request, new_job
+from tests.values import replace
 
 KEYS = 2 * MAX_KEYS_PER_CLAIM + 88
 #: Claims that it takes to look at all of them once.

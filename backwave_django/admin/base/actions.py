@@ -7,7 +7,6 @@ confirmation page was shown.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 from urllib.parse import urlencode
@@ -22,6 +21,7 @@ from django.urls import path
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
+from msgspec import Struct
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.pages import ReadOnlyAdmin
@@ -105,8 +105,7 @@ class ActionForm(forms.Form):
         self.add_error(field if field in self.fields else None, f"{capfirst(text)}.")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Action(Generic[Target]):
+class Action(Struct, Generic[Target], frozen=True, kw_only=True):
     """An action that users can take on targets of one kind.
 
     ``run(target, values, actor=..., now=...)`` acts with the values of the form and returns an
@@ -145,8 +144,7 @@ SEEN: Final = "seen"
 _CHANGED: Final = [result for result in ActionResult if result.changed]
 
 
-@dataclass(frozen=True, slots=True)
-class Confirmation:
+class Confirmation(Struct, frozen=True):
     """The actor and time of a confirmation, and the newest log entry that the actor had seen."""
 
     actor: Actor

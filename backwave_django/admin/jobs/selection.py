@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass, field
 from datetime import timedelta
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from django.utils.html import format_html
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
+from msgspec import Struct, field
 
 from backwave_django import monitor
 from backwave_django.admin.display import cells
@@ -33,8 +33,7 @@ MAX_LISTED: Final = 20
 MAX_NAMED: Final = 5
 
 
-@dataclass(frozen=True, slots=True)
-class JobSelection:
+class JobSelection(Struct, frozen=True):
     """Jobs to act on: ``kinds`` counts all of them, ``jobs`` are those to list.
 
     For all jobs of a list, ``selection`` is set, and the conditions ``by`` describe it. Its jobs

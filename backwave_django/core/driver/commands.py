@@ -8,9 +8,10 @@ are local and have no answer of their own. After ``Exit`` or ``Halt`` nothing mo
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, TypeAlias
+
+from msgspec import Struct
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -32,15 +33,13 @@ class CancelReason(StrEnum):
     HALT = "halt"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Claim:
+class Claim(Struct, frozen=True, kw_only=True):
     """Lease due jobs. Answered by ``Claimed``."""
 
     request: ClaimRequest
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class Report(Struct, frozen=True, kw_only=True):
     """Apply outcomes under their fences. Answered by ``ReportReturned``.
 
     When a ``Claim`` follows in the same tuple the shell may merge the two.
@@ -49,15 +48,13 @@ class Report:
     outcomes: tuple[Outcome, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Release:
+class Release(Struct, frozen=True, kw_only=True):
     """Release leases of running jobs without using an attempt. Answered by ``ReportReturned``."""
 
     outcomes: tuple[Outcome, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Heartbeat:
+class Heartbeat(Struct, frozen=True, kw_only=True):
     """Renew these leases. Answered by ``HeartbeatReturned``. The shell adds status and progress.
 
     Unless it ``renews``, the heartbeat only stores progress and asks for cancellations.
@@ -67,58 +64,50 @@ class Heartbeat:
     renews: bool = True
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Recover:
+class Recover(Struct, frozen=True, kw_only=True):
     """Release the leases that this pump owns but does not hold. Answered by ``Recovered``."""
 
     held: tuple[UUID, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Dispose:
+class Dispose(Struct, frozen=True, kw_only=True):
     """End the leases of dead pumps. Answered by ``Disposed``."""
 
     pumps: tuple[UUID, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ExpireLeases:
+class ExpireLeases(Struct, frozen=True, kw_only=True):
     """Sweep expired leases. Answered by ``Expired``."""
 
     limit: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Settle:
+class Settle(Struct, frozen=True, kw_only=True):
     """Sweep the settle queue and passed deadlines. Answered by ``Settled``."""
 
     limit: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Purge:
+class Purge(Struct, frozen=True, kw_only=True):
     """Delete rows past their retention. Answered by ``Purged``."""
 
     limit: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LoadSchedules:
+class LoadSchedules(Struct, frozen=True, kw_only=True):
     """Read the enabled schedules whose names follow ``after``. Answered by ``SchedulesLoaded``."""
 
     limit: int
     after: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EnqueueRuns:
+class EnqueueRuns(Struct, frozen=True, kw_only=True):
     """Apply decisions about schedules. Answered by ``RunsEnqueued``."""
 
     decisions: tuple[Decision, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Execute:
+class Execute(Struct, frozen=True, kw_only=True):
     """Give each job to a free worker. Each is answered by one event that ends the attempt.
 
     The leases in ``own_process`` get a process each, whose start ``AttemptBegan`` reports. A shell
@@ -129,8 +118,7 @@ class Execute:
     own_process: frozenset[UUID] = frozenset()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SignalStopping:
+class SignalStopping(Struct, frozen=True, kw_only=True):
     """Notify every running job function that the pump is draining.
 
     ``max_wait`` is how long job functions may continue before they are asked to stop.
@@ -139,37 +127,32 @@ class SignalStopping:
     max_wait: timedelta
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SignalCancel:
+class SignalCancel(Struct, frozen=True, kw_only=True):
     """Ask a running job function to stop, and let it see why."""
 
     lease_id: UUID
     reason: CancelReason
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Abandon:
+class Abandon(Struct, frozen=True, kw_only=True):
     """Abandon a running job function whose lease is lost. Its result will be discarded."""
 
     lease_id: UUID
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ReplaceSlot:
+class ReplaceSlot(Struct, frozen=True, kw_only=True):
     """Give the slot of a job function that ignores its timeout to a new worker."""
 
     lease_id: UUID
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Halt:
+class Halt(Struct, frozen=True, kw_only=True):
     """Stop this pump, loudly. Nothing follows."""
 
     reason: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Exit:
+class Exit(Struct, frozen=True, kw_only=True):
     """Stop this pump: it drained. Nothing follows.
 
     ``abandoned`` counts job functions that still run, ``unrecorded`` outcomes that no store took.

@@ -5,8 +5,9 @@ The instant of an event comes with ``step``, not with the event.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
+
+from msgspec import Struct
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -22,44 +23,38 @@ if TYPE_CHECKING:
     from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Ticked:
+class Ticked(Struct, frozen=True, kw_only=True):
     """Time has passed; ``Driver.wake_at`` was reached, or nearly."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class InboxEmpty:
+class InboxEmpty(Struct, frozen=True, kw_only=True):
     """No other event is waiting, and no round trip is in flight."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DueHinted:
+class DueHinted(Struct, frozen=True, kw_only=True):
     """Something may be due in ``queue`` at ``priority``. Only a hint: it may be wrong."""
 
     queue: str
     priority: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LanesHinted:
+class LanesHinted(Struct, frozen=True, kw_only=True):
     """Several hints at once, each of them once."""
 
     hints: tuple[DueHinted, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CancelHinted:
+class CancelHinted(Struct, frozen=True, kw_only=True):
     """A cancellation may have been requested for a job that this pump runs."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Claimed:
+class Claimed(Struct, frozen=True, kw_only=True):
     """The store answered a claim."""
 
     answer: ClaimAnswer
 
 
-class AttemptSucceeded(NamedTuple):
+class AttemptSucceeded(Struct, frozen=True):
     """The job function returned. In every end event, ``output`` and ``tags`` are JSON texts."""
 
     lease_id: UUID
@@ -70,8 +65,7 @@ class AttemptSucceeded(NamedTuple):
     log: str | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AttemptFailed:
+class AttemptFailed(Struct, frozen=True, kw_only=True):
     """The job function raised.
 
     ``retry_after`` replaces the policy's wait; ``gave_up`` ends all tries.
@@ -88,8 +82,7 @@ class AttemptFailed:
     log: str | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AttemptOutputRefused:
+class AttemptOutputRefused(Struct, frozen=True, kw_only=True):
     """The job function returned a value that is too large to store, or is not JSON."""
 
     lease_id: UUID
@@ -101,8 +94,7 @@ class AttemptOutputRefused:
     log: str | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AttemptCancelled:
+class AttemptCancelled(Struct, frozen=True, kw_only=True):
     """The job function raised ``Cancelled``. The meaning depends on the signal that it received."""
 
     lease_id: UUID
@@ -113,8 +105,7 @@ class AttemptCancelled:
     log: str | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AttemptSnoozed:
+class AttemptSnoozed(Struct, frozen=True, kw_only=True):
     """The job function asked to be run again after ``delay``."""
 
     lease_id: UUID
@@ -126,8 +117,7 @@ class AttemptSnoozed:
     log: str | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AttemptUnroutable:
+class AttemptUnroutable(Struct, frozen=True, kw_only=True):
     """The job function did not start, because this process cannot run the job."""
 
     lease_id: UUID
@@ -136,8 +126,7 @@ class AttemptUnroutable:
     failure: Failure
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AttemptUndecodable:
+class AttemptUndecodable(Struct, frozen=True, kw_only=True):
     """The job function did not start, because the payload cannot be decoded."""
 
     lease_id: UUID
@@ -145,8 +134,7 @@ class AttemptUndecodable:
     failure: Failure
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AttemptReleased:
+class AttemptReleased(Struct, frozen=True, kw_only=True):
     """No attempt is used: the job function did not start, or a later attempt continues it.
 
     ``ran`` means that a job function may have begun.
@@ -162,8 +150,7 @@ class AttemptReleased:
     config: DriverConfig | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AttemptCrashed:
+class AttemptCrashed(Struct, frozen=True, kw_only=True):
     """The job function killed the process that it had to itself."""
 
     lease_id: UUID
@@ -171,108 +158,93 @@ class AttemptCrashed:
     failure: Failure
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AttemptLost:
+class AttemptLost(Struct, frozen=True, kw_only=True):
     """The process of an attempt died together with others, so the cause is unknown."""
 
     lease_id: UUID
     started_at: datetime
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AttemptBegan:
+class AttemptBegan(Struct, frozen=True, kw_only=True):
     """The attempt's own process has started. Its timeout runs from now on."""
 
     lease_id: UUID
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AttemptCommitted:
+class AttemptCommitted(Struct, frozen=True, kw_only=True):
     """An atomic job function returned, and its success was committed with its writes."""
 
     lease_id: UUID
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ProgressSaved:
+class ProgressSaved(Struct, frozen=True, kw_only=True):
     """A running job function saved progress: only ``setbacks`` count against its job by now."""
 
     lease_id: UUID
     setbacks: Setbacks
 
 
-@dataclass(frozen=True, slots=True)
-class AttemptsEnded:
+class AttemptsEnded(Struct, frozen=True):
     """Several attempts ended, in this order, before the driver received the first end."""
 
     ends: tuple[AttemptEnded, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ReportReturned:
+class ReportReturned(Struct, frozen=True, kw_only=True):
     """The store answered a report or a release."""
 
     answer: ReportAnswer
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HeartbeatReturned:
+class HeartbeatReturned(Struct, frozen=True, kw_only=True):
     """The store answered a heartbeat."""
 
     answer: BeatAnswer
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Recovered:
+class Recovered(Struct, frozen=True, kw_only=True):
     """Leases whose claim was never answered are released."""
 
     answer: SweepAnswer
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Disposed:
+class Disposed(Struct, frozen=True, kw_only=True):
     """The leases of dead pumps are ended."""
 
     answer: SweepAnswer
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Expired:
+class Expired(Struct, frozen=True, kw_only=True):
     """A sweep for expired leases was answered."""
 
     answer: SweepAnswer
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Settled:
+class Settled(Struct, frozen=True, kw_only=True):
     """A sweep of the settle queue and of deadlines was answered."""
 
     answer: SweepAnswer
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Purged:
+class Purged(Struct, frozen=True, kw_only=True):
     """A purge was answered."""
 
     answer: SweepAnswer
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SchedulesLoaded:
+class SchedulesLoaded(Struct, frozen=True, kw_only=True):
     """The store answered with schedules, some or all of them."""
 
     answer: SchedulesAnswer
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RunsEnqueued:
+class RunsEnqueued(Struct, frozen=True, kw_only=True):
     """The store answered ``EnqueueRuns``."""
 
     answer: RunsAnswer
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StoreFaulted:
+class StoreFaulted(Struct, frozen=True, kw_only=True):
     """``commands`` got no answer. ``fatal`` when a retry will not help."""
 
     commands: tuple[Command, ...]
@@ -280,15 +252,13 @@ class StoreFaulted:
     fatal: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DeadPumpsFound:
+class DeadPumpsFound(Struct, frozen=True, kw_only=True):
     """The shell knows that these pumps are dead: their process is gone."""
 
     pumps: tuple[UUID, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DrainRequested:
+class DrainRequested(Struct, frozen=True, kw_only=True):
     """A drain was requested: finish the running jobs and claim no more."""
 
 

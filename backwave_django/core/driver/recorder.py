@@ -14,6 +14,8 @@ from datetime import datetime, timedelta
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from msgspec import Struct, structs
+
 from backwave_django.core.driver import events as e
 
 if TYPE_CHECKING:
@@ -123,6 +125,8 @@ def _copy_mutable(value: Any) -> Any:
         return kind(map(_copy_mutable, value))
     if not _is_ours(value) or isinstance(value, tuple | Enum) or _is_frozen(value):
         return value
+    if isinstance(value, Struct):
+        return kind(**_copy_mutable(structs.asdict(value)))
     copy = object.__new__(kind)
     for name, part in _parts(value).items():
         setattr(copy, name, _copy_mutable(part))
@@ -134,10 +138,14 @@ def _is_ours(value: object) -> bool:
 
 
 def _is_frozen(value: Any) -> bool:
+    if isinstance(value, Struct):
+        return value.__struct_config__.frozen
     return hasattr(value, "__dataclass_params__") and value.__dataclass_params__.frozen
 
 
 def _parts(value: Any) -> dict[str, Any]:
+    if isinstance(value, Struct):
+        return structs.asdict(value)
     if is_dataclass(value):
         return {each.name: getattr(value, each.name) for each in fields(value)}
     return dict(value._asdict() if hasattr(value, "_asdict") else vars(value))

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import timedelta
 from itertools import islice
 from typing import TYPE_CHECKING
+
+from msgspec import Struct
 
 from backwave_django.core.bounds import SLOT_GRACE
 from backwave_django.core.driver import commands as c
@@ -26,8 +27,7 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs.outcomes import Outcome
 
 
-@dataclass(slots=True)
-class RunningAttempt:
+class RunningAttempt(Struct):
     """A job function that occupies a slot.
 
     ``void`` means that its result will be discarded, because its lease is lost or its outcome was

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 #: The name under which a position is saved. Remembered calls have names of their own.
 POSITION: Final = ""
@@ -39,8 +41,7 @@ class Setbacks(NamedTuple):
         return Setbacks(lost=min(self.lost, 1))
 
 
-@dataclass(frozen=True, slots=True)
-class SetbackCount:
+class SetbackCount(Struct, frozen=True):
     """Counts the setbacks of a job from its last progress, during one attempt.
 
     ``before`` are those of earlier attempts. An attempt has got further if a saved value differs

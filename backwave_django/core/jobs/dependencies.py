@@ -6,9 +6,10 @@ does not depend on where it is kept. ``None`` as a parent's state means that the
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from graphlib import CycleError, TopologicalSorter
 from typing import TYPE_CHECKING
+
+from msgspec import Struct
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.jobs.job import EdgeMode
@@ -20,8 +21,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class InitialState:
+class InitialState(Struct, frozen=True, kw_only=True):
     """The state in which a job begins, and how many parents it waits for."""
 
     state: JobState

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct, field
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -34,8 +35,7 @@ class Renewal(NamedTuple):
     cancel_requested: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PumpInfo:
+class PumpInfo(Struct, frozen=True, kw_only=True):
     """One pump as the registry knows it from its start.
 
     ``boot_id`` and ``pid_namespace`` say where ``pid`` means anything, so that a starting node
@@ -83,8 +83,7 @@ class PumpHealth(StrEnum):
     STOPPED = "stopped"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PumpStatus:
+class PumpStatus(Struct, frozen=True, kw_only=True):
     """The changing values of a pump, which each heartbeat carries.
 
     Rates are per second, since the heartbeat before. ``call_share`` is the part of that time which
@@ -103,8 +102,7 @@ class PumpStatus:
     problem: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Progress:
+class Progress(Struct, frozen=True, kw_only=True):
     """The progress that a running job function reports."""
 
     lease_id: UUID
@@ -117,8 +115,7 @@ class Progress:
         return json.dumps([self.done, self.total, self.message])
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Beat:
+class Beat(Struct, frozen=True, kw_only=True):
     """One heartbeat: the leases to renew, with the pump's status, progress and logs."""
 
     pump_id: UUID
@@ -131,8 +128,7 @@ class Beat:
     renews: bool = True
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class BeatAnswer:
+class BeatAnswer(Struct, frozen=True, kw_only=True):
     """The result for each listed lease, in order of the request.
 
     ``unlisted`` are leases that this pump owns in the database but did not list. ``registered`` is

@@ -6,12 +6,14 @@ attempt always waits equally long, so that a replay of the same events gives the
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import lru_cache
 from math import log
 from typing import TYPE_CHECKING
 from zlib import crc32
+
+from msgspec import Struct, field
 
 from backwave_django.core.durations import in_words
 from backwave_django.core.errors import InvalidOption, InvalidOptionType
@@ -131,8 +133,7 @@ def _encode(policy: Retry) -> str:
     )
 
 
-@dataclass(frozen=True, slots=True)
-class RetryTable:
+class RetryTable(Struct, frozen=True):
     """The retry policies of a pump: that of each job type, or the default of the group.
 
     ``at_most_once`` names the job types whose functions must not start a second time by themselves.

@@ -6,9 +6,10 @@ never change; its status is always derived from theirs.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct, field
 
 from backwave_django.core.jobs.dependencies import is_dead, parents_first
 from backwave_django.core.jobs.job import EdgeMode
@@ -22,8 +23,7 @@ if TYPE_CHECKING:
 TRIAL_TYPE: Final = "backwave.requeue_rest"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NewWorkflow:
+class NewWorkflow(Struct, frozen=True, kw_only=True):
     """A workflow to be inserted with its jobs. ``steps`` names those of them that have a name."""
 
     id: UUID

@@ -16,6 +16,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple, TypedDict
 
+import msgspec
+from msgspec import Struct
+
 from backwave_django.core.bounds import MAX_CAP
 from backwave_django.core.errors import InvalidOption
 
@@ -91,16 +94,15 @@ class Limits:
                     yield pattern
 
 
-@dataclass(frozen=True, slots=True)
-class Declared:
+class Declared(Struct, frozen=True):
     """The limits, and windows by queue, from the code and settings of one process.
 
     ``by_job_type`` are the limits of job types whose keys no pattern describes, by wire name.
     """
 
-    limits: Limits = field(default_factory=Limits)
-    windows: Mapping[str, str] = field(default_factory=dict)
-    by_job_type: Mapping[str, Cap] = field(default_factory=dict)
+    limits: Limits = msgspec.field(default_factory=Limits)
+    windows: Mapping[str, str] = {}
+    by_job_type: Mapping[str, Cap] = {}
 
     def limits_of(self, job_types: Mapping[str, str]) -> Limits:
         """Return the limits, with those of keys whose wire names are given."""

@@ -9,9 +9,10 @@ never drift, and a clock that goes back finds fewer tokens, not more.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct
 
 from backwave_django.core.bounds import (
     MAX_RATE,
@@ -39,8 +40,7 @@ _TICK: Final = timedelta(microseconds=1)
 _ZERO: Final = timedelta(0)
 
 
-@dataclass(frozen=True, slots=True)
-class Rate:
+class Rate(Struct, frozen=True):
     """At most ``number`` starts at once, and so many again in each ``count`` of ``unit``.
 
     ``unit`` is ``second``, ``minute``, ``hour`` or ``day``. Raises ``InvalidOption`` outside of

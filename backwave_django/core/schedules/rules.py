@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import timedelta
 from functools import lru_cache
 from typing import TYPE_CHECKING, TypeAlias
+
+from msgspec import Struct
 
 from backwave_django.core.cron import LAST_YEAR, Cron, zone_of
 from backwave_django.core.errors import InvalidOption
@@ -18,8 +19,7 @@ MIN_INTERVAL = timedelta(seconds=1)
 MAX_INTERVAL = timedelta(days=3660)
 
 
-@dataclass(frozen=True, slots=True)
-class Interval:
+class Interval(Struct, frozen=True):
     """Runs at ``anchor`` plus every whole number of intervals, 1 or more, without drift."""
 
     every: timedelta
@@ -52,8 +52,7 @@ class Interval:
 Timetable: TypeAlias = Cron | Interval
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Rule:
+class Rule(Struct, frozen=True, kw_only=True):
     """The stored rule of a schedule: a cron expression read in a zone, or an interval.
 
     A row may contain anything. ``timetable`` raises ``InvalidOption`` for an invalid rule.

@@ -9,10 +9,11 @@ keeps runs unique.
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec import Struct
 
 from backwave_django.core.bounds import MAX_PRIORITY, MIN_PRIORITY
 from backwave_django.core.errors import InvalidOption
@@ -47,8 +48,7 @@ class SkipReason(StrEnum):
     OVERLAP = "overlap"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ScheduleSpec:
+class ScheduleSpec(Struct, frozen=True, kw_only=True):
     """A schedule as code or an operator declares it: a rule, and the job of each run.
 
     ``priority`` is what a caller writes, high first. ``payload`` and ``tags`` are JSON texts.
@@ -83,8 +83,7 @@ class ScheduleSpec:
                 raise InvalidOption(name, getattr(self, name), "must be a whole number")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ScheduleRow:
+class ScheduleRow(Struct, frozen=True, kw_only=True):
     """One schedule as it is kept. ``owner`` of ``None``: made by a person, not by code.
 
     ``next_at`` is the next time that the last decision expected. If the rule now gives another,
@@ -134,8 +133,7 @@ class ScheduleRow:
         )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Decision:
+class Decision(Struct, frozen=True, kw_only=True):
     """The change to one schedule, valid while its row is still as it was ``seen``.
 
     ``tick``: enqueue the job of this scheduled time. ``skipped`` runs, the last of them at
@@ -250,8 +248,7 @@ def _unknown(schedule: ScheduleRow) -> str:
     )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SchedulesAnswer:
+class SchedulesAnswer(Struct, frozen=True, kw_only=True):
     """Some of the enabled schedules, by name; ``full`` means that more of them follow."""
 
     schedules: tuple[ScheduleRow, ...]
@@ -279,8 +276,7 @@ class RunRow(NamedTuple):
     job_id: UUID | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RunsAnswer:
+class RunsAnswer(Struct, frozen=True, kw_only=True):
     """One row per decision, in order."""
 
     rows: tuple[RunRow, ...]

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from dataclasses import fields, replace
 from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.schedules.rules import first_plan
@@ -105,7 +106,7 @@ def differences(row: ScheduleRow, spec: ScheduleSpec) -> list[str]:
     """Return the names of the fields in which a row and its declaration differ."""
     found = [
         name
-        for name in (each.name for each in fields(ScheduleSpec))
+        for name in ScheduleSpec.__struct_fields__
         if _comparable(row.spec, name) != _comparable(spec, name)
     ]
     return [*found, "retired"] if row.retired_at is not None else found

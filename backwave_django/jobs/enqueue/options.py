@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, TypedDict
 from uuid import UUID
+
+from msgspec import Struct, field
+from msgspec.structs import replace
 
 from backwave_django.core.bounds import MAX_PRIORITY, MAX_UNIQUE_KEY_CHARS, MIN_PRIORITY
 from backwave_django.core.durations import ABOVE_ZERO, as_delay, as_duration
@@ -60,8 +62,7 @@ class OptionValues(TypedDict, total=False):
     about: Subject | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
+class Options(Struct, frozen=True, kw_only=True):
     """Checked options. ``due`` is a duration from the enqueue or an instant in UTC."""
 
     due: timedelta | datetime | None = None

@@ -9,7 +9,6 @@ import socket
 import sys
 import threading
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 from django.db.utils import Error as DatabaseError
+from msgspec.structs import replace
 
 from backwave_django.compat.deprecation import warn
 from backwave_django.conf import Config, GroupSettings, get_config

@@ -9,10 +9,10 @@ each result.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from django.db import connections, transaction
+from msgspec import Struct, field
 
 from backwave_django.core.driver import atomic
 from backwave_django.core.driver import events as e
@@ -50,8 +50,7 @@ class _RollBack(Exception):
         self.ended = ended
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AtomicRunner:
+class AtomicRunner(Struct, frozen=True, kw_only=True):
     """Runs atomic job functions. Used by all workers of a pump.
 
     ``open_store`` returns a store on Django's connection of the calling thread. ``max_wait`` limits

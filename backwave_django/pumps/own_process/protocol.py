@@ -10,10 +10,11 @@ import json
 import selectors
 import socket
 from contextlib import suppress
-from dataclasses import fields, is_dataclass
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, get_args
 from uuid import UUID
+
+from msgspec import structs
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.jobs.job import LeasedJob
@@ -91,8 +92,7 @@ def read_job(found: Mapping[str, Any]) -> LeasedJob:
 
 def event_fields(event: e.AttemptEnded) -> dict[str, object]:
     """Return the end of an attempt as the fields of a message."""
-    names = [each.name for each in fields(event)] if is_dataclass(event) else event._fields
-    return {"kind": type(event).__name__, **{name: getattr(event, name) for name in names}}
+    return {"kind": type(event).__name__, **structs.asdict(event)}
 
 
 def read_event(found: Mapping[str, Any]) -> e.AttemptEnded | None:

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from django.db import connections
+from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
@@ -57,8 +58,7 @@ _LAST_SECONDS: Final = 0.5
 _Step: TypeAlias = c.Command | Turn | e.Claimed | e.StoreFaulted
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PumpExit:
+class PumpExit(Struct, frozen=True, kw_only=True):
     """How a pump ended.
 
     ``problem`` is empty unless it halted. ``abandoned`` counts job functions that still run,

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+from msgspec import Struct
 
 from backwave_django.compat.outcomes import without_details
 from backwave_django.conf import get_config
@@ -60,8 +61,7 @@ class Clocked(Protocol):
         """The database's clock, read while the answer was made."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Turn:
+class Turn(Struct, frozen=True, kw_only=True):
     """A report and the claim that follows it, sent together."""
 
     report: c.Report

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import signal
-from dataclasses import dataclass, field
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct, field
 
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.node.restarts import Restarts
@@ -37,8 +38,7 @@ _SILENT_SECONDS: Final = 3.0
 _ORDERLY: Final = frozenset({DRAINED, ABANDONED})
 
 
-@dataclass(slots=True, eq=False)
-class ProcessSlot:
+class ProcessSlot(Struct, eq=False):
     """One of the N processes: its current child, or when the next one starts."""
 
     number: int

@@ -7,10 +7,11 @@ slow while an open transaction prevents their cleanup.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
+
+from msgspec import Struct, field
 
 from backwave_django.core.limits.keys import own_key
 from backwave_django.store.claim.rotation import Rotation
@@ -81,8 +82,7 @@ class Survey(NamedTuple):
         return first if first is None or first > now else now
 
 
-@dataclass(slots=True)
-class LaneMemory:
+class LaneMemory(Struct):
     """The cache of one pump's last survey. Nothing in it is needed for correctness."""
 
     floors: dict[tuple[str, int], tuple[datetime, UUID]] = field(default_factory=dict)

@@ -8,8 +8,9 @@ exist for a key, and pumps never meet the transactions that write limits.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct
 
 from backwave_django.core.limits.keys import (
     UNLIMITED,
@@ -90,8 +91,7 @@ ON CONFLICT (key) DO UPDATE SET full_at = excluded.full_at
 )
 
 
-@dataclass(slots=True)
-class _Capacity:
+class _Capacity(Struct):
     """How many more jobs may start under one key, and how many did."""
 
     cap: Cap

@@ -7,16 +7,16 @@ something may.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
+
+from msgspec import Struct
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from datetime import datetime
 
 
-@dataclass(slots=True)
-class Rotation:
+class Rotation(Struct):
     """One round that has found no job. Nothing in it is needed for correctness.
 
     Limit keys and shares have a cursor each, and the round is over when each has been all the way.

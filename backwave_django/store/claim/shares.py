@@ -7,8 +7,9 @@ Jobs that are locked but not leased are free again at the commit.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct, field
 
 from backwave_django.core.limits.keys import own_key
 from backwave_django.store.claim.lanes import Cursors
@@ -37,8 +38,7 @@ if TYPE_CHECKING:
 _MAX_REMEMBERED: Final = 10_000
 
 
-@dataclass(slots=True)
-class _LastServed:
+class _LastServed(Struct):
     """The share that each pump served last, in each queue and priority and under each limit key.
 
     One cursor is not enough: if other shares move it, the first share behind it would get each
@@ -123,8 +123,7 @@ def _in_order(share: str, lanes: list[Lane], *, now: datetime) -> list[Lane]:
     return sorted(lanes, key=lambda lane: (lane.first_due or now, lane.key or ""))
 
 
-@dataclass(slots=True, kw_only=True)
-class _Turns:
+class _Turns(Struct, kw_only=True):
     """One claim's rotation over the shares. ``at_once`` jobs of a lane are looked up together."""
 
     session: Session

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import threading
 import time
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from django.db import connections
+from msgspec import Struct
 
 if TYPE_CHECKING:
     from backwave_django.store.database.session import Session
@@ -23,8 +23,7 @@ _PAUSE_SECONDS: Final = 0.11
 _pause: Final = threading.Event().wait
 
 
-@dataclass(slots=True)
-class _Work:
+class _Work(Struct):
     since: float | None = None
 
 

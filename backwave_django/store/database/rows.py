@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
+
+from msgspec import Struct
 
 if TYPE_CHECKING:
     from backwave_django.core.jobs.outcomes import Reported
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Fence:
+class Fence(Struct, frozen=True, kw_only=True):
     """The conditions that an outcome sets for its lease, besides that the lease exists.
 
     ``lapsed_by`` ends the lease only if it has expired by then. ``keeps_clock`` leaves the job's

@@ -13,8 +13,9 @@ holds another. The server ends it, and the enqueue is tried again.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct, field
 
 from backwave_django.core.jobs.job import IfDuplicate
 from backwave_django.core.jobs.states import Cause, JobState
@@ -97,8 +98,7 @@ class HoldersChanged(Exception):
         super().__init__(", ".join(sorted(keys)))
 
 
-@dataclass(slots=True)
-class Keys:
+class Keys(Struct):
     """The effect of unique keys on a batch.
 
     ``holders`` maps a new job to the job that answers in its place; ``superseded`` are new jobs
@@ -111,8 +111,7 @@ class Keys:
     states: dict[UUID, JobState] = field(default_factory=dict)
 
 
-@dataclass(slots=True)
-class _Plan:
+class _Plan(Struct):
     """Decisions about the keys that are still open, made on what was read."""
 
     live: dict[str, tuple[UUID, bool]]

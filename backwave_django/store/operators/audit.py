@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import Struct, field
 
 from backwave_django.core.actions import ActionResult
 from backwave_django.models import OperatorAction
@@ -27,8 +28,7 @@ VALUES (%(at)s, %(actor_name)s, %(actor_id)s, %(source)s, %(action)s, %(target_k
 )
 
 
-@dataclass(slots=True)
-class Audit:
+class Audit(Struct):
     """Collects an operator's actions, and writes them together."""
 
     session: Session

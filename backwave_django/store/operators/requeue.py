@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import Struct, field
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.core.jobs.dependencies import (
@@ -80,8 +82,7 @@ WHERE parent_id = %(parent)s AND child_id = %(child)s
 _FORGET: Final = Statement("DELETE FROM {checkpoint} WHERE job_id {any:jobs}")
 
 
-@dataclass(slots=True)
-class Requeuer:
+class Requeuer(Struct):
     """The jobs concerned, their parents, and what state each is in by now.
 
     Requeued jobs are in the database once ``write`` has been called.

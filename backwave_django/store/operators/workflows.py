@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from msgspec import Struct
 
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
 from backwave_django.core.jobs.dependencies import parents_first
@@ -155,8 +156,7 @@ class _CannotBeDone(Exception):
         self.answer = answer
 
 
-@dataclass(slots=True)
-class _Action:
+class _Action(Struct):
     """One action on one workflow, and the transaction with its audit."""
 
     session: Session

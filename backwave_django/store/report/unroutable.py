@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct, field
 
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
 from backwave_django.core.jobs.outcomes import Unroutable, should_quarantine
@@ -59,8 +60,7 @@ def retry_unroutable(session: Session, queues: Sequence[str], *, now: datetime) 
     session.executor.execute(RETRY_UNROUTABLE, {"queues": list(queues), "now": now})
 
 
-@dataclass(slots=True)
-class LeftToOthers:
+class LeftToOthers(Struct):
     """Job types that a pump leaves alone for a while, because it cannot run them and others can.
 
     They are kept for each pump as ``name version``, with the time until which that holds.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.core.schedules.rules import Rule
@@ -119,16 +118,16 @@ def remove_schedule(session: Session, name: str) -> None:
 def _row_of(stored: _Stored) -> ScheduleRow:
     tags = "{}" if stored.tags in {None, "null"} else stored.tags
     values = stored._replace(tags=tags)._asdict()
-    rule = Rule(**{each.name: values.pop(each.name) for each in fields(Rule)})
-    of_spec = [each.name for each in fields(ScheduleSpec) if each.name != "rule"]
+    rule = Rule(**{name: values.pop(name) for name in Rule.__struct_fields__})
+    of_spec = [name for name in ScheduleSpec.__struct_fields__ if name != "rule"]
     spec = ScheduleSpec(rule=rule, **{name: values.pop(name) for name in of_spec})
     return ScheduleRow(spec=spec, **values)
 
 
 def _parameters(row: ScheduleRow) -> dict[str, Any]:
     values = {
-        each.name: getattr(part, each.name)
+        name: getattr(part, name)
         for part in (row, row.spec, row.spec.rule)
-        for each in fields(part)
+        for name in part.__struct_fields__
     }
     return {name: values[name] for name in _Stored._fields} | {"catch_up": str(row.spec.catch_up)}

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
+
+from msgspec import Struct
 
 from backwave_django.core.contract import SweepAnswer
 from backwave_django.core.jobs.outcomes import OutcomeKind
@@ -56,8 +57,7 @@ FROM {dependency} d WHERE {open:d} AND d.parent_id > %(after)s ORDER BY d.parent
 )
 
 
-@dataclass(slots=True)
-class _Walk:
+class _Walk(Struct):
     """The last parent that a sweep checked. Each sweep looks at some, however many there are."""
 
     after: UUID = _FIRST

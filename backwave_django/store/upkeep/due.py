@@ -5,10 +5,11 @@ A pump's sweeps run together, and mostly none of them has anything to do.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct, field
 
 from backwave_django.store.database.statements import Statement
 
@@ -64,8 +65,7 @@ SELECT EXISTS (SELECT 1 FROM {lease} l WHERE l.expires_at <= COALESCE({instant:n
 )
 
 
-@dataclass(slots=True)
-class DueSweeps:
+class DueSweeps(Struct):
     """The result of the last check. Each sweep may use it once, and then checks again."""
 
     pending: PendingSweeps | None = None

@@ -1,7 +1,5 @@
 """Job types that a pump imports while it runs."""
 
-from dataclasses import replace
-
 import pytest
 
 from backwave_django.core.driver import commands as c
@@ -9,6 +7,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.groups import StopRule
 from backwave_django.core.jobs.retries import RetryTable
 from tests.core.drivers import DRAIN, T0, applied, claimed, job, lease, rested
+from tests.values import replace
 
 PACK = frozenset({"shop.pack"})
 

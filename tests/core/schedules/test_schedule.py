@@ -1,4 +1,3 @@
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -10,6 +9,7 @@ from backwave_django.core.schedules.rules import Interval, Rule, first_plan, in_
 from backwave_django.core.schedules.schedule import Decision, decide
 from backwave_django.core.schedules.transitions import differences
 from tests.builders import schedule_row, schedule_spec
+from tests.values import replace
 
 SECOND = timedelta(seconds=1)
 MINUTE = timedelta(minutes=1)

@@ -1,7 +1,6 @@
 """A year of schedules, minted tick by tick over virtual time, in five zones."""
 
 from collections import Counter
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
@@ -10,6 +9,7 @@ import pytest
 from backwave_django.core.schedules.rules import Rule, first_plan
 from backwave_django.core.schedules.schedule import decide
 from tests.builders import schedule_row
+from tests.values import replace
 
 pytestmark = pytest.mark.slow
 

@@ -1,0 +1,10 @@
+"""Changed copies of values."""
+
+import dataclasses
+
+from msgspec import Struct, structs
+
+
+def replace(value, /, **changes):
+    """``copy.replace`` of Python 3.13, for structs and dataclasses."""
+    return (structs if isinstance(value, Struct) else dataclasses).replace(value, **changes)
