@@ -20,7 +20,6 @@ from backwave_django.core.actions import Actor
 from backwave_django.core.jobs.workflows import TRIAL_TYPE
 from backwave_django.jobs.declare.decorators import build_declaration
 from backwave_django.jobs.declare.job_type import JobType
-from backwave_django.monitor.jobs.records import read_record
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -65,7 +64,7 @@ def begin(
         if not (tried and rest):
             return answers, 0
         # If the first jobs succeed, a pump serves their queue.
-        parent = read_record(tried[0], using=alias)
+        parent = monitor.read_record(tried[0], using=alias)
         assert parent is not None, "this transaction has locked the job"
         REQUEUE_REST.options(queue=parent.queue, after=tried).enqueue(
             [job_id.hex for job_id in rest],

@@ -17,6 +17,7 @@ from django.utils.module_loading import import_string
 
 from backwave_django import (
     checks,  # noqa: F401 - Importing it registers them.
+    monitor,
     operations,
 )
 from backwave_django.conf import get_config, problems
@@ -26,12 +27,8 @@ from backwave_django.jobs.declare.discovery import import_job_modules
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.tasks.adapter import task_at
 from backwave_django.monitor.database import database_clock
-from backwave_django.monitor.health.migrations import find_unapplied
-from backwave_django.monitor.jobs.explain import explain
-from backwave_django.monitor.jobs.records import DatabaseAncestors, read_history, read_record
-from backwave_django.monitor.workflows import read_workflow
+from backwave_django.monitor.jobs.records import DatabaseAncestors
 from backwave_django.store import default_store
-from backwave_django.store.sync import sync_schedules
 from backwave_django.trials import REQUEUE_REST
 
 if TYPE_CHECKING:
@@ -94,8 +91,10 @@ def _sync_schedules(
 
     ``flush`` sends the signal too, without ``stdout``.
     """
-    if using != get_config().database or find_unapplied(connections[using]):
+    if using != get_config().database or monitor.find_unapplied(connections[using]):
         return
+    from backwave_django.store.sync import sync_schedules  # noqa: PLC0415 - Only migrate needs it.
+
     store = default_store()
     for row in sync_schedules(store, now=store.clock()):
         if verbosity and row.result is not DeclareResult.UNCHANGED:
@@ -139,13 +138,13 @@ class _JobAccess:
     """The adapter that reads jobs through the monitor and changes them through operations."""
 
     def read(self, job_id: UUID) -> ports.JobRecord | None:
-        return read_record(job_id, using=get_config().database)
+        return monitor.read_record(job_id, using=get_config().database)
 
     def history(self, job_id: UUID) -> ports.JobHistory | None:
-        return read_history(job_id, using=get_config().database)
+        return monitor.read_history(job_id, using=get_config().database)
 
     def explain(self, job_id: UUID) -> tuple[ports.Reason, ...]:
-        return explain(job_id, clock=database_clock())
+        return monitor.explain(job_id, clock=database_clock())
 
     def cancel(self, job_id: UUID, *, actor: Actor) -> ActionAnswer:
         return operations.cancel([job_id], actor=actor, now=database_clock())[0]
@@ -155,7 +154,7 @@ class _WorkflowAccess:
     """The adapter that reads workflows through the monitor and changes them through operations."""
 
     def read(self, workflow_id: UUID) -> ports.WorkflowRecord | None:
-        return read_workflow(workflow_id)
+        return monitor.read_workflow(workflow_id)
 
     def cancel(self, workflow_id: UUID, *, actor: Actor) -> WorkflowAnswer:
         return operations.cancel_workflow(workflow_id, actor=actor, now=database_clock())

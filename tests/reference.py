@@ -132,7 +132,7 @@ def checks() -> str:
                     found[number] = [_text(node.args[0]), _text(values.get("hint"))]
     # These texts are not literals in the call.
     found["backwave.I001"][0] = "A setting has a [deprecated form](../how-to/upgrade.md)."
-    found["backwave.E035"][1] = atomic.HINT
+    found["backwave.E035"][1] = atomic.ONE_PUMP
     found["backwave.W001"][0] = _warn_of_unserved("…", ["…"]).replace("'…'", "…")
     rows = "\n".join(f"| `{number}` | {' | '.join(found[number])} |" for number in sorted(found))
     return f"| Check | Says | Hint |\n| --- | --- | --- |\n{rows}"

@@ -95,7 +95,7 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the failures with the most jobs, grouped by error."""
-        found = monitor.failures(now=clock)
+        found = monitor.failure_groups(now=clock)
         rows = sorted(found, key=lambda row: row.is_acknowledged)[:MAX_SHOWN]
         trials = monitor.failure_trials(rows)
         samples = monitor.failure_samples(rows) if rows and sees_sensitive(request) else {}
@@ -116,7 +116,7 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.FailureRow | None:
         """Return a failure, if jobs still have it."""
-        return next((row for row in monitor.failures(now=clock) if row.key == key), None)
+        return next((row for row in monitor.failure_groups(now=clock) if row.key == key), None)
 
     def about(self, target: monitor.FailureRow, *, clock: datetime) -> About:
         """Return the error and the number of jobs that have it."""

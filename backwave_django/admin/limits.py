@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from django.urls import URLPattern
 
 #: A limit, or a queue, which has one.
-Limited: TypeAlias = monitor.LimitView | monitor.QueueView
+Limited: TypeAlias = "monitor.LimitView | monitor.QueueView"
 
 
 class LimitForm(ActionForm):

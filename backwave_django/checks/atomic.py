@@ -10,8 +10,7 @@ from django.db import connections
 from backwave_django import conf
 from backwave_django.checks.settings import TAG
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.pumps.node.sqlite_guard import HINT
-from backwave_django.store.databases import DATABASES
+from backwave_django.pumps.limitations import ONE_PUMP
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,8 +26,7 @@ def check_atomic(**_kwargs: object) -> list[checks.CheckMessage]:
     if conf.problems() or not atomic:
         return []
     config = conf.get_config()
-    database = DATABASES.get(connections[config.database].vendor)
-    if database is not None and database.has_one_writer:
+    if connections[config.database].vendor == "sqlite":
         return list(_sqlite_errors(atomic[0], config))
     return list(_isolation_errors(atomic[0], config))
 
@@ -39,7 +37,7 @@ def _sqlite_errors(wire_name: str, config: conf.Config) -> Iterator[checks.Check
             yield checks.Error(
                 f'{wire_name!r} is atomic and jobs are stored in SQLite, but group "{group.name}" '
                 f"has {group.pumps} pumps.",
-                hint=HINT,
+                hint=ONE_PUMP,
                 id="backwave.E035",
             )
 

@@ -12,12 +12,12 @@ from django.utils.version import get_version_tuple
 from backwave_django import conf
 from backwave_django.checks.settings import TAG
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.store.databases import DATABASES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
 
+VENDORS: Final = ("postgresql", "sqlite")
 #: The first SQLite with RETURNING, and the default size of psycopg_pool.
 OLDEST_SQLITE = (3, 35)
 DEFAULT_POOL_SIZE = 4
@@ -33,7 +33,7 @@ def check_databases(**_kwargs: object) -> list[checks.CheckMessage]:
     config = conf.get_config()
     connection = connections[config.database]
     found: list[checks.CheckMessage] = []
-    if connection.vendor not in DATABASES:
+    if connection.vendor not in VENDORS:
         found.append(
             checks.Error(
                 f'DATABASES["{config.database}"] is a {connection.display_name} database. '

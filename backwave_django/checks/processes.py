@@ -6,7 +6,7 @@ from django.core import checks
 
 from backwave_django.checks.settings import TAG
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.pumps.own_process.client import IS_LINUX, IS_POSSIBLE
+from backwave_django.pumps.limitations import CAN_ISOLATE, IS_LINUX
 
 
 @checks.register(TAG)
@@ -15,7 +15,7 @@ def check_own_process(**_kwargs: object) -> list[checks.CheckMessage]:
     wanting = [
         job_type.wire_name
         for job_type in registry.all()
-        if (job_type.own_process and not IS_POSSIBLE) or (job_type.memory_limit and not IS_LINUX)
+        if (job_type.own_process and not CAN_ISOLATE) or (job_type.memory_limit and not IS_LINUX)
     ]
     if not wanting:
         return []

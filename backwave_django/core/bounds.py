@@ -97,3 +97,5 @@ MAX_WINDOW_CHARS = 500
 #: A stored rate or window that this code cannot read stops its own queue or key, and is read again
 #: after this.
 UNREADABLE_FOR = timedelta(minutes=1)
+#: Pages count this many rows at most.
+MAX_COUNTED = 10_000

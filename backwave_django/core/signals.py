@@ -1,7 +1,8 @@
-"""Exceptions that a job function raises to decide how its attempt ends."""
+"""Exceptions by which a job function ends its attempt, and reasons why it is asked to."""
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from backwave_django.core.durations import as_wait
@@ -9,6 +10,16 @@ from backwave_django.core.errors import BackwaveError
 
 if TYPE_CHECKING:
     from backwave_django.core.durations import Duration
+
+
+class CancelReason(StrEnum):
+    """Why a running job function is asked to stop."""
+
+    OPERATOR = "operator"
+    DRAIN = "drain"
+    TIMEOUT = "timeout"
+    LEASE_LOST = "lease_lost"
+    HALT = "halt"
 
 
 class AttemptSignal(BackwaveError):

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Final
 from django.db import connections
 
 from backwave_django.conf import get_config
-from backwave_django.store import default_store
-from backwave_django.store.databases import database_of
+from backwave_django.store import default_store, load_database
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -25,7 +24,7 @@ TIMEOUT_SECONDS: Final = 3
 def statement_timeout() -> Iterator[None]:
     """Cancel read statements after ``TIMEOUT_SECONDS``, and raise ``StatementTimeout``."""
     here = connection()
-    with database_of(here.alias).time_limit(here, seconds=TIMEOUT_SECONDS):
+    with load_database(here.alias).time_limit(here, seconds=TIMEOUT_SECONDS):
         yield
 
 

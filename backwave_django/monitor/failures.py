@@ -163,11 +163,11 @@ WHERE f.id {{any:failures}}
 
 def worst_failures(*, limit: int = 5) -> list[FailureRow]:
     """Return the failures with the most jobs. Acknowledged ones come last."""
-    found = failures(now=database_clock())
+    found = failure_groups(now=database_clock())
     return sorted(found, key=lambda row: row.is_acknowledged)[:limit]
 
 
-def failures(*, now: datetime) -> list[FailureRow]:
+def failure_groups(*, now: datetime) -> list[FailureRow]:
     """Return the current failures, those with the most jobs first, in two statements.
 
     If there are more than ``MAX_GROUPS``, only the most recent ones are returned.

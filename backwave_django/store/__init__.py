@@ -1,5 +1,11 @@
 """The storage contract over Django: PostgreSQL and SQLite."""
 
-from backwave_django.store.opening import PumpStore, default_store, open_pump_store, with_observers
+from backwave_django.store.opening import (
+    PumpStore,
+    default_store,
+    load_database,
+    open_pump_store,
+    with_observers,
+)
 
-__all__ = ["PumpStore", "default_store", "open_pump_store", "with_observers"]
+__all__ = ["PumpStore", "default_store", "load_database", "open_pump_store", "with_observers"]

@@ -1,4 +1,7 @@
-"""Opening a store: on Django's connection, or on a pump's own connection."""
+"""Opening a store: on Django's connection, or on a pump's own connection.
+
+The store's statements are loaded when the first one is opened, because most processes open none.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +14,6 @@ from django.db import connections, transaction
 
 from backwave_django.conf import get_config
 from backwave_django.jobs.observers import observers
-from backwave_django.store.database.statements import Dialect, Statement
-from backwave_django.store.databases import database_of
-from backwave_django.store.store import DatabaseStore
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from backwave_django.conf import Config
     from backwave_django.core.contract import StoreSettings
     from backwave_django.store.database.executor import Executor, Query
+    from backwave_django.store.database.statements import Dialect, Statement
+    from backwave_django.store.databases import Database
+    from backwave_django.store.store import DatabaseStore
 
 R = TypeVar("R", bound=tuple[Any, ...])
 
@@ -33,7 +36,7 @@ class DjangoExecutor:
 
     def __init__(self, using: str) -> None:
         self.using = using
-        database = database_of(using)
+        database = load_database(using)
         self.database: Dialect = database
         self.values = database.values(connections[using].timezone)
 
@@ -129,7 +132,20 @@ def project_transaction(executor: Executor, *, durable: bool = False) -> Iterato
 
 
 #: A store on a pump's own connection; ``close`` ends it, ``drop`` forgets a broken connection.
-PumpStore: TypeAlias = DatabaseStore
+PumpStore: TypeAlias = "DatabaseStore"
+
+
+def load_database(using: str) -> Database:
+    """Return the database behind an alias. Raises ``ConfigurationError`` if it is unsupported."""
+    from backwave_django.store.databases import database_of  # noqa: PLC0415 - see above
+
+    return database_of(using)
+
+
+def _open(executor: Executor, settings: StoreSettings, *, hints: bool) -> DatabaseStore:
+    from backwave_django.store.store import DatabaseStore  # noqa: PLC0415 - see above
+
+    return DatabaseStore(executor, settings, hints=hints)
 
 
 def default_store(using: str | None = None, *, config: Config | None = None) -> DatabaseStore:
@@ -140,7 +156,7 @@ def default_store(using: str | None = None, *, config: Config | None = None) -> 
     """
     config = config or get_config()
     executor = DjangoExecutor(using or config.database)
-    return DatabaseStore(executor, with_observers(config.store_settings), hints=config.hints)
+    return _open(executor, with_observers(config.store_settings), hints=config.hints)
 
 
 @lru_cache(maxsize=4)
@@ -158,10 +174,10 @@ def open_pump_store(
 ) -> PumpStore:
     """Return a store on a connection of its own. Nothing is opened before the first call."""
     config = get_config()
-    executor = database_of(using).open_pump(
+    executor = load_database(using).open_pump(
         using,
         application_name=application_name,
         lease_duration=lease_duration,
         pooler=config.is_pooled,
     )
-    return DatabaseStore(executor, settings, hints=config.hints)
+    return _open(executor, settings, hints=config.hints)

@@ -13,7 +13,6 @@ from django.utils.translation import gettext as _
 from backwave_django import monitor
 from backwave_django.core.jobs.states import JobState
 from backwave_django.monitor.formats import format_duration
-from backwave_django.monitor.pumps import PumpLiveness
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -37,13 +36,13 @@ STATE_ICONS: Final[dict[str, str]] = {
     JobState.CANCELLED: "⊘",
 }
 PULSE_ICONS: Final[dict[str, str]] = {
-    PumpLiveness.LIVE: "●",
-    PumpLiveness.LATE: "◐",
-    PumpLiveness.DEGRADED: "◑",
-    PumpLiveness.DRAINING: "▽",
-    PumpLiveness.HALTED: "✖",
-    PumpLiveness.STOPPED: "■",
-    PumpLiveness.GONE: "○",
+    "live": "●",
+    "late": "◐",
+    "degraded": "◑",
+    "draining": "▽",
+    "halted": "✖",
+    "stopped": "■",
+    "gone": "○",
 }
 NOTHING: Final = "-"
 

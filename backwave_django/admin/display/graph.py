@@ -10,9 +10,9 @@ from collections import defaultdict
 from statistics import fmean
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from backwave_django import monitor
 from backwave_django.admin.display.cells import STATE_ICONS
 from backwave_django.core.jobs.workflows import FAILURES
-from backwave_django.monitor.jobs.graph import MAX_NODES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -118,7 +118,7 @@ def draw(
         height=f"{rows * ROW:g}",
         boxes=tuple(boxes),
         lines=tuple(_lines(graph.edges, places)),
-        cut=len(shown) < len(columns) or len(graph.nodes) == MAX_NODES,
+        cut=len(shown) < len(columns) or len(graph.nodes) == monitor.MAX_NODES,
     )
 
 

@@ -1,4 +1,7 @@
-"""The admin of jobs: a list whose cost does not grow with the table, and a page for each job."""
+"""The admin of jobs: a list whose cost does not grow with the table, and a page for each job.
+
+Each process imports this module, so the list and the page are loaded when somebody opens them.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +21,6 @@ from backwave_django.admin.base.permissions import has_perm, sees_sensitive
 from backwave_django.admin.base.search import condition_in, search
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS
-from backwave_django.admin.jobs.changelist import JobChangeList, job_filter
-from backwave_django.admin.jobs.detail import JobPage
 from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH, JobSelection
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
@@ -93,6 +94,8 @@ class JobAdmin(ActingAdmin):
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
         """Read pages by key."""
+        from backwave_django.admin.jobs.changelist import JobChangeList  # noqa: PLC0415
+
         return JobChangeList
 
     def get_search_results(
@@ -177,6 +180,8 @@ class JobAdmin(ActingAdmin):
         """
         text = request.POST.get(AS_OF, "")
         as_of = min(now, monitor.read_instant(text, option=AS_OF, now=now)) if text else now
+        from backwave_django.admin.jobs.changelist import job_filter  # noqa: PLC0415
+
         wanted = job_filter(request, now=as_of)
         by = dict(wanted.texts)
         rows = self.get_queryset(request)
@@ -219,6 +224,8 @@ class JobAdmin(ActingAdmin):
         )
         if found is None:
             raise Http404
+        from backwave_django.admin.jobs.detail import JobPage  # noqa: PLC0415
+
         return JobPage(self, request, found).context(clock=clock)
 
     @admin.display(description=gettext_lazy("job"))

@@ -19,7 +19,6 @@ from backwave_django.conf import get_config
 from backwave_django.core.limits.keys import own_key
 from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.observers import MARK
-from backwave_django.monitor.jobs.records import progress_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -87,7 +86,7 @@ class JobPage:
             "badge": cells.job_badge(job),
             "facts": tuple(self._facts(job, clock)),
             "lease_facts": tuple(self._lease_facts(clock)),
-            "progress": progress_of(job, lease=found.lease),
+            "progress": monitor.progress_of(job, lease=found.lease),
             "is_moving": job.state in {"leased", "scheduled"} and job.due_at <= clock,
             "timeline": timeline(found, clock=clock),
             "attempts": [self._attempt(each, clock) for each in found.attempts],

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from backwave_django.models import Job
 
 #: The limits of one request, because a web server aborts a request that takes much longer.
-MAX_AT_ONCE: Final = monitor.CAP
+MAX_AT_ONCE: Final = bounds.MAX_COUNTED
 LONGEST: Final = timedelta(seconds=15)
 #: The key of the search term, beside the conditions that commands also accept.
 SEARCH: Final = "search"

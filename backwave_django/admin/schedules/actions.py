@@ -14,7 +14,6 @@ from backwave_django.admin.schedules.forms import ScheduleForm, arguments_of, sc
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.schedules import spec_for_user
-from backwave_django.monitor import ScheduleStatus
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -92,7 +91,7 @@ ACTIONS: Final[tuple[Action[ScheduleView], ...]] = (
             "are not affected."
         ),
         applies_to=lambda view: (
-            view.standing not in {ScheduleStatus.PAUSED, ScheduleStatus.RETIRED}
+            view.standing not in {monitor.ScheduleStatus.PAUSED, monitor.ScheduleStatus.RETIRED}
         ),
         reason_required=True,
         run=_make_runner(operations.pause_schedule, gettext_lazy("Paused schedule %(schedule)s.")),
@@ -105,7 +104,7 @@ ACTIONS: Final[tuple[Action[ScheduleView], ...]] = (
             "The schedule continues with its next run. Runs that were skipped during the pause do "
             "not run later."
         ),
-        applies_to=lambda view: view.standing is ScheduleStatus.PAUSED,
+        applies_to=lambda view: view.standing is monitor.ScheduleStatus.PAUSED,
         reason_required=True,
         run=_make_runner(
             operations.resume_schedule, gettext_lazy("Resumed schedule %(schedule)s.")
@@ -116,7 +115,7 @@ ACTIONS: Final[tuple[Action[ScheduleView], ...]] = (
         permission="trigger_schedule",
         label=gettext_lazy("Run schedule now"),
         effect=gettext_lazy("The schedule enqueues one job now. Its next runs stay as planned."),
-        applies_to=lambda view: view.standing is not ScheduleStatus.RETIRED,
+        applies_to=lambda view: view.standing is not monitor.ScheduleStatus.RETIRED,
         run=_make_runner(
             operations.trigger_schedule,
             gettext_lazy("Enqueued a job of schedule %(schedule)s."),
@@ -137,7 +136,7 @@ ACTIONS: Final[tuple[Action[ScheduleView], ...]] = (
         permission="delete_schedule",
         label=gettext_lazy("Delete schedule"),
         effect=gettext_lazy("You cannot undo this. Jobs that the schedule has enqueued remain."),
-        applies_to=lambda view: not view.of_code or view.standing is ScheduleStatus.RETIRED,
+        applies_to=lambda view: not view.of_code or view.standing is monitor.ScheduleStatus.RETIRED,
         run=_make_runner(
             operations.delete_schedule, gettext_lazy("Deleted schedule %(schedule)s.")
         ),

@@ -15,7 +15,6 @@ from backwave_django.core.cron import zone_of
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import own_key
 from backwave_django.core.schedules.schedule import SkipReason
-from backwave_django.monitor import ScheduleStatus
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,12 +27,12 @@ if TYPE_CHECKING:
     from backwave_django.monitor import ScheduleView
 
 _ICONS: Final = {
-    ScheduleStatus.ACTIVE: ("pulse-live", "▶"),
-    ScheduleStatus.PAUSED: ("paused", "‖"),
-    ScheduleStatus.RETIRED: ("retired", "■"),
-    ScheduleStatus.ERROR: ("pulse-halted", "✖"),
-    ScheduleStatus.OVERDUE: ("pulse-late", "◐"),
-    ScheduleStatus.FAILING: ("pulse-halted", "✖"),
+    "active": ("pulse-live", "▶"),
+    "paused": ("paused", "‖"),
+    "retired": ("retired", "■"),
+    "error": ("pulse-halted", "✖"),
+    "overdue": ("pulse-late", "◐"),
+    "failing": ("pulse-halted", "✖"),
 }
 _SKIPPED: Final[dict[str, StrPromise]] = {
     SkipReason.MISSED: gettext_lazy("no pump was running"),
@@ -106,9 +105,9 @@ def _badge(view: ScheduleView) -> SafeString:
 def _notes(view: ScheduleView) -> Iterator[str]:
     if view.problem:
         yield view.problem
-    if view.standing is ScheduleStatus.OVERDUE:
+    if view.standing is monitor.ScheduleStatus.OVERDUE:
         yield _("The last run did not start. Start a pump that knows this job type.")
-    if view.standing is ScheduleStatus.FAILING:
+    if view.standing is monitor.ScheduleStatus.FAILING:
         yield _("The last runs failed.")
     if view.drift:
         text = _("Differs from the code (%(what)s). Run migrate to update the schedule.")

@@ -8,10 +8,11 @@ are local and have no answer of their own. After ``Exit`` or ``Halt`` nothing mo
 
 from __future__ import annotations
 
-from enum import StrEnum
 from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec import Struct
+
+from backwave_django.core.signals import CancelReason as CancelReason  # noqa: PLC0414 - part of the commands
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -21,16 +22,6 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs.job import LeasedJob
     from backwave_django.core.jobs.outcomes import Outcome
     from backwave_django.core.schedules.schedule import Decision
-
-
-class CancelReason(StrEnum):
-    """Why a running job function is asked to stop."""
-
-    OPERATOR = "operator"
-    DRAIN = "drain"
-    TIMEOUT = "timeout"
-    LEASE_LOST = "lease_lost"
-    HALT = "halt"
 
 
 class Claim(Struct, frozen=True, kw_only=True):

@@ -8,7 +8,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.signals import CancelReason
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine

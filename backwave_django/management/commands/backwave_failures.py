@@ -23,7 +23,7 @@ class Command(DatabaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         """Print a line for each type and error, those with the most jobs first."""
         clock = monitor.database_clock()
-        rows = monitor.failures(now=clock)
+        rows = monitor.failure_groups(now=clock)
         if not rows:
             self.stdout.write("nothing fails")
             return

@@ -13,7 +13,7 @@ from django.utils.translation import ngettext
 from backwave_django.conf import get_config
 from backwave_django.models import Lease
 from backwave_django.monitor import remedies
-from backwave_django.monitor.failures import failures
+from backwave_django.monitor.failures import failure_groups
 from backwave_django.monitor.formats import format_duration, format_instant
 from backwave_django.monitor.jobs.explain import paused_text
 from backwave_django.monitor.limits import unreadable
@@ -77,7 +77,7 @@ def read_alert_inputs(*, clock: datetime) -> AlertInputs:
         queues=queue_views(clock=clock, pumps=pumps),
         pumps=pumps,
         schedules=schedule_views(clock=clock),
-        failing=failures(now=clock),
+        failing=failure_groups(now=clock),
     )
 
 

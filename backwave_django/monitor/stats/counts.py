@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from backwave_django.core.bounds import MAX_COUNTED
 from backwave_django.core.jobs.states import JobState
 from backwave_django.store import default_store
 from backwave_django.store.database.statements import Statement
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from datetime import datetime
 
-CAP: Final = 10_000
+CAP: Final = MAX_COUNTED
 
 
 class Capped(NamedTuple):

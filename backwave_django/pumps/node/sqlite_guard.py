@@ -6,22 +6,18 @@ Meanwhile no other pump could renew its leases or record an outcome.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.pumps import pump_views
+from backwave_django.pumps.limitations import ONE_PUMP
 from backwave_django.pumps.pump.dead_pumps import dead_pumps
 from backwave_django.store.databases import database_of
 
 if TYPE_CHECKING:
     from backwave_django.pumps.plans import NodePlan
-
-HINT: Final = (
-    "An atomic job locks SQLite for writing while it runs, so no other pump could renew its "
-    "leases. Run one process with one pump, use PostgreSQL, or remove atomic=True."
-)
 
 
 def refuse_other_pumps(plan: NodePlan, *, processes: int, using: str) -> None:
@@ -35,7 +31,8 @@ def refuse_other_pumps(plan: NodePlan, *, processes: int, using: str) -> None:
     starting = processes * sum(group.pumps for group in plan.groups)
     if starting > 1:
         raise ConfigurationError(
-            f"{atomic[0]!r} is atomic, and {starting} pumps would share one SQLite database.", HINT
+            f"{atomic[0]!r} is atomic, and {starting} pumps would share one SQLite database.",
+            ONE_PUMP,
         )
     dead = set(dead_pumps(using=using))
     there = pump_views(clock=database_clock(), gone=False)
@@ -43,5 +40,5 @@ def refuse_other_pumps(plan: NodePlan, *, processes: int, using: str) -> None:
     if living:
         raise ConfigurationError(
             f"{atomic[0]!r} is atomic, and pump {living[0]} already uses this SQLite database.",
-            HINT,
+            ONE_PUMP,
         )

@@ -30,7 +30,8 @@ from backwave_django.pumps.attempts.setup import import_urls, load_middleware, m
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.forks import default_sigterm_in_forks
 from backwave_django.pumps.joblog import keep_log_lines
-from backwave_django.pumps.own_process.client import IS_LINUX, database_addresses
+from backwave_django.pumps.limitations import IS_LINUX
+from backwave_django.pumps.own_process.client import database_addresses
 from backwave_django.pumps.own_process.protocol import Channel, event_fields, read_job
 from backwave_django.pumps.reporting import sentry
 from backwave_django.pumps.reporting.progress import ProgressBoard

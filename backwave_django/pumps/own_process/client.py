@@ -8,7 +8,6 @@ ignores them. See ``forkserver`` and ``child`` for the other side.
 from __future__ import annotations
 
 import os
-import platform
 import selectors
 import signal
 import socket
@@ -33,6 +32,7 @@ from backwave_django.core.jobs.checkpoints import Setbacks
 from backwave_django.core.jobs.outcomes import Failure, Unroutable
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.limitations import CAN_ISOLATE
 from backwave_django.pumps.own_process.protocol import Channel, job_fields, read_event
 from backwave_django.pumps.reporting.attempt_log import fields_of
 from backwave_django.pumps.reporting.tracebacks import crash, cut
@@ -48,9 +48,6 @@ if TYPE_CHECKING:
 
 logger = SafeLogger("backwave.job")
 
-IS_POSSIBLE: Final = os.name == "posix"
-#: Only Linux is forked, and only there is memory limited.
-IS_LINUX: Final = platform.system() == "Linux"
 #: The hidden options that make a process the fork server of another one, or that of one attempt.
 FORKSERVER_OPTION: Final = "--forkserver-of"
 ATTEMPT_OPTION: Final = "--attempt-of"
@@ -88,7 +85,7 @@ def open_own_processes(*, by_command_line: bool) -> OwnProcesses | None:
     """
     # A new process would lack the test database, and would send real mail.
     is_test = not by_command_line and hasattr(mail, "outbox")
-    if IS_POSSIBLE and not is_test:
+    if CAN_ISOLATE and not is_test:
         return OwnProcesses(by_command_line=by_command_line)
     if names := sorted(registry.own_process()):
         where = "in a test" if is_test else "on Windows"

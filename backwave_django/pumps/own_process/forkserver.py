@@ -28,8 +28,9 @@ from django.db import connections
 from django.utils.autoreload import get_child_arguments
 
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.child import load_project, run_and_exit
-from backwave_django.pumps.own_process.client import ABORT, ATTEMPT_OPTION, IS_LINUX, kill_group
+from backwave_django.pumps.own_process.client import ABORT, ATTEMPT_OPTION, kill_group
 from backwave_django.pumps.own_process.protocol import Channel
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from backwave_django.pumps.own_process.client import IS_LINUX
+from backwave_django.pumps.limitations import IS_LINUX
 
 # A pump hangs up on a child that has just ended. The server hears of both at once, the end first.
 BOTH_AT_ONCE = """

@@ -1,0 +1,203 @@
+"""The names of the package ``monitor``, which loads this module when one is first used."""
+
+from backwave_django.jobs.ports import Reason
+from backwave_django.monitor.database import database_clock
+from backwave_django.monitor.failures import (
+    TRIAL,
+    FailureRow,
+    Sample,
+    Trial,
+    errors_of,
+    failure_groups,
+    failure_samples,
+    failure_trials,
+    worst_failures,
+)
+from backwave_django.monitor.formats import (
+    format_duration,
+    format_instant,
+    local,
+    parse_duration,
+    read_instant,
+    read_time,
+)
+from backwave_django.monitor.health.alerts import Alert, alerts
+from backwave_django.monitor.health.doctor import examine
+from backwave_django.monitor.health.migrations import find_unapplied
+from backwave_django.monitor.health.overview import Overview, overview
+from backwave_django.monitor.health.preflight import Stranded, find_stranded
+from backwave_django.monitor.jobs.about import JobAbout, jobs_about
+from backwave_django.monitor.jobs.checkpoints import have_saved
+from backwave_django.monitor.jobs.details import AttemptDetail, JobDetail, Relative, read_job
+from backwave_django.monitor.jobs.explain import explain, paused_text, why
+from backwave_django.monitor.jobs.graph import MAX_NODES, GraphNode, WorkflowGraph, workflow_graph
+from backwave_django.monitor.jobs.records import progress_of, read_history, read_record
+from backwave_django.monitor.jobs.selection import (
+    CONDITIONS,
+    JobConditions,
+    Kind,
+    Selection,
+    ended_by,
+)
+from backwave_django.monitor.labels import (
+    cause_label,
+    kind_label,
+    outcome_label,
+    own_policy,
+    state_label,
+)
+from backwave_django.monitor.limits import (
+    LimitView,
+    closed_text,
+    known_limits,
+    limit_notes,
+    limit_views,
+    rate_text,
+    read_limit_key,
+    set_by,
+)
+from backwave_django.monitor.pumps import (
+    GroupHealth,
+    PumpLiveness,
+    PumpView,
+    group_health,
+    hide_problems,
+    pump_of,
+    pump_views,
+)
+from backwave_django.monitor.queues import (
+    QueueView,
+    known_queues,
+    known_wire_names,
+    queue_view,
+    queue_views,
+    queues_in_use,
+    worst_first,
+)
+from backwave_django.monitor.schedules import (
+    Run,
+    ScheduleStatus,
+    ScheduleView,
+    next_runs,
+    schedule_view,
+    schedule_views,
+)
+from backwave_django.monitor.stats.attempts import Runs, attempts_since, last_hour_of_queues
+from backwave_django.monitor.stats.counts import CAP, Capped, LaneCounts, job_counts, lane_counts
+from backwave_django.monitor.stats.job_types import TypeView, type_view, type_views
+from backwave_django.monitor.stats.last_hour import LastHour, Minute
+from backwave_django.monitor.stats.shares import WaitingShare, waiting_shares
+from backwave_django.monitor.workflows import (
+    Gate,
+    Member,
+    WorkflowDetail,
+    member_counts,
+    read_workflow,
+    status_label,
+    workflow_detail,
+)
+
+__all__ = [
+    "CAP",
+    "CONDITIONS",
+    "MAX_NODES",
+    "TRIAL",
+    "Alert",
+    "AttemptDetail",
+    "Capped",
+    "FailureRow",
+    "Gate",
+    "GraphNode",
+    "GroupHealth",
+    "JobAbout",
+    "JobConditions",
+    "JobDetail",
+    "Kind",
+    "LaneCounts",
+    "LastHour",
+    "LimitView",
+    "Member",
+    "Minute",
+    "Overview",
+    "PumpLiveness",
+    "PumpView",
+    "QueueView",
+    "Reason",
+    "Relative",
+    "Run",
+    "Runs",
+    "Sample",
+    "ScheduleStatus",
+    "ScheduleView",
+    "Selection",
+    "Stranded",
+    "Trial",
+    "TypeView",
+    "WaitingShare",
+    "WorkflowDetail",
+    "WorkflowGraph",
+    "alerts",
+    "attempts_since",
+    "cause_label",
+    "closed_text",
+    "database_clock",
+    "ended_by",
+    "errors_of",
+    "examine",
+    "explain",
+    "failure_groups",
+    "failure_samples",
+    "failure_trials",
+    "find_stranded",
+    "find_unapplied",
+    "format_duration",
+    "format_instant",
+    "group_health",
+    "have_saved",
+    "hide_problems",
+    "job_counts",
+    "jobs_about",
+    "kind_label",
+    "known_limits",
+    "known_queues",
+    "known_wire_names",
+    "lane_counts",
+    "last_hour_of_queues",
+    "limit_notes",
+    "limit_views",
+    "local",
+    "member_counts",
+    "next_runs",
+    "outcome_label",
+    "overview",
+    "own_policy",
+    "parse_duration",
+    "paused_text",
+    "progress_of",
+    "pump_of",
+    "pump_views",
+    "queue_view",
+    "queue_views",
+    "queues_in_use",
+    "rate_text",
+    "read_history",
+    "read_instant",
+    "read_job",
+    "read_limit_key",
+    "read_record",
+    "read_time",
+    "read_workflow",
+    "schedule_view",
+    "schedule_views",
+    "set_by",
+    "state_label",
+    "status_label",
+    "type_view",
+    "type_views",
+    "waiting_shares",
+    "why",
+    "workflow_detail",
+    "workflow_graph",
+    "worst_failures",
+    "worst_first",
+]

@@ -1,0 +1,13 @@
+"""What pumps cannot do everywhere. System checks read this without loading a pump."""
+
+import os
+import sys
+from typing import Final
+
+CAN_ISOLATE: Final = os.name == "posix"
+#: Only Linux is forked, and only there is memory limited.
+IS_LINUX: Final = sys.platform.startswith("linux")
+ONE_PUMP: Final = (
+    "An atomic job locks SQLite for writing while it runs, so no other pump could renew its "
+    "leases. Run one process with one pump, use PostgreSQL, or remove atomic=True."
+)
