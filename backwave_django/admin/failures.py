@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
+from msgspec import Struct
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionMessage, unchanged
@@ -33,7 +34,7 @@ _MAX_CHARS: Final = 400
 _HEIGHT: Final = 24
 
 
-class FailureBar(NamedTuple):
+class FailureBar(Struct, frozen=True):
     """The jobs that failed last in one hour, as a part of a picture."""
 
     x: int
@@ -41,7 +42,7 @@ class FailureBar(NamedTuple):
     height: int
 
 
-class FailureListRow(NamedTuple):
+class FailureListRow(Struct, frozen=True):
     """One failure as the page shows it."""
 
     row: monitor.FailureRow
@@ -59,7 +60,7 @@ class FailureListRow(NamedTuple):
     buttons: Sequence[Button]
 
 
-class ErrorGroup(NamedTuple):
+class ErrorGroup(Struct, frozen=True):
     """The failures with the same error, in one type or in several."""
 
     name: str

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import inspect
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
+from msgspec import Struct
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionMessage, unchanged
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 MAX_SHOWN: Final = 200
 
 
-class Figures(NamedTuple):
+class Figures(Struct, frozen=True):
     """The figures of a period. Each pair holds the median and the 95th percentile."""
 
     number: str

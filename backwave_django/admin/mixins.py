@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from django.apps import apps
 from django.contrib.admin.utils import quote
 from django.template.response import TemplateResponse
 from django.urls import reverse
 from django.utils.http import urlencode
+from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.base.permissions import APP, has_perm
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from django.http import HttpRequest, HttpResponse
 
 
-class Row(NamedTuple):
+class Row(Struct, frozen=True):
     """One job as the page of its subject shows it."""
 
     name: str

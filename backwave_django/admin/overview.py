@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from django.contrib.admin.utils import quote
 from django.urls import reverse
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
+from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.base.permissions import APP, has_perm, sees_sensitive
@@ -40,7 +41,7 @@ _VIEW: Final = {
 }
 
 
-class Link(NamedTuple):
+class Link(Struct, frozen=True):
     """A link or, with ``action``, a form that starts an action on all jobs at ``url``."""
 
     label: str
@@ -48,7 +49,7 @@ class Link(NamedTuple):
     action: str = ""
 
 
-class AlertRow(NamedTuple):
+class AlertRow(Struct, frozen=True):
     """One alert: its first sentence, the others, and what can be done about it."""
 
     headline: str
@@ -58,7 +59,7 @@ class AlertRow(NamedTuple):
     links: tuple[Link, ...]
 
 
-class Tile(NamedTuple):
+class Tile(Struct, frozen=True):
     """One number. ``url`` is empty if the user may not see the linked page."""
 
     label: str

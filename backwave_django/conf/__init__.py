@@ -58,7 +58,7 @@ def read(given: object) -> tuple[Config | None, tuple[Problem, ...]]:
     try:
         old = translate(given)
     except InvalidOption as error:
-        reader.refuse(error, _TOP._replace(name=error.option))
+        reader.refuse(error, Place(error.option, check=_TOP.check))
         return None, tuple(reader.problems)
     for form in old.deprecated:
         warn(*form)

@@ -5,7 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django.core.durations import in_words
 from backwave_django.core.errors import InvalidOption
@@ -22,7 +25,7 @@ S = TypeVar("S", bound=Section)
 _SECRET: Final = re.compile(r"://|@|password", re.IGNORECASE)
 
 
-class Problem(NamedTuple):
+class Problem(Struct, frozen=True):
     """An invalid setting: the id of its check, a description, and a hint."""
 
     check: str
@@ -30,7 +33,7 @@ class Problem(NamedTuple):
     hint: str
 
 
-class Place(NamedTuple):
+class Place(Struct, frozen=True):
     """The path of a value in the settings, and the id of the check that reports it."""
 
     name: str
@@ -38,11 +41,11 @@ class Place(NamedTuple):
 
     def below(self, setting: Setting) -> Place:
         """Return the place of a setting of the section here."""
-        return self.named(setting.key)._replace(check=setting.check or self.check)
+        return replace(self.named(setting.key), check=setting.check or self.check)
 
     def named(self, name: str) -> Place:
         """Return the place of the item ``name`` in the dict at this place."""
-        return self._replace(name=f'{self.name}["{name}"]')
+        return replace(self, name=f'{self.name}["{name}"]')
 
 
 class Reader:
@@ -113,7 +116,7 @@ class Reader:
         try:
             value = setting.read(given, place.name)
         except InvalidOption as error:
-            self.refuse(error, place._replace(name=error.option))
+            self.refuse(error, replace(place, name=error.option))
             return None
         if not isinstance(setting.read, NestedByName):
             return value

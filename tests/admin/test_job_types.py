@@ -9,6 +9,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
+from msgspec.structs import astuple
 
 import backwave_django as backwave
 from backwave_django import monitor
@@ -75,7 +76,7 @@ def test_list_shows_the_most_failures_first_and_how_long_runs_took(person):
     count(5, name="ever", period=ALL_TIME)
     client = person(VIEW)
     rows = client.get(LIST).context["rows"]
-    figures = {view.name: runs for view, _url, runs, _chart in rows}
+    figures = {view.name: astuple(runs) for view, _url, runs, _chart in rows}
     assert next(iter(figures)) == "elsewhere"
     assert figures["elsewhere"] == ("4", "75 %", True, ("1.7 s", "2.9 s"), ("6.7 ms", "8.6 s"))
     assert figures["tests.admin.export"][:4] == ("900", "0 %", False, ("200 ms", "290 ms"))

@@ -8,7 +8,7 @@ confirmation page was shown.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from urllib.parse import urlencode
 
 from django import forms
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 Target = TypeVar("Target")
 
 
-class ActionMessage(NamedTuple):
+class ActionMessage(Struct, frozen=True):
     """The result of an action as a sentence. ``key`` names another row to show next, if any."""
 
     text: str
@@ -59,7 +59,7 @@ def unchanged(why: object) -> ActionMessage:
     return ActionMessage(_("Nothing was changed: %(why)s.") % {"why": why}, changed=False)
 
 
-class About(NamedTuple):
+class About(Struct, frozen=True):
     """The description of a target on the confirmation page.
 
     ``row`` is the target's row, or ``None`` for several rows, of which ``samples`` lists some.
@@ -129,7 +129,7 @@ class Action(Struct, Generic[Target], frozen=True, kw_only=True):
     destructive: bool = False
 
 
-class Button(NamedTuple):
+class Button(Struct, frozen=True):
     """An action that a user may take on one row, and the URL of its confirmation page."""
 
     label: StrPromise

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from collections import Counter
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from django.utils.formats import date_format
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
+from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django import monitor
 from backwave_django.core.jobs.states import JobState
@@ -36,7 +38,7 @@ LEVEL_GAP: Final = 12
 MAX_NAMED: Final = 10
 
 
-class Bar(NamedTuple):
+class Bar(Struct, frozen=True):
     """One bar. ``kind`` is a CSS class, and ``title`` describes the bar."""
 
     x: str
@@ -47,7 +49,7 @@ class Bar(NamedTuple):
     title: str
 
 
-class Chart(NamedTuple):
+class Chart(Struct, frozen=True):
     """A bar chart. ``label`` is its text alternative, and ``ticks`` label the horizontal axis."""
 
     width: str
@@ -193,7 +195,8 @@ def attempts_chart(periods: Sequence[Runs], *, zoom: int = 1) -> Chart | None:
 def hours_chart(hours: Sequence[Runs]) -> Chart | None:
     """Return ``attempts_chart`` of a day, with the time of every sixth hour below it."""
     chart = attempts_chart(hours, zoom=5) if hours else None
-    return chart and chart._replace(
+    return chart and replace(
+        chart,
         ticks=tuple(clock_time(runs.at) for runs in hours[::-6]),
         levels=_levels((0, max(runs.number for runs in hours)), (HEIGHT, 0)),
     )

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from statistics import fmean
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.display.cells import STATE_ICONS
@@ -36,7 +38,7 @@ LETTER: Final = 6.6
 MARGINS: Final = 34
 
 
-class NodeGroup(NamedTuple):
+class NodeGroup(Struct, frozen=True):
     """Jobs that share a box."""
 
     nodes: tuple[GraphNode, ...]
@@ -58,7 +60,7 @@ class NodeGroup(NamedTuple):
         return (name if len(name) <= room else f"{name[: room - 1]}…") + number
 
 
-class Box(NamedTuple):
+class Box(Struct, frozen=True):
     """A box with its text. Coordinates are strings: see ``charts``."""
 
     x: str
@@ -73,7 +75,7 @@ class Box(NamedTuple):
     url: str
 
 
-class Picture(NamedTuple):
+class Picture(Struct, frozen=True):
     """Boxes and the lines between them: a path and whether its end was reached.
 
     ``texts`` are labels with their positions. ``cut`` is true if something was left out.

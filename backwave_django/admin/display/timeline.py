@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from math import log10
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from django.utils.translation import gettext as _
+from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.display.cells import STATE_ICONS
@@ -28,7 +29,7 @@ WORDS: Final = 12
 TOP: Final = 6
 
 
-class Stretch(NamedTuple):
+class Stretch(Struct, frozen=True):
     """One attempt, with the time since the one before. Running ones have no end yet."""
 
     waited: timedelta

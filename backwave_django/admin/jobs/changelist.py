@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
+from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.base.changelist import KeysetChangeList
@@ -56,7 +57,7 @@ _TYPED: Final = (
 )
 
 
-class Tab(NamedTuple):
+class Tab(Struct, frozen=True):
     """One state to show, with how many jobs are in it."""
 
     label: str

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from django.utils.html import format_html
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
+from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.base.permissions import has_perm, sees_sensitive
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 Fact: TypeAlias = "tuple[str, object]"
 
 
-class Value(NamedTuple):
+class Value(Struct, frozen=True):
     """A payload or an output as the user may see it."""
 
     text: str
@@ -41,7 +42,7 @@ class Value(NamedTuple):
     hidden: bool
 
 
-class AttemptRow(NamedTuple):
+class AttemptRow(Struct, frozen=True):
     """One outcome. Fields that the user may not see are empty, and were not read."""
 
     number: int
@@ -56,7 +57,7 @@ class AttemptRow(NamedTuple):
     log: str
 
 
-class RelativeRow(NamedTuple):
+class RelativeRow(Struct, frozen=True):
     """A parent or a child, with a link as long as it exists."""
 
     name: str

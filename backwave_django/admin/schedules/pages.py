@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from django.utils.html import format_html
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
+from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.display import cells, redaction
@@ -40,7 +41,7 @@ _SKIPPED: Final[dict[str, StrPromise]] = {
 }
 
 
-class ScheduleListRow(NamedTuple):
+class ScheduleListRow(Struct, frozen=True):
     """One schedule in a table."""
 
     name: str

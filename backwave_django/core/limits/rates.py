@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
@@ -109,7 +109,7 @@ class Rate(Struct, frozen=True):
         return min(full_at - now, self.number * self.interval + MAX_RATE_SKEW)
 
 
-class UnreadableRate(NamedTuple):
+class UnreadableRate(Struct, frozen=True):
     """A stored rate that this code cannot read. Nothing starts under it."""
 
     text: str

@@ -13,10 +13,11 @@ windows that are adjacent on the clock are adjacent in time too.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
 from datetime import datetime, time, timedelta
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
 
 from backwave_django.core.bounds import MAX_WINDOW_CHARS, UNREADABLE_FOR
 from backwave_django.core.cron import WEEKDAYS, first_shown, read_zone, short_name, zone_of
@@ -39,7 +40,7 @@ _MIDNIGHT: Final = 24 * 60
 _FARTHEST: Final = 15
 
 
-class _Span(NamedTuple):
+class _Span(Struct, frozen=True):
     """One window: the days on which it begins, and minutes after their midnight."""
 
     days: frozenset[int]
@@ -64,16 +65,18 @@ class _Span(NamedTuple):
         return f"{days}{_clock(self.begins)}-{_clock(ends)}"
 
 
-@dataclass(frozen=True, slots=True)
-class Window:
+class Window(Struct, frozen=True):
     """When a queue is served. ``spans`` is empty for a queue that always is."""
 
     spans: tuple[_Span, ...]
     timezone: str
-    _zone: tzinfo = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "_zone", zone_of(self.timezone))
+        zone_of(self.timezone)  # raises if there is no such zone
+
+    @property
+    def _zone(self) -> tzinfo:
+        return zone_of(self.timezone)
 
     @classmethod
     def parse(cls, text: object) -> Window:
@@ -120,7 +123,7 @@ class Window:
         return f"{'; '.join(map(str, self.spans))} {self.timezone}"
 
 
-class UnreadableWindow(NamedTuple):
+class UnreadableWindow(Struct, frozen=True):
     """A stored window that this code cannot read. Its queue stays closed."""
 
     text: str

@@ -8,11 +8,14 @@ checked, documented and shown by these declarations alone.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import field, fields
 from datetime import timedelta
 from functools import cache
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django.core.durations import in_words
 from backwave_django.core.settings.validators import names, refusal
@@ -26,15 +29,14 @@ S = TypeVar("S", bound="Section")
 _DECLARED: Final = "setting"
 
 
-class Derived(NamedTuple):
+class Derived(Struct, frozen=True):
     """A default that follows from the other settings of its section, and how, in words."""
 
     value: Callable[[Any], object]
     words: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Setting:
+class Setting(Struct, frozen=True, kw_only=True):
     """One declaration. ``check`` is the id of the system check that reports a bad value.
 
     ``rule`` compares the setting with others: it gets the section, and returns a description of the
