@@ -25,6 +25,16 @@ def cpu_seconds(pid: int) -> float:
     return total
 
 
+def context_switches(pid: int) -> int:
+    """Voluntary switches of all threads of a process and its descendants. Linux only, else 0."""
+    root, total = psutil.Process(pid), 0
+    for process in (root, *root.children(recursive=True)):
+        for status in Path(f"/proc/{process.pid}/task").glob("*/status"):
+            with contextlib.suppress(OSError):
+                total += int(status.read_text().split("\nvoluntary_ctxt_switches:")[1].split()[0])
+    return total
+
+
 def memory_mib(pid: int) -> float:
     """Resident memory of a process and its descendants."""
     root = psutil.Process(pid)

@@ -1,12 +1,14 @@
-"""Measure one contestant once, in a process of its own: ``python -m testproject.bench.one``.
+"""Measure one contestant in a process of its own: ``python -m testproject.bench.one``.
 
-Prints one JSON line. The runner starts it with the settings of the contestant in the environment.
+For each line of its input, it measures one round and prints one JSON line. The runner starts it
+with the settings of the contestant in the environment.
 """
 
 import argparse
 import json
 import os
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -15,17 +17,16 @@ from django.conf import settings
 from django.core.management import call_command
 from django.db import connection
 
+DRAINS = ("noop", "sleep", "orm", "mail", "mixed")
 WORKLOADS = (
-    "noop",
-    "sleep",
-    "orm",
-    "mail",
+    *DRAINS,
     "enqueue-single",
     "enqueue-atomic",
     "enqueue-many",
     "latency",
     "web",
     "start",
+    "setup",
     "idle",
     "recovery",
 )
@@ -47,11 +48,12 @@ def main() -> None:
     parser.add_argument("--explain", action="store_true")
     options = parser.parse_args()
     django.setup()
-    figures = _measure(options)
-    sys.stdout.write(json.dumps({"workload": options.workload, **figures}) + "\n")
+    for figures in _measure(options):
+        sys.stdout.write(json.dumps({"workload": options.workload, **figures}) + "\n")
+        sys.stdout.flush()
 
 
-def _measure(options: argparse.Namespace) -> dict[str, Any]:
+def _measure(options: argparse.Namespace) -> Iterator[dict[str, Any]]:
     from testproject.bench import workloads
     from testproject.bench.bodies import ROWS, ledger
     from testproject.bench.contestants.catalogue import load
@@ -66,6 +68,7 @@ def _measure(options: argparse.Namespace) -> dict[str, Any]:
     if not Row.objects.exists():
         Row.objects.bulk_create([Row() for _ in range(ROWS)])
     contestant.prepare()
+    contestant.clear()
     bench = workloads.Bench(
         contestant=contestant,
         ledger=ledger(),
@@ -74,12 +77,14 @@ def _measure(options: argparse.Namespace) -> dict[str, Any]:
         jobs=options.jobs,
         log=Path(os.environ["BENCH_LEDGER"]).with_suffix(".log"),
     )
+    facts = {**environment(), "debug": settings.DEBUG}
     try:
-        figures = _run(workloads, bench, options)
+        with bench.cleanup:
+            for _ in sys.stdin:
+                yield {**_run(workloads, bench, options), "environment": facts}
     except workloads.TooSlow as error:
         tail = bench.log.read_text(errors="replace")[-4000:]
         raise SystemExit(f"{error}\n{tail}") from error
-    return {**figures, "environment": {**environment(), "debug": settings.DEBUG}}
 
 
 def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, Any]:
@@ -88,7 +93,11 @@ def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, A
         return _flat(bench, options)
     if workload.startswith("enqueue-"):
         found: dict[str, Any] = workloads.enqueue(bench, workload.removeprefix("enqueue-"))
-    elif workload in {"noop", "sleep", "orm", "mail"}:
+    elif os.environ["BENCH_CONTESTANT"] == "limit":
+        from testproject.bench.contestants.limit import measure
+
+        found = measure(bench, workload)
+    elif workload in DRAINS:
         found = workloads.drain(bench, workload)
     elif workload == "await":
         found = workloads.await_answers(bench)

@@ -1,4 +1,4 @@
-"""Medians, ratios and a table that a person reads."""
+"""Medians, quartiles, ratios and a table that a person reads."""
 
 import statistics
 from collections.abc import Iterable, Mapping, Sequence
@@ -10,12 +10,14 @@ HEADLINE = {
     "sleep": "rate_to_body",
     "orm": "rate_to_body",
     "mail": "rate_to_body",
+    "mixed": "rate_to_body",
     "enqueue-single": "rate",
     "enqueue-atomic": "rate",
     "enqueue-many": "rate",
     "latency": "p50_ms",
     "web": "added_ms",
     "start": "first_job_s",
+    "setup": "added_percent",
     "idle": "statements_per_minute",
     "recovery": "recovered_s",
     "limited": "share",
@@ -30,13 +32,19 @@ HEADLINE = {
 
 
 def medians(lines: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """Fold the repeats of one contestant and workload into their medians."""
+    """Fold the rounds of one contestant and workload into their medians.
+
+    The headline figure and the ratio also get their quartiles.
+    """
     folded: dict[str, Any] = {}
     for key in lines[0]:
         values = [line[key] for line in lines]
         numbers = [value for value in values if isinstance(value, int | float)]
         if len(numbers) == len(values) and not isinstance(values[0], bool):
             folded[key] = statistics.median(numbers)
+            if len(numbers) > 1 and key in {"ratio", HEADLINE[lines[0]["workload"]]}:
+                low, _, high = statistics.quantiles(numbers, method="inclusive")
+                folded[key] = f"{_short(folded[key])} ({_short(low)}-{_short(high)})"
         elif isinstance(values[0], bool):
             folded[key] = all(values)
         else:

@@ -16,8 +16,8 @@ LOGGING = {
     "disable_existing_loggers": False,
     "handlers": {"console": {"class": "logging.StreamHandler"}},
     "root": {"handlers": ["console"], "level": "WARNING"},
-    # As ``runpumps`` logs by default.
-    "loggers": {"backwave": {"level": os.environ.get("BACKWAVE_LOG", "INFO")}},
+    # As the others. ``runpumps`` would log each job otherwise.
+    "loggers": {"backwave": {"level": os.environ.get("BACKWAVE_LOG", "WARNING")}},
 }
 DATABASES["default"]["CONN_MAX_AGE"] = int(os.environ.get("BENCH_CONN_MAX_AGE", "0"))
 if os.environ.get("BENCH_DJANGO_POOL"):

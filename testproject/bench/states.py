@@ -175,6 +175,13 @@ def _claims(bench: Bench, *, fill: bool, explain: bool) -> dict[str, Any]:
     """Milliseconds of one pump's claims, and the plans that its session keeps."""
     if fill:
         bench.fill("noop", CLAIMS * CLAIM_SIZE)
+    took, plans = time_claims(count=CLAIMS, explain=explain)
+    cuts = statistics.quantiles(took, n=100)
+    return {"claim_p50_ms": cuts[49], "claim_p95_ms": cuts[94], **plans}
+
+
+def time_claims(*, count: int, explain: bool = False) -> tuple[list[float], dict[str, str]]:
+    """Claim and report without job functions. Return the milliseconds of each round trip."""
     store = open_pump_store(
         "default",
         get_config().store_settings,
@@ -188,7 +195,7 @@ def _claims(bench: Bench, *, fill: bool, explain: bool) -> dict[str, Any]:
     took: list[float] = []
     outcomes: list[Outcome] = []
     try:
-        for _ in range(CLAIMS):
+        for _ in range(count):
             now = timezone.now()
             began = time.perf_counter()
             # As a pump does: the first claims, all others report as well.
@@ -198,11 +205,10 @@ def _claims(bench: Bench, *, fill: bool, explain: bool) -> dict[str, Any]:
                 answer = store.claim(request, now=now)
             took.append(1000 * (time.perf_counter() - began))
             outcomes = [_returned(job) for job in answer.jobs]
-        cuts = statistics.quantiles(took, n=100)
         plans = {"plans": _plans(store)} if explain and connection.vendor == "postgresql" else {}
     finally:
         store.close()
-    return {"claim_p50_ms": cuts[49], "claim_p95_ms": cuts[94], **plans}
+    return took, plans
 
 
 def _returned(job: LeasedJob) -> Outcome:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from testproject.bench.machine import cpu_seconds
+from testproject.bench.machine import context_switches, cpu_seconds
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 
@@ -62,6 +62,19 @@ class Workers:
             if process.poll() is not None:
                 raise TooSlow(f"a worker ended with {process.returncode}; see {self._log.name}")
 
+    @contextmanager
+    def awake(self) -> Iterator[None]:
+        """Let them run, and suspend them afterwards, so that they take no time from others."""
+        self._signal(signal.SIGCONT)
+        try:
+            yield
+        finally:
+            self._signal(signal.SIGSTOP)
+
+    def switches(self) -> int:
+        """How often their threads have waited so far."""
+        return sum(context_switches(pid) for pid in self.pids)
+
     def kill(self) -> None:
         """SIGKILL, the whole process group."""
         self._signal(signal.SIGKILL)
@@ -70,6 +83,7 @@ class Workers:
 
     def stop(self) -> None:
         """Ask to stop, then insist."""
+        self._signal(signal.SIGCONT)
         self._signal(signal.SIGTERM)
         for process in self._processes:
             try:

@@ -2,11 +2,14 @@
 
 import os
 import random
+import shutil
 import statistics
+import subprocess
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +32,7 @@ __all__ = [
     "latency",
     "limited",
     "recovery",
+    "setup",
     "shares",
     "start",
     "web",
@@ -46,6 +50,15 @@ class Bench:
     jobs: int
     log: Path
     seconds: float = float(os.environ.get("BENCH_SECONDS", "120"))
+    #: Stops the workers that stay up between rounds.
+    cleanup: ExitStack = field(default_factory=ExitStack)
+    _standing: list[Workers] = field(default_factory=list)
+
+    def standing_workers(self) -> Workers:
+        """Return the workers that stay up between rounds. The first call starts them."""
+        if not self._standing:
+            self._standing.append(self.cleanup.enter_context(self.workers(self.processes)))
+        return self._standing[0]
 
     def workers(self, count: int) -> Any:
         """Start ``count`` worker processes."""
@@ -53,6 +66,11 @@ class Bench:
 
     def fill(self, body: str, count: int) -> None:
         """Enqueue jobs number 0 to ``count``, in bulk where there is a way."""
+        if body == "mixed":
+            with transaction.atomic():
+                for number in range(count):
+                    self.contestant.enqueue("orm" if number % 10 else "mail", number)
+            return
         for first in range(0, count, 10_000):
             numbers = range(first, min(first + 10_000, count))
             if not self.contestant.enqueue_many(body, numbers):
@@ -66,33 +84,33 @@ class Bench:
 
 
 def drain(bench: Bench, body: str) -> dict[str, Any]:
-    """Jobs per second from the first start to the last end, and to the last committed end."""
-    bench.contestant.clear()
+    """Jobs per second from the first start to the last end, and to the last committed end.
+
+    The workers stay up for the next round, and are suspended while it is enqueued.
+    """
     bench.ledger.clear()
     bench.fill(body, bench.jobs)
     _analyse()
-    postgres = server_pid()
-    with bench.workers(bench.processes) as workers:
-        began = wait_until(lambda: bench.ledger.count() > 0, seconds=60, what="first start")
-        before = workers.cpu(), cpu_seconds(postgres) if postgres else 0.0
+    workers, postgres = bench.standing_workers(), server_pid()
+    before = workers.cpu(), cpu_seconds(postgres) if postgres else 0.0, workers.switches()
+    with workers.awake():
         wait_until(bench.drained(bench.jobs), seconds=bench.seconds, what="last end")
         committed = wait_until(
             lambda: bench.contestant.unfinished() == 0, seconds=60, what="last commit"
         )
-        after = workers.cpu(), cpu_seconds(postgres) if postgres else 0.0
+        time.sleep(0.05)  # Nobody is suspended in the middle of a transaction.
+    after = workers.cpu(), cpu_seconds(postgres) if postgres else 0.0, workers.switches()
     entries = list(bench.ledger.entries())
-    starts = sorted(entry.at for entry in entries if entry.kind == START)
-    ends = [entry.at for entry in entries if entry.kind == END]
-    # With several processes the clock starts when most of them are there.
-    del began
-    first = starts[0]
+    first = min(entry.at for entry in entries if entry.kind == START)
+    last = max(entry.at for entry in entries if entry.kind == END)
     per_thousand = 1000 / bench.jobs
     return {
         "jobs": bench.jobs,
-        "rate_to_body": bench.jobs / (max(ends) - first),
+        "rate_to_body": bench.jobs / (last - first),
         "rate_to_commit": bench.jobs / (committed - first),
         "worker_cpu_s_per_1000": (after[0] - before[0]) * per_thousand,
         "server_cpu_s_per_1000": (after[1] - before[1]) * per_thousand if postgres else None,
+        "switches_per_job": (after[2] - before[2]) / bench.jobs,
         "ran_once": _ran_once(bench),
     }
 
@@ -215,16 +233,40 @@ def web(bench: Bench) -> dict[str, Any]:
 
 def start(bench: Bench) -> dict[str, Any]:
     """Seconds from the start of a worker process until a waiting job's function starts."""
-    waits = []
-    for number in range(4):
-        bench.contestant.clear()
-        bench.ledger.clear()
-        bench.contestant.enqueue("noop", number)
-        began = time.clock_gettime(time.CLOCK_MONOTONIC)
-        with bench.workers(1):
-            wait_until(bench.drained(1), seconds=60, what="first end")
-        waits.append(next(iter(bench.ledger.entries())).at - began)
-    return {"first_job_s": statistics.median(waits[1:])}  # the first one compiles our modules
+    bench.contestant.clear()
+    bench.ledger.clear()
+    bench.contestant.enqueue("noop", 0)
+    began = time.clock_gettime(time.CLOCK_MONOTONIC)
+    with bench.workers(1):
+        wait_until(bench.drained(1), seconds=60, what="first end")
+    return {"first_job_s": next(iter(bench.ledger.entries())).at - began}
+
+
+def setup(_bench: Bench) -> dict[str, Any]:
+    """What the contestant adds to a process that only calls ``django.setup()``, in percent.
+
+    It counts instructions if valgrind is installed, and processor time otherwise.
+    """
+    plain, installed = (_setup_cost(name) for name in ("", os.environ["BENCH_CONTESTANT"]))
+    unit = "instructions" if shutil.which("valgrind") else "seconds"
+    return {"unit": unit, "plain": plain, "added_percent": 100 * (installed / plain - 1)}
+
+
+def _setup_cost(contestant: str) -> float:
+    command = [sys.executable, "-c", "import django; django.setup()"]
+    environ = {**os.environ, "BENCH_CONTESTANT": contestant, "PYTHONHASHSEED": "0"}
+    if not shutil.which("valgrind"):
+        before = sum(os.times()[2:4])
+        subprocess.run(command, env=environ, check=True)
+        return sum(os.times()[2:4]) - before
+    valgrind = [
+        "valgrind",
+        "--tool=cachegrind",
+        "--cache-sim=no",
+        f"--cachegrind-out-file={os.devnull}",
+    ]
+    done = subprocess.run([*valgrind, *command], env=environ, check=True, capture_output=True)
+    return int(done.stderr.partition(b"refs:")[2].split()[0].replace(b",", b""))
 
 
 def idle(bench: Bench) -> dict[str, Any]:

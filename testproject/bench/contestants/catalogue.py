@@ -6,6 +6,7 @@ from typing import Any
 
 MODULES = {
     "backwave": "backwave",
+    "limit": "limit",
     "procrastinate": "procrastinate",
     "pgqueuer": "pgqueuer",
     "django-tasks-db": "django_tasks_db",
@@ -48,7 +49,7 @@ def settings_of(name: str) -> dict[str, Any]:
             "DRAMATIQ_AUTODISCOVER_MODULES": ["contestants.dramatiq"],
         },
     }
-    return extra.get(name, {})
+    return extra.get("backwave" if name == "limit" else name, {})
 
 
 def load(name: str) -> Any:

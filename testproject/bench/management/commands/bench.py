@@ -7,14 +7,14 @@ import os
 import subprocess
 import sys
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any, cast
 
 from django.core.management.base import BaseCommand, CommandError
 
 from testproject.bench.contestants.catalogue import PEERS
-from testproject.bench.one import ASYNC, FLAT, OURS, WORKLOADS
+from testproject.bench.one import ASYNC, DRAINS, FLAT, OURS, WORKLOADS
 from testproject.bench.report import HEADLINE, medians, ratio, table
 from testproject.devpostgres import PrivatePostgres
 
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from argparse import ArgumentParser
 
 ROOT = Path(__file__).resolve().parents[4]
+#: The first round of these does not count: it starts the workers, or compiles modules.
+_WARMED = (*DRAINS, "start", "setup")
 _GROUPS = {"all": WORKLOADS, "flat": FLAT}
 SERVER_SETTINGS = {
     "shared_preload_libraries": "pg_stat_statements",
@@ -36,7 +38,7 @@ class Command(BaseCommand):
 
     help = (
         "Measure the job system end to end, alone or beside a peer that is installed "
-        "(pip install 'backwave-django[bench]'). One JSON line per repeat, then a table of medians."
+        "(pip install 'backwave-django[bench]'). One JSON line per round, then a table of medians."
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
@@ -67,11 +69,12 @@ class Command(BaseCommand):
         parser.add_argument(
             "--peer", action="append", choices=PEERS, default=[], help="run it in turn with ours"
         )
-        parser.add_argument("--json", action="store_true", help="print the JSON lines only")
-        parser.add_argument("--repeat", type=int, default=3, help="repeats (default: 3)")
         parser.add_argument(
-            "--jobs", type=int, default=10_000, help="jobs a drain (default: 10000)"
+            "--delay", type=float, default=0, metavar="MS", help="delay each answer of PostgreSQL"
         )
+        parser.add_argument("--json", action="store_true", help="print the JSON lines only")
+        parser.add_argument("--repeat", type=int, default=9, help="rounds (default: 9)")
+        parser.add_argument("--jobs", type=int, default=2_000, help="jobs a round (default: 2000)")
         parser.add_argument("--slots", type=int, default=20, help="POOL_SIZE (default: 20)")
         parser.add_argument("--pumps", type=int, default=1, help="PUMPS of ours (default: 1)")
         parser.add_argument(
@@ -102,42 +105,71 @@ class Command(BaseCommand):
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench")))
             environments = _environments(stack, contestants, directory, options)
             for workload in workloads:
-                lines: dict[str, list[dict[str, Any]]] = {name: [] for name in contestants}
-                for repeat in range(options["repeat"]):
-                    for name in contestants:
-                        line = self._one(name, workload, environments[name], options)
-                        lines[name].append(line)
-                        if name != "backwave":
-                            line["ratio"] = ratio(workload, lines["backwave"][-1], line)
-                        self._say({**line, "repeat": repeat})
-                rows += [medians(found) for found in lines.values()]
+                rows += map(medians, self._rounds(workload, environments, options))
         if not options["json"]:
             self.stdout.write(
-                "\nMedians; ratio is ours over the peer's, by " + _headlines(workloads)
+                "\nMedians (quartiles); ratio is ours over the peer's, by " + _headlines(workloads)
             )
             self.stdout.write(table(rows))
 
-    def _one(
-        self, name: str, workload: str, environ: dict[str, str], options: dict[str, Any]
-    ) -> dict[str, Any]:
+    def _rounds(
+        self, workload: str, environments: dict[str, dict[str, str]], options: dict[str, Any]
+    ) -> list[list[dict[str, Any]]]:
+        """Return the lines of each contestant. Its process stays up for all rounds."""
         command = [sys.executable, "-m", "testproject.bench.one", workload]
         for option in ("jobs", "slots", "processes", "rows"):
             command += [f"--{option}", str(options[option])]
         if options["explain"]:
             command.append("--explain")
-        done = subprocess.run(command, cwd=ROOT, env=environ, capture_output=True, text=True)  # noqa: PLW1510 - the code is looked at
-        if done.returncode:
-            raise CommandError(f"{name}, {workload}: {done.stderr.strip() or done.stdout.strip()}")
-        found = json.loads(done.stdout.splitlines()[-1])
-        plans = found.pop("plans", None)
-        if plans is not None:
-            with Path(options["explain"]).open("a") as file:
-                file.write(f"-- {workload}\n\n{plans}\n")
-        return {"contestant": name, **found}
+        lines: dict[str, list[dict[str, Any]]] = {name: [] for name in environments}
+        with ExitStack() as stack:
+            processes = {name: _start(stack, command, each) for name, each in environments.items()}
+            for repeat in range(-1 if workload in _WARMED else 0, options["repeat"]):
+                for name, process in processes.items():
+                    line = _round(process, name, workload, plans_to=options["explain"])
+                    if repeat < 0:
+                        continue
+                    lines[name].append(line)
+                    if name != "backwave":
+                        line["ratio"] = ratio(workload, lines["backwave"][-1], line)
+                    self._say({**line, "repeat": repeat})
+        return list(lines.values())
 
     def _say(self, line: dict[str, Any]) -> None:
         self.stdout.write(json.dumps(line))
         self.stdout.flush()
+
+
+def _start(
+    stack: ExitStack, command: list[str], environ: dict[str, str] | None = None
+) -> subprocess.Popen[str]:
+    """Start a process that ends when its input does."""
+    pipe = subprocess.PIPE
+    return stack.enter_context(
+        subprocess.Popen(command, cwd=ROOT, env=environ, stdin=pipe, stdout=pipe, text=True)
+    )
+
+
+def _round(
+    process: subprocess.Popen[str], name: str, workload: str, *, plans_to: str | None
+) -> dict[str, Any]:
+    requests, answers = cast("IO[str]", process.stdin), cast("IO[str]", process.stdout)
+    with suppress(BrokenPipeError):
+        os.write(requests.fileno(), b"\n")
+    line = next((each for each in answers if each.startswith("{")), None)
+    if line is None:
+        raise CommandError(f"{name}, {workload}: the measurement failed, as it says above.")
+    found = json.loads(line)
+    plans = found.pop("plans", None)
+    if plans is not None and plans_to:
+        with Path(plans_to).open("a") as file:
+            file.write(f"-- {workload}\n\n{plans}\n")
+    return {"contestant": name, **found}
+
+
+def _delayed_port(stack: ExitStack, port: int, milliseconds: float) -> int:
+    command = [sys.executable, "-m", "testproject.bench.delay", str(port), str(milliseconds)]
+    return int(cast("IO[str]", _start(stack, command).stdout).readline())
 
 
 def _environments(
@@ -147,6 +179,11 @@ def _environments(
     server = None
     if options["postgres"]:
         server = stack.enter_context(PrivatePostgres(settings=SERVER_SETTINGS))
+    elif options["delay"]:
+        raise CommandError("--delay needs --postgres.")
+    port = server and server.port
+    if port and options["delay"]:
+        port = _delayed_port(stack, port, options["delay"])
     memory = "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108
     ledgers = stack.enter_context(tempfile.TemporaryDirectory(prefix="bench", dir=memory))
     found: dict[str, dict[str, str]] = {}
@@ -167,7 +204,8 @@ def _environments(
             "PYTHONDONTWRITEBYTECODE": "",  # as pip leaves what it installs
         }
         if server is not None:
-            found[name]["DATABASE_URL"] = server.create_database(f"bench_{slug}")
+            url = server.create_database(f"bench_{slug}")
+            found[name]["DATABASE_URL"] = url.replace(f":{server.port}/", f":{port}/")
             found[name]["BENCH_SERVER_PID"] = str(server.pid)
     return found
 
