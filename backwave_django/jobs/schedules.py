@@ -75,6 +75,7 @@ class Schedules:
         Raises ``InvalidDeclaration`` if two schedules have the same name, and the exceptions of
         ``DeclaredSchedule.spec``.
         """
+        registry.load()
         with self._lock:
             declared = tuple(self._declared)
         specs: dict[str, ScheduleSpec] = {}

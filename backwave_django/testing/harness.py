@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from backwave_django.conf import get_config
 from backwave_django.jobs import ports
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.logs import SafeLogger
@@ -211,6 +212,8 @@ def _die(_job: LeasedJob, _pump_id: UUID) -> None:
 
 def _wire_name(job: Any) -> str:
     """Return the wire name of a job type or task. A wire name is returned as it is."""
+    if hasattr(job, "apply_async"):  # a task of Celery
+        job = registry.get(job.name)
     return job if isinstance(job, str) else str(as_job(job).wire_name)
 
 

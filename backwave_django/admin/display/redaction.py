@@ -17,7 +17,7 @@ from django.utils.translation import gettext as _
 from django.views.debug import SafeExceptionReporterFilter
 
 from backwave_django.core.errors import UndecodablePayload
-from backwave_django.jobs.payload.codec import decode
+from backwave_django.jobs.payload.codec import BESIDE_CALL, decode
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -100,7 +100,7 @@ def _render(text: str | None, view: Callable[[object], object]) -> str:
 
 def _plain(value: object) -> object:
     """Return a call whose arguments all have names as the dict of them."""
-    if isinstance(value, dict) and value.keys() - {"positional"} == {"args", "kwargs"}:
+    if isinstance(value, dict) and value.keys() - BESIDE_CALL == {"args", "kwargs"}:
         args, kwargs = value["args"], value["kwargs"]
         return {"args": args, "kwargs": kwargs} if args else kwargs
     return value

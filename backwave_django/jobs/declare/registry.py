@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import difflib
 import threading
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
 from django.apps import apps
 
@@ -24,6 +25,7 @@ from backwave_django.jobs.declare.job_type import JobType
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
+    from contextlib import AbstractContextManager
     from datetime import timedelta
 
     from backwave_django.core.limits.keys import Cap
@@ -31,6 +33,22 @@ if TYPE_CHECKING:
     from backwave_django.jobs.runtime.parameters import Call
 
 AnyJobType: TypeAlias = JobType[Any, Any]
+
+
+class Source(Protocol):
+    """The tasks of Celery. They can be imported only after all apps are ready."""
+
+    def load(self) -> None:
+        """Declare all job types and schedules, once."""
+
+    def find(self, name: str) -> AnyJobType | None:
+        """Return the job type of a task by its wire name, or by its name in Celery."""
+
+    def prepare(self) -> None:
+        """Prepare a process whose forks will run tasks."""
+
+    def running(self, *, has_pumps: bool) -> AbstractContextManager[None]:
+        """Return the block in which this process runs tasks."""
 
 
 class Registry:
@@ -45,6 +63,16 @@ class Registry:
         #: Looks up names that are not declared, because a task may be found by its dotted path.
         self.resolver: Callable[[str], AnyJobType | None] | None = None
         self._overrides: Callable[[AnyJobType], None] | None = None
+        self.source: Source | None = None
+
+    def load(self) -> None:
+        """Declare the job types of ``source``, if there is one. Raises what their modules raise."""
+        if self.source is not None and apps.ready:
+            self.source.load()
+
+    def running(self, *, has_pumps: bool) -> AbstractContextManager[None]:
+        """Return the block in which this process runs jobs, for ``source`` to announce."""
+        return nullcontext() if self.source is None else self.source.running(has_pumps=has_pumps)
 
     def override(self, overrides: Callable[[AnyJobType], None] | None) -> None:
         """Pass each job type to ``overrides``, now and when one is added. ``None`` undoes that."""
@@ -88,11 +116,15 @@ class Registry:
         """Return the job type that any process finds by this name alone, or ``None``."""
         if wire_name in self.built_in:
             return self.built_in[wire_name]
+        if self.source is not None and apps.ready and (task := self.source.find(wire_name)):
+            return task
         return None if self.resolver is None else self.resolver(wire_name)
 
     def declared(self, wire_name: str) -> AnyJobType | None:
         """Return the job type that was declared under this wire name or alias, or ``None``."""
         self._name_all()
+        if self.source is not None and wire_name.startswith("celery:"):
+            self.load()
         return self._by_name.get(wire_name)
 
     def get(self, wire_name: str) -> AnyJobType:
@@ -113,6 +145,7 @@ class Registry:
 
     def all(self) -> tuple[AnyJobType, ...]:
         """Return every job type once, by wire name."""
+        self.load()
         self._name_all()
         with self._lock:
             once = {job_type.wire_name: job_type for job_type in self._by_name.values()}
@@ -163,6 +196,7 @@ class Registry:
         return frozenset(found.queue for _, found in self._iter_by_name())
 
     def _iter_by_name(self) -> Iterator[tuple[str, AnyJobType]]:
+        self.load()
         self._name_all()
         with self._lock:
             return iter(sorted(self._by_name.items()))

@@ -42,6 +42,10 @@ UNNAMED: Final = "*"
 _CALL: Final = {"args", "kwargs"}
 #: How many arguments a caller passed by position. It is stored only on request.
 _POSITIONAL: Final = "positional"
+#: The rest of a Celery message, as one text. No page shows it, because it repeats the arguments.
+MESSAGE: Final = "message"
+#: The keys that a call may have beside its arguments.
+BESIDE_CALL: Final = frozenset({_POSITIONAL, MESSAGE})
 
 _Writer: TypeAlias = Callable[[Any, int, int], str]
 
@@ -77,6 +81,7 @@ def encode_call(
     *,
     names: Sequence[str] = (),
     positional: int | None = None,
+    message: str | None = None,
 ) -> str:
     """Return the arguments of one call as JSON text for ``decode_call``.
 
@@ -87,6 +92,8 @@ def encode_call(
     written: list[str] = []
     room = MAX_PAYLOAD_BYTES
     more = "" if positional is None else f',"{_POSITIONAL}":{positional}'
+    if message is not None:
+        more += f',"{MESSAGE}":{_quote(message)}'
     try:
         for value in args:
             written.append(_WRITERS.get(type(value), _write_other)(value, 0, room))
@@ -146,7 +153,7 @@ def call_as_given(text: object) -> tuple[list[object], dict[str, object]]:
 
 def _decode_tagged(text: object) -> tuple[tuple[object, ...], dict[str, object], int]:
     found = decode(text)
-    if isinstance(found, dict) and found.keys() - {_POSITIONAL} == _CALL:
+    if isinstance(found, dict) and found.keys() - BESIDE_CALL == _CALL:
         args, kwargs, positional = found["args"], found["kwargs"], found.get(_POSITIONAL, 0)
         if isinstance(args, list) and isinstance(kwargs, dict) and isinstance(positional, int):
             return tuple(args), kwargs, positional

@@ -52,21 +52,22 @@ _JUMPS: Final = 20
 class Interruption:
     """The guard around one job function, through which the pump's thread interrupts it."""
 
-    def __init__(self, signals: Signals) -> None:
+    def __init__(self, signals: Signals, error: type[BaseException] = JobTimedOut) -> None:
         self._signals = signals
+        self._error = error
         self._token: list[Callable[[], None]] = []
         self._task: asyncio.Task[object] | None = None
         self._cancels = 0
 
     def run(self, call: Callable[[], T]) -> T:
-        """Return the result of ``call``. Raises ``JobTimedOut`` in it after the timeout."""
+        """Return the result of ``call``. Raises ``error`` in it after the timeout."""
         exception_set = threading.Lock()
         exception_set.acquire()
         self._signals.interrupt = self._interrupt_thread
-        self._token.append(partial(_raise_in, threading.get_ident(), exception_set))
+        self._token.append(partial(_raise_in, threading.get_ident(), self._error, exception_set))
         try:
             if self._signals.timed_out:
-                raise JobTimedOut
+                raise self._error
             return call()
         finally:
             if not self._reclaim_token():
@@ -130,11 +131,9 @@ class Interruption:
             self._task.cancel()
 
 
-def _raise_in(thread: int, exception_set: threading.Lock) -> None:
+def _raise_in(thread: int, error: type[BaseException], exception_set: threading.Lock) -> None:
     try:
-        ctypes.pythonapi.PyThreadState_SetAsyncExc(
-            ctypes.c_ulong(thread), ctypes.py_object(JobTimedOut)
-        )
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(error))
     finally:
         exception_set.release()
 

@@ -116,7 +116,7 @@ class Node:
         keep_log_lines()
         close_with_threads()
         self._find_dead_pumps()
-        with default_sigterm_in_forks(), ExitStack() as stack:
+        with default_sigterm_in_forks(), registry.running(has_pumps=True), ExitStack() as stack:
             signals = StopSignals(first=self.drain, ends_process=ends_process)
             stack.enter_context(signals)
             if self._config.hints:

@@ -55,6 +55,8 @@ def load_project() -> None:
     with suppress(Exception):  # The pump has reported their results, or was set to skip them.
         checks.run_checks()
     load_middleware(get_config().middleware)
+    if registry.source is not None:
+        registry.source.prepare()
     for alias in connections:
         connections[alias]  # imports its driver, which each child would have to do otherwise
 
@@ -71,7 +73,7 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
         channel = Channel(job_socket)
         channel.send(ready=os.getpid(), databases=database_addresses())
         if found := _first_messages(channel):
-            with default_sigterm_in_forks():
+            with default_sigterm_in_forks(), registry.running(has_pumps=False):
                 _run(channel, *found)
         logging.shutdown()
         sys.stdout.flush()

@@ -1,0 +1,68 @@
+"""The results and chords of Celery's tasks. The tables stay empty in projects without Celery."""
+
+from __future__ import annotations
+
+from django.db import models
+
+
+class CeleryValue(models.Model):
+    """One value by name: a result in Celery's encoding, or a mark such as a revocation.
+
+    Nothing replaces a value that ``is_final``. Without ``expires_at``, it is kept for ever.
+    """
+
+    name = models.CharField(max_length=255, primary_key=True)
+    value = models.BinaryField()
+    is_final = models.BooleanField()
+    expires_at = models.DateTimeField(null=True)
+
+    class Meta:
+        default_permissions = ()
+        indexes = [models.Index(name="backwave_celery_value_expires", fields=["expires_at"])]
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class CeleryChord(models.Model):
+    """The counters of one chord. Each member locks this row while it adds its part.
+
+    The chord has ``size`` members, and ``added`` more that joined while it ran. ``expires_at`` is
+    set once all of them have ``ended``. ``is_done`` means that the body is enqueued.
+    """
+
+    name = models.CharField(max_length=255, primary_key=True)
+    size = models.IntegerField(null=True)
+    added = models.IntegerField(default=0)
+    ended = models.IntegerField(default=0)
+    is_done = models.BooleanField(default=False)
+    expires_at = models.DateTimeField(null=True)
+
+    class Meta:
+        default_permissions = ()
+        indexes = [models.Index(name="backwave_celery_chord_expires", fields=["expires_at"])]
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class CeleryPart(models.Model):
+    """The result of one member of a chord."""
+
+    id = models.BigAutoField(primary_key=True)
+    chord = models.ForeignKey(
+        CeleryChord, on_delete=models.DO_NOTHING, db_constraint=False, db_index=False
+    )
+    task = models.CharField(max_length=255)
+    position = models.IntegerField(null=True)
+    value = models.BinaryField()
+    has_failed = models.BooleanField()
+
+    class Meta:
+        default_permissions = ()
+        constraints = [
+            models.UniqueConstraint(name="backwave_celery_part_task", fields=["chord", "task"])
+        ]
+
+    def __str__(self) -> str:
+        return f"part {self.task} of chord {self.chord_id}"
