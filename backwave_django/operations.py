@@ -28,8 +28,10 @@ from backwave_django.core.jobs.states import CANCELLABLE, REQUEUEABLE, TERMINAL,
 from backwave_django.core.limits.keys import queue_key, queue_of
 from backwave_django.core.texts import trim
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.enqueue.options import check_priority, validate_instant
+from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.ids import new_id
+from backwave_django.jobs.payload.codec import encode
+from backwave_django.jobs.validators import check_wait_name, validate_instant
 from backwave_django.models import FailureGroup, Limit, OperatorAction, Queue
 from backwave_django.store import default_store
 from backwave_django.store.database.pauses import give_way
@@ -100,6 +102,15 @@ def requeue(
     """
     ids = dict.fromkeys(job_ids)
     return tuple(on_jobs("requeue", ids, from_beginning=from_beginning, actor=actor, now=now))
+
+
+def send_event(
+    job_id: UUID, name: str, value: object, *, actor: Actor, now: datetime
+) -> ActionAnswer:
+    """Send an event to a job. The operator log keeps its name, but not its value."""
+    _check_reason(actor)
+    text = encode(value, where="value", limit=bounds.MAX_OUTPUT_BYTES)
+    return default_store().send_event(job_id, check_wait_name(name), text, actor=actor, now=now)
 
 
 def count_dependents(job_ids: Iterable[UUID]) -> int:

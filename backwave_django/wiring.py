@@ -33,6 +33,7 @@ from backwave_django.trials import REQUEUE_REST
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from datetime import datetime
     from typing import TextIO
     from uuid import UUID
 
@@ -132,6 +133,11 @@ class _Intake:
 
     def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         return default_store().start_workflow(workflow, jobs)
+
+    def send_event(
+        self, job_id: UUID, name: str, value: str, *, actor: Actor | None, now: datetime
+    ) -> ActionAnswer:
+        return default_store().send_event(job_id, name, value, actor=actor, now=now)
 
 
 class _JobAccess:

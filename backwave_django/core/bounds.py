@@ -33,6 +33,8 @@ MAX_OWNER_CHARS = 100
 MAX_WORKFLOW_CHARS = 200
 MAX_STEP_CHARS = 200
 MAX_ANSWER_NAME_CHARS = 200
+#: The name of a wait is stored with a prefix, in the same column.
+MAX_WAIT_NAME_CHARS = 180
 MAX_REASON_CHARS = 2_000
 MAX_ACTOR_CHARS = 150
 
@@ -42,6 +44,8 @@ MIN_PRIORITY = -100
 MAX_PRIORITY = 100
 
 MAX_BATCH = 500
+#: The jobs of one ``ctx.gather()``. Their IDs are one saved value, and each attempt reads them all.
+MAX_GATHERED = 10_000
 #: Past 100 rows a batch gains nothing, and it holds its locks for longer.
 LARGEST_DERIVED_BATCH = 100
 #: Children that one reporting transaction settles itself; the sweep takes the rest.

@@ -80,6 +80,13 @@ class Store(Protocol):
         from it. Of terminal holders the newest by id answers that the policy honours: a success
         under ``allow_after_failure``, any under ``reject``. As a parent, a job that was not
         created stands for its holder.
+
+        Under ``wait``, a job takes the key from its live holder, and awaits that job's end by an
+        edge of the kind ``line``. So a line has the order of the commits, and ``replace`` cancels
+        no job of it. A debounced job instead overwrites a holder of its type that never ran, which
+        then answers. ``Debounce.due_at`` gives the due time of both. A holder past its ``max_wait``
+        that another transaction holds is not overwritten. In a batch with ``wait``, all keys have
+        that policy and no job has parents.
         """
 
     def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
@@ -122,6 +129,9 @@ class Store(Protocol):
         nothing of the row is applied. ``busy``: another transaction holds the lease or the job;
         nothing is applied and the outcome may be offered again.
 
+        A job that is snoozed by a run that saved ``WAITING`` is due now if its event has come. If
+        it gathers jobs, it is due now too, and ``awaiting`` while it has pending parents.
+
         The output of an outcome becomes the job's, however the attempt ended; a success without
         one removes an earlier one. Its progress always replaces the job's.
 
@@ -161,6 +171,23 @@ class Store(Protocol):
         then. Unless they are ``None``, ``setbacks`` replace the job's used attempts, losses and
         crashes, and its deadline is removed. A lease that another transaction holds is waited for,
         no longer than ``max_wait``: ``StoreUnavailable`` then.
+        """
+
+    def await_jobs(self, job_id: UUID, gathered: Sequence[UUID]) -> None:
+        """Make ``gathered`` jobs the parents of a running job, in the transaction that is open.
+
+        Each gets an ``on_any`` edge of the kind ``gather``, unless it has one. The edges of those
+        that have not ended are unsettled. Raises ``InvalidOption`` if one of them is that job, or
+        waits for it.
+        """
+
+    def send_event(
+        self, job_id: UUID, name: str, value: str, *, actor: Actor | None, now: datetime
+    ) -> ActionAnswer:
+        """Save the value of an event for a job, in the caller's transaction. Waits for row locks.
+
+        A scheduled job whose last run waits for this event is due now. ``conflict`` if the event
+        or its timeout is saved already, ``refused`` after a success. Audited if it has an actor.
         """
 
     def turn(
@@ -246,6 +273,7 @@ class Store(Protocol):
 
         All of the named jobs first, then those that depend on them. Like the next two, it does each
         job once, answers in the order of the request, and audits actions that changed nothing too.
+        A cancelled job leaves its line: the job before it gets its successor, or its key.
         """
 
     def requeue(
@@ -258,7 +286,7 @@ class Store(Protocol):
     ) -> tuple[ActionAnswer, ...]:
         """Requeue terminal jobs other than successes: ``spent`` 0, due now. Audited.
 
-        They continue from their checkpoints, unless ``from_beginning``: these are deleted then.
+        They continue from their checkpoints, unless ``from_beginning``: only events stay then.
 
         Without a deadline, and waiting again for unfinished parents; parents that are named are
         requeued before their children. ``refused`` with an ``on_success`` parent that has failed or

@@ -19,7 +19,7 @@
     │   ├── WorkflowGone           (LookupError) purged, rolled back or never saved
     │   └── JobGone                (LookupError) purged, rolled back or never saved
     ├── ConfigurationError         fix the settings
-    ├── WaitTimeout                (TimeoutError) the job did not end in time
+    ├── WaitTimeout                (TimeoutError) a job or an event took too long
     ├── JobExpired                 a job's deadline passed before it started
     ├── JobLost                    an attempt ended because its process died
     ├── JobCrashed                 an attempt killed its own process
@@ -179,7 +179,7 @@ class ConfigurationError(BackwaveError):
 
 
 class WaitTimeout(BackwaveError, TimeoutError):
-    """The job did not end in the given time."""
+    """The job did not end, or the event did not come, in the given time."""
 
 
 class JobExpired(BackwaveError):

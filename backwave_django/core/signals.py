@@ -9,6 +9,8 @@ from backwave_django.core.durations import as_wait
 from backwave_django.core.errors import BackwaveError
 
 if TYPE_CHECKING:
+    from datetime import timedelta
+
     from backwave_django.core.durations import Duration
 
 
@@ -62,6 +64,14 @@ class Cancelled(BaseException):
     If the pump is shutting down, the job is not cancelled. It keeps its place in the queue and runs
     again, without using an attempt. ``except Exception`` does not catch this exception.
     """
+
+
+class Suspended(BaseException):
+    """Raised at a wait to end the attempt as a snooze. ``except Exception`` does not catch it."""
+
+    def __init__(self, delay: timedelta) -> None:
+        self.delay = delay
+        super().__init__(f"waits for up to {delay}")
 
 
 class Released(Cancelled):

@@ -11,6 +11,7 @@ from asgiref.sync import sync_to_async
 from django.db import connections
 
 from backwave_django.conf import get_config
+from backwave_django.core.bounds import MAX_OUTPUT_BYTES
 from backwave_django.core.durations import as_timeout, in_words
 from backwave_django.core.errors import (
     InsideTransaction,
@@ -23,8 +24,8 @@ from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
 from backwave_django.core.jobs.workflows import RetryScope, status_of
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import read_id
-from backwave_django.jobs.payload.codec import decode
-from backwave_django.jobs.validators import actor_of
+from backwave_django.jobs.payload.codec import decode, encode
+from backwave_django.jobs.validators import actor_of, check_wait_name
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator, Mapping
@@ -172,6 +173,21 @@ class JobHandle(Generic[R_co]):
     async def acancel(self, *, actor: str, reason: str = "") -> ActionAnswer:
         """``cancel`` for async code."""
         return await sync_to_async(self.cancel)(actor=actor, reason=reason)
+
+    def send(self, name: str, value: object = None) -> ActionAnswer:
+        """Send the event ``name`` to the job, in your transaction. See ``JobContext.wait_for``.
+
+        The event is kept until the job asks for it. ``value`` follows the rules for outputs. The
+        ``result`` of the answer is ``done``, ``conflict`` after an earlier event or the timeout,
+        ``refused`` if the job has succeeded, or ``gone``.
+        """
+        name, wired = check_wait_name(name), ports.get_ports()
+        text = encode(value, where="value", limit=MAX_OUTPUT_BYTES)
+        return wired.intake.send_event(self.id, name, text, actor=None, now=wired.now())
+
+    async def asend(self, name: str, value: object = None) -> ActionAnswer:
+        """``send`` for async code."""
+        return await sync_to_async(self.send)(name, value)
 
     def explain(self) -> tuple[Reason, ...]:
         """Return the reasons why the job is not running, the decisive one first.

@@ -194,6 +194,10 @@ def _check(job_type: JobType[..., Any]) -> None:
         raise InvalidDeclaration(
             f"{job_type.label} observes outcomes, so its jobs cannot take turns: remove share="
         )
+    if job_type.unique is not None:
+        raise InvalidDeclaration(
+            f"{job_type.label} observes outcomes, so it gets one job for each: remove unique="
+        )
     if job_type.about is not None:
         raise InvalidDeclaration(
             f"{job_type.label} observes outcomes, so its jobs take about from the job "

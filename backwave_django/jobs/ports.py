@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class Intake(Protocol):
-    """Inserts new jobs."""
+    """Inserts new jobs and events."""
 
     def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Insert ``jobs`` on the jobs' database, in the transaction that is open there."""
@@ -35,6 +35,12 @@ class Intake(Protocol):
 
     def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Insert a workflow with its jobs, in the same transaction."""
+        ...
+
+    def send_event(
+        self, job_id: UUID, name: str, value: str, *, actor: Actor | None, now: datetime
+    ) -> ActionAnswer:
+        """Save an event for a job, in the same transaction."""
         ...
 
 
@@ -139,6 +145,10 @@ class Ancestors(Protocol):
 
     def parents(self, job_id: UUID) -> tuple[JobRecord, ...]:
         """Return the jobs that this one waited for, in the order in which it named them."""
+        ...
+
+    def records(self, job_ids: Sequence[UUID]) -> tuple[JobRecord, ...]:
+        """Return those of the jobs that exist, in the same order."""
         ...
 
     def ancestor(self, job_id: UUID, wanted: UUID) -> JobRecord | None:

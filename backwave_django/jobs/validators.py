@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import inspect
 import re
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from django.apps import apps
 
 from backwave_django.core.actions import Actor
-from backwave_django.core.bounds import MAX_ACTOR_CHARS, MAX_QUEUE_CHARS, MAX_WIRE_NAME_CHARS
+from backwave_django.core.bounds import (
+    MAX_ACTOR_CHARS,
+    MAX_QUEUE_CHARS,
+    MAX_WAIT_NAME_CHARS,
+    MAX_WIRE_NAME_CHARS,
+)
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.core.jobs.retries import MAX_ATTEMPTS, Retry
 from backwave_django.core.settings.validators import whole
@@ -46,6 +52,30 @@ def check_key(option: str, key: object, *, cap: int) -> str:
     if not is_storable(key):
         raise InvalidOption(option, key, "must not contain NUL or lone surrogates")
     return str(key)
+
+
+def check_wait_name(name: object) -> str:
+    """Return ``name`` if it can be that of a wait or an event; else raise ``InvalidOption``."""
+    return check_key("name", name, cap=MAX_WAIT_NAME_CHARS)
+
+
+def validate_instant(option: str, value: object) -> datetime:
+    """Return an aware datetime in UTC. Raises ``InvalidOption`` for anything else."""
+    if not isinstance(value, datetime):
+        raise InvalidOption(option, value, "must be an aware datetime")
+    if value.utcoffset() is None:
+        raise InvalidOption(
+            option,
+            value.isoformat(),
+            "must have a time zone: use timezone.now() + a timedelta, or "
+            "timezone.make_aware(value)",
+        )
+    try:
+        return value.astimezone(UTC)
+    except OverflowError:
+        raise InvalidOption(
+            option, value.isoformat(), "must be from year 1 to 9999 in UTC"
+        ) from None
 
 
 def as_name(option: str, value: object, *, hint: str) -> str | None:

@@ -172,7 +172,7 @@ class Workflow:
         if name is not None and check_key("name", name, cap=MAX_STEP_CHARS) in self._named:
             raise InvalidOption("name", name, "another step of this workflow has this name")
         parents = tuple((parent, mode) for parent in validate_after(after))
-        job = call.new_job()
+        job = call.new_step()
         job = replace(job, workflow=self.id, parents=(*parents, *job.parents))
         handle: JobHandle[R] = JobHandle(job.id)
         self._jobs.append(job)

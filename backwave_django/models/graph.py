@@ -12,6 +12,8 @@ class Dependency(models.Model):
     """``child`` waits until ``parent`` is terminal; a settled edge waits no more.
 
     The edges of a deleted parent stay, so that the next sweep finds the children that wait for it.
+    ``kind`` is NULL for ``after=``. It is ``line`` for the next job of a unique key, and ``gather``
+    for a job that waits in ``ctx.gather()``.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -33,6 +35,7 @@ class Dependency(models.Model):
         max_length=16, choices=[("on_success", _("on success")), ("on_any", _("on any end"))]
     )
     settled = models.BooleanField(default=False)
+    kind = models.CharField(max_length=16, null=True)  # noqa: DJ001 - earlier releases write none
 
     class Meta:
         default_permissions = ("view",)

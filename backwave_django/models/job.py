@@ -19,12 +19,17 @@ class Job(models.Model):
     """One piece of work and its state.
 
     ``priority`` is stored inverted (-100 is most urgent), so that one ascending index serves the
-    claim order. ``unique_live`` repeats ``unique_key`` while the job is not terminal: a nullable
-    unique column keeps live keys unique on every database. ``payload`` and ``output`` are JSON
-    texts of the payload codec. ``fingerprint`` and ``failed_at`` say how and when the last attempt
-    failed; NULL: it did not. ``lost`` and ``crashed`` count deaths of its process in a row. The
-    ``own_...`` columns apply to one job and override the options of its type and group; NULL: not
-    set. Jobs without a ``share`` have the empty one; those with one always have a ``limit_key``.
+    claim order. ``unique_live`` repeats ``unique_key`` while the job is not terminal, and is the
+    last in its line: a nullable unique column keeps live keys unique on every database.
+
+    ``payload`` and ``output`` are JSON texts of the payload codec. ``fingerprint`` and
+    ``failed_at`` say how and when the last attempt failed; NULL: it did not. ``lost`` and
+    ``crashed`` count deaths of its process in a row.
+
+    The ``own_...`` columns apply to one job and override the options of its type and group; NULL:
+    not set. Jobs without a ``share`` have the empty one; those with one always have a
+    ``limit_key``.
+
     ``about`` names the job's subject, as ``jobs.enqueue.about`` writes it. ``progress`` is the last
     one of the last attempt; the lease has that of a running attempt.
     """
@@ -80,6 +85,7 @@ class Job(models.Model):
             ("run_job_now", "Can run jobs now"),
             ("move_job", "Can change the queue and priority of jobs"),
             ("delete_job", "Can delete jobs"),
+            ("send_job_event", "Can send events to jobs"),
         ]
         verbose_name = _("job")
         verbose_name_plural = _("jobs")

@@ -7,12 +7,18 @@ walks the history. Ages of heartbeats and leases are measured by the database's 
 Most processes ask nothing, so the queries are loaded at the first ``monitor.NAME``.
 """
 
+from functools import cache
 from importlib import import_module
+from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from backwave_django.monitor.queries import *  # noqa: F403 - It has __all__.
 else:
 
+    @cache
     def __getattr__(name: str) -> object:
+        # ``from monitor import remedies`` asks here first, perhaps while the queries are loading.
+        if find_spec(f"{__name__}.{name}") is not None:
+            return import_module(f"{__name__}.{name}")
         return getattr(import_module(f"{__name__}.queries"), name)

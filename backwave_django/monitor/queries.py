@@ -27,7 +27,7 @@ from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.overview import Overview, overview
 from backwave_django.monitor.health.preflight import Stranded, find_stranded
 from backwave_django.monitor.jobs.about import JobAbout, jobs_about
-from backwave_django.monitor.jobs.checkpoints import have_saved
+from backwave_django.monitor.jobs.checkpoints import have_saved, last_wait
 from backwave_django.monitor.jobs.details import AttemptDetail, JobDetail, Relative, read_job
 from backwave_django.monitor.jobs.explain import explain, paused_text, why
 from backwave_django.monitor.jobs.graph import MAX_NODES, GraphNode, WorkflowGraph, workflow_graph
@@ -163,6 +163,7 @@ __all__ = [
     "known_wire_names",
     "lane_counts",
     "last_hour_of_queues",
+    "last_wait",
     "limit_notes",
     "limit_views",
     "local",

@@ -16,10 +16,14 @@ from backwave_django.core.signals import (
     Released,
     RetryAfter,
     Snooze,
+    Suspended,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+
+_SIGNALS = (AttemptSignal, Cancelled, Suspended, CancelledError)
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
@@ -37,10 +41,10 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
 def signal_of(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
     """Return the signal that a group stands for, or ``None`` if one of its tasks has failed."""
     found = list(leaves(group))
-    if not all(isinstance(each, AttemptSignal | Cancelled | CancelledError) for each in found):
+    if not all(isinstance(each, _SIGNALS) for each in found):
         return None
     # A job that gives up must not run again. A release keeps the job, unlike a cancellation.
-    for kind in (GiveUp, Released, Cancelled, RetryAfter, Snooze):
+    for kind in (GiveUp, Released, Cancelled, RetryAfter, Suspended, Snooze):
         for each in found:
             if isinstance(each, kind):
                 return each

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from backwave_django.core.durations import as_wait
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.jobs.retries import Retry
-from backwave_django.core.signals import GiveUp, RetryAfter, Snooze
+from backwave_django.core.signals import GiveUp, RetryAfter, Snooze, Suspended
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.exception_groups import leaves
@@ -55,7 +55,7 @@ def _may_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | N
     """Return whether ``error`` allows another attempt. In a group, each exception must allow it."""
 
     def allows(kind: type[BaseException]) -> bool:
-        if issubclass(kind, GiveUp | RetryAfter | Snooze):
+        if issubclass(kind, GiveUp | RetryAfter | Snooze | Suspended):
             return not issubclass(kind, GiveUp)
         # The author's retry rules apply only to errors known to come from the job function.
         return not job.at_most_once if job_type is None else job_type.retries(kind)

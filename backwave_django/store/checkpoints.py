@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.jobs.checkpoints import Checkpoint
+from backwave_django.core.jobs.checkpoints import WAITING, Checkpoint, Wait
 from backwave_django.store.database.statements import Statement
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
     from datetime import datetime, timedelta
     from uuid import UUID
 
@@ -69,6 +70,26 @@ UPDATE {job} SET spent = %(spent)s, lost = %(lost)s, crashed = %(crashed)s, dead
 WHERE id = %(job)s
 """
 )
+
+
+class _Value(NamedTuple):
+    job_id: UUID
+    value: str
+
+
+WAITS: Final = Statement(
+    """
+SELECT c.job_id, c.value FROM {checkpoint} c WHERE c.job_id {any:jobs} AND c.name = %(name)s
+  AND c.run = (SELECT j.run FROM {job} j WHERE j.id = c.job_id)
+""",
+    _Value,
+)
+
+
+def read_waits(session: Session, job_ids: Collection[UUID]) -> dict[UUID, Wait]:
+    """Return the waits of those jobs whose last run has saved one."""
+    rows = session.executor.fetch(WAITS, {"jobs": list(job_ids), "name": WAITING})
+    return {row.job_id: wait for row in rows if (wait := Wait.decode(row.value))}
 
 
 def load_checkpoint(session: Session, *, job_id: UUID, name: str) -> Checkpoint | None:

@@ -69,23 +69,30 @@ def insert_plain(session: Session, jobs: Sequence[NewJob]) -> list[datetime]:
     """
     now = session.present()
     if len(jobs) == 1 and now is None:  # most requests enqueue one job, so this is a shortcut
-        row = _row(jobs[0], now=None)
+        row = job_row(jobs[0], now=None)
         return [session.executor.fetch(_alone(_given([row])), row)[0].created_at]
-    created = _insert(session, [_row(job, now=now) for job in jobs], keyed=False)
+    created = _insert(session, [job_row(job, now=now) for job in jobs], keyed=False)
     return [created[job.id] for job in jobs]
 
 
 def insert_related(
-    session: Session, jobs: Sequence[NewJob], *, superseded: Collection[UUID], clock: datetime
+    session: Session,
+    jobs: Sequence[NewJob],
+    *,
+    superseded: Collection[UUID],
+    followed: Collection[UUID] = (),
+    clock: datetime,
 ) -> set[UUID]:
     """Insert jobs of which some have keys; return those whose keys were free.
 
-    Those with parents begin as awaiting, ``superseded`` ones as cancelled. The order is that of
-    the keys, so that two transactions never wait for each other.
+    Those with parents begin as awaiting, ``superseded`` ones as cancelled. ``followed`` ones
+    leave their key to the next in line. The order is that of the keys, so that two transactions
+    never wait for each other.
     """
     rows = []
     for job in sorted(jobs, key=lambda job: job.unique_key or ""):
-        row = _row(job, now=clock) | {"unique_key": job.unique_key, "unique_live": job.unique_key}
+        held = None if job.id in followed else job.unique_key
+        row = job_row(job, now=clock) | {"unique_key": job.unique_key, "unique_live": held}
         if job.id in superseded:
             row |= _SUPERSEDED | {"terminal_at": clock}
         elif job.parents:
@@ -101,7 +108,7 @@ _SUPERSEDED: Final = {
 }
 
 
-def _row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
+def job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
     """Return the values of a job; without ``now``, the database puts its own clock in."""
     return {
         "id": job.id,

@@ -6,7 +6,7 @@ from backwave_django.store import attempt_counts, checkpoints, pumps
 from backwave_django.store.claim import claim, turn
 from backwave_django.store.database.faults import translate_errors
 from backwave_django.store.database.session import Session
-from backwave_django.store.enqueue import enqueue
+from backwave_django.store.enqueue import dependencies, enqueue
 from backwave_django.store.operators import delete, jobs, limits, move, queues, requeue, workflows
 from backwave_django.store.report import atomic, report, unroutable
 from backwave_django.store.schedules import actions, runs
@@ -31,6 +31,8 @@ class DatabaseStore(Session):
     is_recorded = translate_errors(atomic.is_recorded)
     load_checkpoint = translate_errors(checkpoints.load_checkpoint)
     save_checkpoint = translate_errors(checkpoints.save_checkpoint)
+    await_jobs = translate_errors(dependencies.await_jobs)
+    send_event = translate_errors(jobs.send_event)
 
     register = translate_errors(pumps.register)
     retire = translate_errors(pumps.retire)

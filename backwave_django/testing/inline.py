@@ -101,7 +101,7 @@ class _VirtualSignals(Signals):
         if self._waits > MAX_WAITS:
             raise RuntimeError(
                 f"the job function has waited {MAX_WAITS:,} times: in a harness, nothing else "
-                "happens meanwhile; to wait for other jobs, raise backwave.Snooze"
+                "happens meanwhile; to wait for other jobs, use ctx.gather"
             )
         self._waited += seconds
         self._pass_time(timedelta(seconds=seconds))

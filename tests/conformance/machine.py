@@ -73,7 +73,7 @@ new_jobs = st.fixed_dictionaries(
         "limit_key": keys,
         "share": shares,
         "unique_key": st.sampled_from(("Receipt", "receipt")),
-        "if_duplicate": st.sampled_from(IfDuplicate),
+        "if_duplicate": st.sampled_from([each for each in IfDuplicate if each != "wait"]),
         "parents": st.lists(st.tuples(st.integers(0, 30), st.sampled_from(EdgeMode)), max_size=2),
         "tags": st.sampled_from(('{"a":"1"}', '{"b":"é"}')),
         "payload_version": st.just(2),

@@ -74,7 +74,7 @@ def observe_database(using: str = "default") -> Snapshot:
     jobs = {row["id"]: row for row in models.Job.objects.using(using).values()}
     edges = list(models.Dependency.objects.using(using).values())
     waiting = set(models.SettleQueue.objects.using(using).values_list("parent_id", flat=True))
-    _check_live_keys(jobs.values())
+    _check_live_keys(jobs, edges)
     return Snapshot(
         jobs={
             job_id: _columns(row, _JOB) | {"priority": -row["priority"]}
@@ -124,10 +124,13 @@ def _columns(row: Row, names: Iterable[str]) -> dict[str, object]:
     return {name: row[name] for name in names}
 
 
-def _check_live_keys(jobs: Iterable[Row]) -> None:
-    """The nullable copy of a unique key is there exactly while its job is live."""
-    for row in jobs:
-        live = None if row["state"] in TERMINAL else row["unique_key"]
+def _check_live_keys(jobs: Mapping[UUID, Row], edges: Iterable[Row]) -> None:
+    """The nullable copy of a unique key exists exactly while its job is live, and last in line."""
+    unfinished = {job_id for job_id, row in jobs.items() if row["state"] not in TERMINAL}
+    lines = [row for row in edges if row["kind"] == "line" and not row["settled"]]
+    followed = {row["parent_id"] for row in lines if row["child_id"] in unfinished}
+    for row in jobs.values():
+        live = row["unique_key"] if row["id"] in unfinished and row["id"] not in followed else None
         assert row["unique_live"] == live, f"unique_live of {row['id']}: {row['unique_live']!r}"
 
 

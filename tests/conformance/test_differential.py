@@ -20,6 +20,7 @@ from tests.builders import MINUTE
 from tests.conformance.clockwork import Clockwork
 from tests.conformance.flows import Flows
 from tests.conformance.machine import Differential, RivalMachine
+from tests.conformance.waiting import Waiting
 
 EXAMPLES = int(os.environ.get("BACKWAVE_DIFFERENTIAL_EXAMPLES", "15"))
 STEPS = int(os.environ.get("BACKWAVE_DIFFERENTIAL_STEPS", "30"))
@@ -37,7 +38,7 @@ def own_connection() -> Executor:
 @pytest.mark.parametrize(
     "make_executor", [lambda: DjangoExecutor("default"), own_connection], ids=["django", "pump"]
 )
-@pytest.mark.parametrize("machine", [Differential, Clockwork, Flows])
+@pytest.mark.parametrize("machine", [Differential, Clockwork, Flows, Waiting])
 def test_store_cannot_be_told_from_the_reference(
     machine: type[RivalMachine], make_executor: Callable[[], Executor]
 ) -> None:

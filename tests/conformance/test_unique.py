@@ -23,7 +23,8 @@ from tests.conformance.facts import Ended, history, made, met, states
 from tests.memory import Snapshot
 
 Observe = Callable[[], Snapshot]
-POLICIES = tuple(IfDuplicate)
+#: Those under which a live holder answers.
+POLICIES = tuple(each for each in IfDuplicate if each is not IfDuplicate.WAIT)
 CREATED = JobState.SCHEDULED
 
 

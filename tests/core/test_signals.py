@@ -32,3 +32,8 @@ def test_the_delay_of_a_signal_is_a_duration(signal):
 
 def test_reason_of_giving_up_is_kept_as_it_was_given():
     assert (signals.GiveUp().reason, signals.GiveUp("closed").reason) == ("", "closed")
+
+
+def test_wait_is_not_caught_as_an_exception():
+    signal = signals.Suspended(MINUTE)
+    assert (signal.delay, isinstance(signal, Exception)) == (MINUTE, False)

@@ -11,6 +11,7 @@ from backwave_django.core.jobs.dependencies import due_after_release, is_dead
 from backwave_django.core.jobs.outcomes import LOST, NOT_STARTED, SPENDING, SURVIVED, OutcomeKind
 from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
 from tests.memory.rows import OutcomeRow
+from tests.memory.waits import after_snooze
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -65,13 +66,16 @@ def end_lease(
     )
     tables.drop_lease(lease)
     job.progress = None
-    tables.move(job, ending.state, at=now, cause=ending.cause)
+    state, due_at = ending.state, ending.due_at
+    if record.kind is OutcomeKind.SNOOZED and state is JobState.SCHEDULED:
+        state, due_at = after_snooze(tables, job, due_at=due_at, now=now)
+    tables.move(job, state, at=now, cause=ending.cause)
     job.spent += record.kind in SPENDING
     job.lost += record.kind is OutcomeKind.LAPSED
     job.crashed += record.kind is OutcomeKind.CRASHED
     if record.kind in SURVIVED:
         job.lost = job.crashed = 0
-    job.due_at = ending.due_at or job.due_at
+    job.due_at = due_at or job.due_at
     return ending.state
 
 

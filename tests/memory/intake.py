@@ -10,6 +10,7 @@ from backwave_django.core.jobs.dependencies import initial_state_of, is_over, pa
 from backwave_django.core.jobs.job import Enqueued, IfDuplicate
 from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
 from backwave_django.core.jobs.workflows import FAILURES
+from tests.memory.lines import is_in_line, join_line
 from tests.memory.rows import EdgeRow, JobRow
 
 if TYPE_CHECKING:
@@ -42,6 +43,9 @@ def enqueue(tables: Tables, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     batch = {job.id: job for job in jobs}
     assert len(batch) == len(jobs), "a job id comes twice"
     assert tables.jobs.keys().isdisjoint(batch), "a job id is taken"
+    if any(job.if_duplicate is IfDuplicate.WAIT and job.unique_key for job in jobs):
+        now = tables.clock()
+        return tuple(join_line(tables, job, at=now) for job in jobs)
     _refuse_unknown_parents(tables, batch)
     keys = _decide_keys(tables, jobs)
     edges = {job.id: _resolved_edges(job, keys) for job in jobs if keys.resolve(job.id) == job.id}
@@ -87,7 +91,8 @@ def _holder(tables: Tables, job: NewJob, key: str, keys: _Keys) -> UUID | None:
 def _never_started(tables: Tables, holder: UUID) -> bool:
     """Whether a live holder may make room: never claimed, and nobody waits for it."""
     row = tables.jobs.get(holder)
-    return not tables.children.get(holder) and (row is None or row.run == 0)
+    is_awaited = tables.children.get(holder) or is_in_line(tables, holder)
+    return not is_awaited and (row is None or row.run == 0)
 
 
 def _terminal_holder(tables: Tables, key: str, policy: IfDuplicate) -> UUID | None:

@@ -12,8 +12,10 @@ from backwave_django.core.jobs.workflows import TRIAL_TYPE, Edge, requeued_paren
 from backwave_django.core.limits.keys import UNLIMITED, cap_view, queue_of, validate_number
 from backwave_django.core.limits.windows import Window
 from tests.memory.endings import settle
+from tests.memory.lines import close_gaps, places_of
 from tests.memory.rows import ActionRow
 from tests.memory.sweeps import forget, has_live_child
+from tests.memory.waits import send_event
 from tests.values import replace
 
 if TYPE_CHECKING:
@@ -37,7 +39,9 @@ class Desk:
 
     def cancel(self, job_ids: Sequence[UUID]) -> tuple[ActionAnswer, ...]:
         """Cancel what waits, ask what runs; dependents settle after all of them."""
+        places = places_of(self._tables, job_ids)
         answers = self._each("cancel", job_ids, self._cancel)
+        close_gaps(self._tables, places)
         done = [a.job_id for a in answers.values() if a.result is ActionResult.DONE]
         settle(self._tables, done, now=self._now)
         return tuple(answers[job_id] for job_id in job_ids)
@@ -60,7 +64,8 @@ class Desk:
                 if answers[job_id].result is ActionResult.DONE:
                     roots[job_id] = job_id
                     if from_beginning:
-                        tables.checkpoints.pop(job_id, None)
+                        saved = tables.checkpoints.get(job_id, {}).items()
+                        tables.checkpoints[job_id] = {n: row for n, row in saved if not row.run}
             elif parent := requeued_parent(edges, states, requeued=roots):
                 root = answers[roots[parent]]
                 answer = self._requeue_dependent(tables.jobs[job_id], root=root.job_id)
@@ -91,6 +96,15 @@ class Desk:
         after = _job_view("requeue", job) | {"with": str(root)}
         self._audit("requeue", ("job", str(job.id)), before, after, result)
         return ActionAnswer(job_id=job.id, result=result, state=job.state, detail=detail)
+
+    def send_event(self, job_id: UUID, name: str, value: str) -> ActionAnswer:
+        """Save an event for a job. Only that of an operator is audited."""
+        job, result, detail = self._tables.jobs.get(job_id), ActionResult.GONE, ""
+        if job is not None:
+            result, detail = send_event(self._tables, job, name, value, now=self._now)
+        if self._actor is not None:
+            self._audit("send_event", ("job", str(job_id)), {}, {"event": name}, result)
+        return ActionAnswer(job_id=job_id, result=result, state=job and job.state, detail=detail)
 
     def run_now(self, job_ids: Sequence[UUID]) -> tuple[ActionAnswer, ...]:
         """Make scheduled jobs due."""

@@ -41,6 +41,8 @@ class JobRow:
     cause: Cause | None = None
     pending_parents: int = 0
     terminal_at: datetime | None = None
+    #: The next job in its line has taken its unique key.
+    is_followed: bool = False
 
     @property
     def id(self) -> UUID:
@@ -91,6 +93,7 @@ class EdgeRow:
     child: UUID
     mode: EdgeMode
     settled: bool
+    kind: str | None = None
 
 
 @dataclass(slots=True, kw_only=True)

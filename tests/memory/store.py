@@ -14,6 +14,7 @@ from tests.memory import (
     reports,
     schedules,
     sweeps,
+    waits,
 )
 from tests.memory.operators import Desk
 from tests.memory.reactions import react
@@ -143,6 +144,16 @@ class MemoryStore:
             max_wait=max_wait,
             now=now,
         )
+
+    def await_jobs(self, job_id: UUID, gathered: Sequence[UUID]) -> None:
+        """See ``Store.await_jobs``."""
+        waits.await_jobs(self.tables, job_id, gathered)
+
+    def send_event(
+        self, job_id: UUID, name: str, value: str, *, actor: Actor | None, now: datetime
+    ) -> ActionAnswer:
+        """See ``Store.send_event``."""
+        return self._desk(actor, now).send_event(job_id, name, value)
 
     def turn(
         self, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime

@@ -41,8 +41,8 @@ class Tables:
     """Rows by id, and the indexes that keep the verbs short.
 
     Between calls: a job is in ``by_state`` under its state alone; a lease exists exactly while
-    its job is leased; a live job with a unique key holds it in ``live_keys``; a job's
-    ``pending_parents`` counts its unsettled incoming edges.
+    its job is leased; a live job with a unique key holds it in ``live_keys``, or is followed;
+    a job's ``pending_parents`` counts its unsettled incoming edges.
     """
 
     clock: Callable[[], datetime]
@@ -101,6 +101,9 @@ class Tables:
         if key is None:
             return
         holder = self.live_keys.get(key)
+        job.is_followed &= live
+        if job.is_followed:
+            return
         if live:
             assert holder in {None, job.id}, f"unique-key-holds: {key!r} is held by {holder}"
             self.live_keys[key] = job.id
@@ -121,6 +124,11 @@ class Tables:
         """Keep a new edge."""
         self.children.setdefault(edge.parent, {})[edge.child] = edge
         self.parents.setdefault(edge.child, {})[edge.parent] = edge
+
+    def drop_edge(self, edge: EdgeRow) -> None:
+        """Delete an edge."""
+        del self.children[edge.parent][edge.child]
+        del self.parents[edge.child][edge.parent]
 
     def open_edges(self, parent_id: UUID) -> list[EdgeRow]:
         """Return the unsettled edges out of a job, by child."""

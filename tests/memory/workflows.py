@@ -163,7 +163,7 @@ class WorkflowDesk:
         return self._answer(ActionResult.DONE, jobs=sorted(ids.values()), restarted_as=new)
 
     def _anew(self, job: JobRow, ids: Mapping[UUID, UUID], workflow: UUID) -> NewJob:
-        edges = self._tables.parents.get(job.id, {}).values()
+        edges = [edge for edge in self._tables.parents.get(job.id, {}).values() if not edge.kind]
         return replace(
             job.new,
             id=ids[job.id],

@@ -6,8 +6,8 @@ CHECKPOINTS = (
     Mutation(
         "rows are committed although their position was not saved",
         "jobs.runtime.checkpoints:Checkpoints._save",
-        "if not self._store.save(written, setbacks=count.correction(self._count)):",
-        "if self._store.save(written, setbacks=count.correction(self._count)) is None:",
+        "if not self.store.save(written, setbacks=count.correction(self._count)):",
+        "if self.store.save(written, setbacks=count.correction(self._count)) is None:",
     ),
     Mutation(
         "a position that was written since is written again",
@@ -17,14 +17,14 @@ CHECKPOINTS = (
     ),
     Mutation(
         "a stored answer is not looked for",
-        "jobs.runtime.checkpoints:Checkpoints.known_answer",
-        "saved = self._store.load(name)",
+        "jobs.runtime.checkpoints:Checkpoints.begin_step",
+        "saved = self.store.load(key)",
         "saved = None",
     ),
     Mutation(
         "the position of an earlier attempt is not looked for",
         "jobs.runtime.checkpoints:Checkpoints._position",
-        "saved = self._store.load(name)",
+        "saved = self.store.load(name)",
         "saved = None",
     ),
 )

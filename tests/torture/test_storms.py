@@ -36,7 +36,8 @@ pytestmark = pytest.mark.django_db(transaction=True)
 STORM_SECONDS = float(os.environ.get("TORTURE_STORM_SECONDS", "5"))
 LAPSED = int(os.environ.get("TORTURE_LAPSED_LEASES", "5000"))
 BULK = 200
-POLICIES = tuple(IfDuplicate)
+#: Those under which a live holder answers.
+POLICIES = tuple(each for each in IfDuplicate if each is not IfDuplicate.WAIT)
 AT_ONCE = Retention(
     succeeded=timedelta(0),
     cancelled=timedelta(0),

@@ -13,8 +13,10 @@ from backwave_django import monitor, operations, trials
 from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, unchanged
 from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH, JobSelection
 from backwave_django.core.actions import ActionResult
+from backwave_django.core.jobs.checkpoints import WaitKind
 from backwave_django.core.jobs.states import TERMINAL, JobState
 from backwave_django.core.texts import shell_word
+from backwave_django.jobs.payload.documents import read_json
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.store.database.time_limits import StatementTimeout
 
@@ -89,7 +91,7 @@ class RequeueForm(ActionForm):
         label=gettext_lazy("Start from the beginning"),
         required=False,
         help_text=gettext_lazy(
-            "Deletes the saved position and the stored answers. Otherwise, the jobs continue."
+            "Deletes positions, answers and waits, but keeps events. Otherwise, the jobs continue."
         ),
     )
 
@@ -103,6 +105,20 @@ class RequeueForm(ActionForm):
             del self.fields["number"]
         if target.selection is None and not monitor.have_saved(job.pk for job in target.jobs):
             del self.fields["from_beginning"]
+
+
+class EventForm(ActionForm):
+    """The event that a job waits for, and its value."""
+
+    name = forms.CharField(label=gettext_lazy("Event"), strip=False)
+    value = forms.CharField(
+        label=gettext_lazy("Value"),
+        help_text=gettext_lazy('JSON, such as true, false, 42 or "a text".'),
+    )
+
+    def values_of(self, target: JobSelection) -> dict[str, Any]:
+        """Return the name of the event."""
+        return {"name": _awaited_event(target)}
 
 
 class DeleteForm(ActionForm):
@@ -251,7 +267,31 @@ def _make_action(
     )
 
 
-ACTIONS: Final = (
+def _awaited_event(chosen: JobSelection) -> str:
+    """Return the event that the job waits for, or an empty text."""
+    job = chosen.jobs[0]
+    wait = monitor.last_wait(job) if job.state == JobState.SCHEDULED else None
+    return wait.name if wait is not None and wait.kind is WaitKind.EVENT else ""
+
+
+def _send_event(chosen: JobSelection, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+    value = read_json(values["value"], option="value")
+    answer = operations.send_event(chosen.jobs[0].pk, values["name"], value, **by)
+    if not answer.result.changed:
+        return unchanged(answer.detail or _("the job no longer exists"))
+    return ActionMessage(_("Sent the event “%(name)s”.") % {"name": values["name"]})
+
+
+ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
+    Action(
+        name="send_event",
+        run=_send_event,
+        applies_to=lambda chosen: bool(_awaited_event(chosen)),
+        permission="send_job_event",
+        label=gettext_lazy("Send event"),
+        effect=gettext_lazy("The job continues with this value. You cannot send the event again."),
+        form=EventForm,
+    ),
     _make_action(
         "requeue",
         ngettext_lazy("Requeued %(count)s job.", "Requeued %(count)s jobs.", "number"),

@@ -56,6 +56,7 @@ LISTED: Final = (
     "fingerprint",
     "terminal_at",
 )
+_ON_MANY: Final = tuple(action for action in ACTIONS if action.plural)
 #: Fields of the list's form: act on all that it shows, as of an instant.
 EVERYTHING: Final = "everything"
 AS_OF: Final = "as_of"
@@ -111,9 +112,7 @@ class JobAdmin(ActingAdmin):
         """
         if getattr(action_location, "name", "CHANGE_LIST") != "CHANGE_LIST":
             return {}
-        allowed = (
-            action for action in self.row_actions if self.has_action_permission(request, action)
-        )
+        allowed = (action for action in _ON_MANY if self.has_action_permission(request, action))
         return {action.name: (None, action.name, f"{action.plural}…") for action in allowed}
 
     def changelist_view(
@@ -139,7 +138,7 @@ class JobAdmin(ActingAdmin):
     def _act_on_selection(self, request: HttpRequest) -> HttpResponse:
         """Confirm or run the posted action, if it is known and allowed."""
         name = request.POST.get("action", "")
-        action = next((each for each in self.row_actions if each.name == name), None)
+        action = next((each for each in _ON_MANY if each.name == name), None)
         if not self.has_view_permission(request) or (
             action and not self.has_action_permission(request, action)
         ):

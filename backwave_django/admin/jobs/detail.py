@@ -135,13 +135,15 @@ class JobPage:
         return _("Tag %(tag)s") % {"tag": name}, value
 
     def _saved_facts(self, clock: datetime) -> Iterator[Fact]:
-        position, answers = self._found.saved
+        position, answers, waits = self._found.saved
         if position is not None:
             view = redaction.values_of if self._open else redaction.shape_of
             yield _("Saved position"), view(position.value)
             yield _("Position saved"), cells.instant(position.saved_at, now=clock)
         if answers:
             yield _("Stored answers"), ", ".join(answers)
+        if waits:
+            yield _("Finished waits"), ", ".join(waits)
 
     def _lease_facts(self, clock: datetime) -> Iterator[Fact]:
         lease, pump = self._found.lease, self._found.pump

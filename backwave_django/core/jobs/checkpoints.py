@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+from datetime import datetime
+from enum import StrEnum
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -11,6 +14,50 @@ from msgspec.structs import replace
 POSITION: Final = ""
 #: The names of the positions of further ``ctx.chunks()`` loops begin with this.
 LOOP_PREFIX: Final = "ctx.chunks "
+#: The name under which an attempt saves the ``Wait`` that ends it.
+WAITING: Final = "ctx.waiting"
+#: The value of an event that did not come in time. No encoded value is empty.
+TIMED_OUT: Final = ""
+#: The names of events begin with this.
+EVENT_PREFIX: Final = "ctx.event "
+
+
+class WaitKind(StrEnum):
+    """What a job function waits for. The names of its checkpoints begin with this."""
+
+    SNOOZE = "ctx.snooze"
+    EVENT = "ctx.wait_for"
+    GATHER = "ctx.gather"
+
+    def key(self, name: str) -> str:
+        """Return the name of the checkpoint with the end time, or with the gathered jobs."""
+        return f"{self} {name}"
+
+
+def event_key(name: str) -> str:
+    """Return the name of the checkpoint with the value of an event, or with ``TIMED_OUT``."""
+    return EVENT_PREFIX + name
+
+
+class Wait(Struct, frozen=True):
+    """The wait that ended an attempt. A wait for gathered jobs has no end time."""
+
+    kind: WaitKind
+    name: str
+    until: datetime | None = None
+
+    def encode(self) -> str:
+        """Return the wait as it is stored."""
+        return json.dumps([self.kind, self.name, self.until and self.until.isoformat()])
+
+    @classmethod
+    def decode(cls, text: str) -> Wait | None:
+        """Return the wait that ``encode`` wrote, or ``None`` for any other text."""
+        try:
+            kind, name, until = json.loads(text)
+            return cls(WaitKind(kind), str(name), until and datetime.fromisoformat(until))
+        except (ValueError, TypeError):
+            return None
 
 
 class Checkpoint(NamedTuple):

@@ -53,6 +53,12 @@ def due_after_release(due_at: datetime, *, now: datetime) -> datetime:
     return max(due_at, now)
 
 
+def circle_error(job_id: UUID) -> InvalidOption:
+    """Return the error for a job that gathers itself, or a job that waits for it."""
+    hint = "must not have this job's unique key, or wait for this job: neither would ever end"
+    return InvalidOption("calls", f"of job {job_id}", hint)
+
+
 def parents_first(
     ids: Sequence[UUID], *, parents: Mapping[UUID, Collection[UUID]]
 ) -> tuple[UUID, ...]:

@@ -9,12 +9,14 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec import Struct
+
 from backwave_django.core.jobs.checkpoints import Setbacks
 from backwave_django.core.jobs.states import JobState
 from backwave_django.core.limits.keys import NO_LIMIT
 
 if TYPE_CHECKING:
-    from datetime import datetime
+    from datetime import datetime, timedelta
     from uuid import UUID
 
 
@@ -22,7 +24,7 @@ class IfDuplicate(StrEnum):
     """The policy of an enqueue whose unique key a terminal job holds.
 
     An unfinished holder is always returned instead, except that ``REPLACE`` cancels one that never
-    started.
+    started. With ``WAIT``, the new job is always created, and starts after the holder has ended.
     """
 
     ALLOW_AFTER_FAILURE = "allow_after_failure"
@@ -30,6 +32,7 @@ class IfDuplicate(StrEnum):
     REJECT = "reject"
     ALLOW = "allow"
     REPLACE = "replace"
+    WAIT = "wait"
 
 
 class EdgeMode(StrEnum):
@@ -37,6 +40,18 @@ class EdgeMode(StrEnum):
 
     ON_SUCCESS = "on_success"
     ON_ANY = "on_any"
+
+
+class Debounce(Struct, frozen=True):
+    """How long a job waits after the last enqueue, and at most after the first."""
+
+    quiet: timedelta
+    max_wait: timedelta | None = None
+
+    def due_at(self, *, first: datetime, last: datetime) -> datetime:
+        """Return when a job is due that was enqueued at ``first``, and again at ``last``."""
+        due_at = last + self.quiet
+        return due_at if self.max_wait is None else min(due_at, first + self.max_wait)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +63,7 @@ class NewJob:
     ``own_retry`` (as ``Retry.encode`` writes it), ``own_attempts`` and ``own_timeout_seconds`` hold
     for this job alone and go before those of its type and of the group; ``None``: not set.
     ``share`` is the one that the job takes its turn in; those without have the empty one.
-    ``about`` names what the job is about, for people.
+    ``about`` names what the job is about, for people. ``debounce`` needs ``IfDuplicate.WAIT``.
     Its text leaves the payload out, which may hold what no log or error report should.
     """
 
@@ -74,6 +89,7 @@ class NewJob:
     own_timeout_seconds: float | None = None
     share: str = ""
     about: str | None = None
+    debounce: Debounce | None = None
 
     def __post_init__(self) -> None:
         if self.share and self.limit_key is None:

@@ -108,6 +108,7 @@ TRANSITIONS: dict[JobState | None, frozenset[JobState]] = {
     JobState.LEASED: frozenset(
         {
             JobState.SCHEDULED,
+            JobState.AWAITING,
             JobState.SUCCEEDED,
             JobState.DEAD_LETTERED,
             JobState.QUARANTINED,

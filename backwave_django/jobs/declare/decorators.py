@@ -18,7 +18,7 @@ from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.jobs.declare.job_type import Declaration, JobType, TimeoutMode
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.limits import Limit
-from backwave_django.jobs.enqueue.options import check_priority, check_timeout
+from backwave_django.jobs.enqueue.options import check_priority, check_timeout, unique_rule
 from backwave_django.jobs.tags import validate_tags
 from backwave_django.jobs.validators import (
     check_exceptions,
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from backwave_django.core.durations import Duration
+    from backwave_django.core.jobs.job import IfDuplicate
     from backwave_django.core.jobs.retries import Retry
     from backwave_django.jobs.declare.job_type import RetryDelay
     from backwave_django.jobs.enqueue.about import AboutFunction
@@ -89,6 +90,10 @@ def job(
     own_process: bool = False,
     memory_limit: int | None = None,
     about: AboutFunction | None = None,
+    unique: str | Callable[..., str | None] | None = None,
+    if_duplicate: IfDuplicate | str | None = None,
+    debounce: Duration | None = None,
+    max_wait: Duration | None = None,
 ) -> JobDecorator: ...
 def job(subject: Any = None, /, **options: Any) -> Any:
     """Declare a job type: a function, an async function, or a class with a ``run`` method.
@@ -112,6 +117,10 @@ def job(subject: Any = None, /, **options: Any) -> Any:
     * ``tags`` are added to each job.
     * ``about`` is a function of the arguments. It returns the row that the job is about, such as
       ``Order(pk=order_id)``, or a text. People find the job from there.
+    * ``unique`` is the unique key of each job: a text, or a function of the arguments that returns
+      one or ``None``. With ``if_duplicate="wait"``, the jobs of one key run in order.
+    * ``debounce`` turns a burst of enqueues under one key into one job with the last arguments. The
+      job is due this long after the last enqueue, and at most ``max_wait`` after the first.
     * ``version`` is the version of the arguments, from 1. See ``JobType.upcast``.
     * ``schedulable=True`` lets people run the job type in the admin, now or on a schedule.
     * ``atomic=True`` commits what the function writes together with its success, or not at all.
@@ -158,25 +167,23 @@ def build_declaration(
     own_process: bool = False,
     memory_limit: int | None = None,
     about: AboutFunction | None = None,
+    unique: str | Callable[..., str | None] | None = None,
+    if_duplicate: IfDuplicate | str | None = None,
+    debounce: Duration | None = None,
+    max_wait: Duration | None = None,
 ) -> Declaration:
     """Validate the options of ``job`` and return a declaration. Raises ``InvalidOption``."""
     if retry_delay is not None and not callable(retry_delay):
         raise InvalidOption("retry_delay", retry_delay, "must be a function(attempt, error)")
     if limit is not None and not isinstance(limit, Limit):
         raise InvalidOption("limit", limit, "must be a backwave.Limit(key, number)")
-    if _flag("at_most_once", at_most_once) and retry_on is None:
-        if retry is not None:
-            raise InvalidOption(
-                "retry", retry, "has no effect with at_most_once: pass retry_on, or remove it"
-            )
-        retry_on = ()
     return Declaration(
         wire_name=None if wire_name is None else check_wire_name(wire_name),
         aliases=_aliases(aliases),
         queue=check_queue(queue),
         priority=check_priority(priority),
         retry=None if retry is None else check_retry(retry),
-        retry_on=None if retry_on is None else check_exceptions("retry_on", retry_on),
+        retry_on=_retry_on(retry_on, retry=retry, at_most_once=at_most_once),
         give_up_on=check_exceptions("give_up_on", give_up_on),
         retry_delay=retry_delay,
         timeout=None if timeout is None else check_timeout(timeout),
@@ -191,7 +198,20 @@ def build_declaration(
         own_process=_flag("own_process", own_process),
         memory_limit=_memory_limit(memory_limit, own_process=own_process),
         about=_about(about),
+        unique=unique_rule(unique, if_duplicate=if_duplicate, debounce=debounce, max_wait=max_wait),
     )
+
+
+def _retry_on(
+    retry_on: object, *, retry: object, at_most_once: object
+) -> tuple[type[BaseException], ...] | None:
+    if _flag("at_most_once", at_most_once) and retry_on is None:
+        if retry is not None:
+            raise InvalidOption(
+                "retry", retry, "has no effect with at_most_once: pass retry_on, or remove it"
+            )
+        return ()
+    return None if retry_on is None else check_exceptions("retry_on", retry_on)
 
 
 def _aliases(aliases: object) -> tuple[str, ...]:

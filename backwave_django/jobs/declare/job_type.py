@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs.retries import Retry
     from backwave_django.jobs.enqueue.about import AboutFunction
     from backwave_django.jobs.enqueue.limits import Limit
+    from backwave_django.jobs.enqueue.options import UniqueRule
     from backwave_django.jobs.enqueue.shares import Share
     from backwave_django.jobs.enqueue.signatures import Signature
     from backwave_django.jobs.handles import JobHandle
@@ -108,6 +109,7 @@ class Declaration:
     own_process: bool = False
     memory_limit: int | None = None
     about: AboutFunction | None = None
+    unique: UniqueRule | None = None
 
 
 class JobType(Generic[P, R]):
@@ -139,6 +141,7 @@ class JobType(Generic[P, R]):
         self.aliases: Final = declaration.aliases
         self.retry_delay: Final = declaration.retry_delay
         self.share: Final = declaration.share
+        self.unique: Final = declaration.unique
         self.atomic: Final = declaration.atomic
         self.tags: Final = declaration.tags
         self.schedulable: Final = declaration.schedulable
@@ -247,11 +250,11 @@ class JobType(Generic[P, R]):
         * ``queue`` and ``priority``: instead of those of the job type. ``tags`` are added.
         * ``retry``, ``max_attempts`` and ``timeout``: for this job only
         * ``unique``: a key that only one waiting or running job can have. ``if_duplicate`` says
-          what happens if an ended job had it.
+          what happens if an ended job had it. With ``"wait"``, jobs of one key run in order.
         * ``about``: the row that the job is about, such as an order, or a text
         * ``after``: jobs that must end first. With ``after_mode="on_any"`` they may also fail.
         """
-        return BoundOptions(self, NO_OPTIONS.with_(given))
+        return BoundOptions(self, NO_OPTIONS.with_(given, self.unique))
 
     def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R]:
         """Return a call to enqueue later, in a workflow or by a schedule."""

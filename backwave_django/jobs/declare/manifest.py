@@ -94,12 +94,15 @@ def changes(committed: Mapping[str, Entry], now: Mapping[str, Entry]) -> tuple[C
 
 
 def _entry(job_type: JobType[Any, Any]) -> Entry:
-    return {
+    entry: Entry = {
         "queue": job_type.queue,
         "version": job_type.version,
         "aliases": sorted(job_type.aliases),
         "parameters": [_parameter(p) for p in job_type.parameters.signature.parameters.values()],
     }
+    if rule := job_type.unique:
+        entry["unique"] = "debounce" if rule.debounce else rule.if_duplicate.value
+    return entry
 
 
 def _parameter(parameter: inspect.Parameter) -> str:
@@ -110,9 +113,10 @@ def _parameter(parameter: inspect.Parameter) -> str:
 
 
 def _differences(name: str, before: Entry, after: Entry) -> Iterator[Change]:
-    if before.get("queue") != after["queue"]:
-        text = f"queue changed from {before.get('queue')} to {after['queue']}"
-        yield Change(name, text, breaks=False)
+    for key in ("queue", "unique"):
+        if before.get(key) != after.get(key):
+            text = f"{key} changed from {before.get(key)} to {after.get(key)}"
+            yield Change(name, text, breaks=False)
     if before.get("version", 1) > after["version"]:
         text = f"version lowered from {before['version']} to {after['version']}"
         yield Change(name, text, breaks=True)

@@ -14,11 +14,11 @@ from django.db import transaction
 from backwave_django import telemetry
 from backwave_django.compat.deprecation import old_attribute
 from backwave_django.conf import get_config
-from backwave_django.core.errors import UsageError, WrongArguments
+from backwave_django.core.errors import InvalidOption, UsageError, WrongArguments
 from backwave_django.core.jobs.job import NewJob
 from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.about import about_text
-from backwave_django.jobs.enqueue.options import NO_OPTIONS, Options, OptionValues
+from backwave_django.jobs.enqueue.options import NO_OPTIONS, Options, OptionValues, check_unique
 from backwave_django.jobs.enqueue.shares import share_of
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs.job import Enqueued
     from backwave_django.jobs.enqueue.about import AboutFunction
     from backwave_django.jobs.enqueue.limits import Limit
+    from backwave_django.jobs.enqueue.options import UniqueRule
     from backwave_django.jobs.enqueue.shares import Share
     from backwave_django.jobs.runtime.parameters import Parameters
     from backwave_django.jobs.tags import TagValue
@@ -87,6 +88,10 @@ class Target(Protocol):
         """The function that returns the subject of a job, unless an option sets it."""
 
     @property
+    def unique(self) -> UniqueRule | None:
+        """The unique key of its jobs, unless an option sets it."""
+
+    @property
     def parameters(self) -> Parameters:
         """The parameters of the job function."""
 
@@ -111,7 +116,7 @@ class BoundOptions(Generic[P, R]):
 
     def options(self, **given: Unpack[OptionValues]) -> BoundOptions[P, R]:
         """Return a copy with more options. A new value replaces an earlier one."""
-        return BoundOptions(self._target, self._options.with_(given))
+        return BoundOptions(self._target, self._options.with_(given, self._target.unique))
 
     @property
     def job_type(self) -> Target:
@@ -142,7 +147,7 @@ class BoundOptions(Generic[P, R]):
 
     def one_off_option(self) -> str | None:
         """Return the name of a given option that applies to one job only, or ``None``."""
-        return self._options.one_off()
+        return "unique" if self._target.unique else self._options.one_off()
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Enqueue one job with these arguments, and return its handle.
@@ -235,7 +240,8 @@ class BoundOptions(Generic[P, R]):
         by = target.share
         share = "" if by is None else share_of(by, target.parameters, args, kwargs)
         about = options.about or _about(target, args, kwargs)
-        if options is NO_OPTIONS:
+        rule = target.unique
+        if options is NO_OPTIONS and rule is None:
             return NewJob(
                 id=new_id(),
                 wire_name=wire_name,
@@ -268,8 +274,9 @@ class BoundOptions(Generic[P, R]):
             own_attempts=options.max_attempts,
             own_timeout_seconds=options.timeout_seconds,
             about=about,
-            unique_key=options.unique,
-            if_duplicate=options.if_duplicate,
+            unique_key=options.unique or _unique_key(target, args, kwargs),
+            if_duplicate=options.policy(rule),
+            debounce=None if rule is None else rule.debounce,
             parents=tuple((parent, options.after_mode) for parent in options.after),
         )
 
@@ -301,6 +308,19 @@ def _limit_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any])
     if limit is None or limit.by is None:
         return None if limit is None else limit.key
     return limit.key_of(*target.parameters.for_function(limit.by, args, kwargs))
+
+
+def _unique_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
+    rule = target.unique
+    if rule is None:
+        return None
+    if isinstance(rule.key, str):
+        return rule.key
+    call = target.parameters.for_function(rule.key, args, kwargs)
+    key = rule.key(*call.args, **call.kwargs)
+    if key is None and rule.debounce is not None:
+        raise InvalidOption("unique", key, "debounce needs a key: return a text for each call")
+    return None if key is None else check_unique(key)
 
 
 def _about(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:

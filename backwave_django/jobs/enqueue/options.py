@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, TypedDict
 from uuid import UUID
 
@@ -14,13 +14,19 @@ from msgspec.structs import replace
 from backwave_django.core.bounds import MAX_PRIORITY, MAX_UNIQUE_KEY_CHARS, MIN_PRIORITY
 from backwave_django.core.durations import ABOVE_ZERO, as_delay, as_duration
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.job import EdgeMode, IfDuplicate
+from backwave_django.core.jobs.job import Debounce, EdgeMode, IfDuplicate
 from backwave_django.core.settings.validators import whole
 from backwave_django.jobs.enqueue.about import about_text
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.tags import validate_tags
-from backwave_django.jobs.validators import check_attempts, check_key, check_queue, check_retry
+from backwave_django.jobs.validators import (
+    check_attempts,
+    check_key,
+    check_queue,
+    check_retry,
+    validate_instant,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -41,8 +47,9 @@ class OptionValues(TypedDict, total=False):
     job type and of the worker group. ``max_attempts`` does not change the retry delays. ``queue``
     and ``priority`` (-100 to 100, high first) replace the job type's, and ``tags`` are added to its
     tags. ``unique`` is a key that at most one unfinished job of any type holds. ``if_duplicate``
-    sets what happens if an ended job had the key. ``after`` names jobs to wait for, and
-    ``after_mode`` sets whether they must succeed (``on_success``) or only end (``on_any``).
+    sets what happens if an ended job had the key; with ``wait``, jobs of one key run in order.
+    ``after`` names jobs to wait for, and ``after_mode`` sets whether they must succeed
+    (``on_success``) or only end (``on_any``).
     ``about`` is the row that the job is about, or a text, instead of the job type's.
     """
 
@@ -62,6 +69,14 @@ class OptionValues(TypedDict, total=False):
     about: Subject | None
 
 
+class UniqueRule(Struct, frozen=True):
+    """The unique key of a job type's jobs: a text, or a function of their arguments."""
+
+    key: str | Callable[..., str | None]
+    if_duplicate: IfDuplicate
+    debounce: Debounce | None = None
+
+
 class Options(Struct, frozen=True, kw_only=True):
     """Checked options. ``due`` is a duration from the enqueue or an instant in UTC."""
 
@@ -74,13 +89,16 @@ class Options(Struct, frozen=True, kw_only=True):
     max_attempts: int | None = None
     timeout: timedelta | None = None
     unique: str | None = None
-    if_duplicate: IfDuplicate = IfDuplicate.ALLOW_AFTER_FAILURE
+    if_duplicate: IfDuplicate | None = None
     after: tuple[UUID, ...] = ()
     after_mode: EdgeMode = EdgeMode.ON_SUCCESS
     about: str | None = None
 
-    def with_(self, given: OptionValues) -> Options:
-        """Return these options with the given ones in place. Raises ``InvalidOption``."""
+    def with_(self, given: OptionValues, rule: UniqueRule | None = None) -> Options:
+        """Return these options with the given ones in place. Raises ``InvalidOption``.
+
+        ``rule`` is that of the job type.
+        """
         values = {name: value for name, value in given.items() if value is not None}
         _refuse_unknown(values)
         _refuse_pair(values, "delay", "due_at")
@@ -91,8 +109,16 @@ class Options(Struct, frozen=True, kw_only=True):
         changed = replace(self, **changes)
         if "tags" in changes:
             changed = replace(changed, tags={**self.tags, **changed.tags})
-        _refuse_without_effect(changed, values)
+        _refuse_without_effect(changed, values, rule)
+        if changed.after and changed.policy(rule) is IfDuplicate.WAIT:
+            hint = "cannot be combined with debounce or if_duplicate='wait': enqueue from that job"
+            raise InvalidOption("after", [str(parent) for parent in changed.after], hint)
         return changed
+
+    def policy(self, rule: UniqueRule | None) -> IfDuplicate:
+        """Return the policy for duplicates: this one, or that of the job type's ``rule``."""
+        default = IfDuplicate.ALLOW_AFTER_FAILURE if rule is None else rule.if_duplicate
+        return self.if_duplicate or default
 
     def one_off(self) -> str | None:
         """Return the name of a given option that applies to one job only, or ``None``."""
@@ -133,6 +159,7 @@ class Options(Struct, frozen=True, kw_only=True):
 
 
 NO_OPTIONS: Final = Options()
+_NOT_DEBOUNCED: Final = "cannot be combined with debounce: remove one of them"
 _PRIORITY: Final = whole(minimum=MIN_PRIORITY, maximum=MAX_PRIORITY)
 
 
@@ -160,25 +187,6 @@ def check_timeout(value: object) -> timedelta:
     return as_duration(value, option="timeout", minimum=ABOVE_ZERO)
 
 
-def validate_instant(option: str, value: object) -> datetime:
-    """Return an aware datetime in UTC. Raises ``InvalidOption`` for anything else."""
-    if not isinstance(value, datetime):
-        raise InvalidOption(option, value, "must be an aware datetime")
-    if value.utcoffset() is None:
-        raise InvalidOption(
-            option,
-            value.isoformat(),
-            "must have a time zone: use timezone.now() + a timedelta, or "
-            "timezone.make_aware(value)",
-        )
-    try:
-        return value.astimezone(UTC)
-    except OverflowError:
-        raise InvalidOption(
-            option, value.isoformat(), "must be from year 1 to 9999 in UTC"
-        ) from None
-
-
 def _add_duration(option: str, start: datetime, by: timedelta) -> datetime:
     try:
         return start + by
@@ -186,8 +194,34 @@ def _add_duration(option: str, start: datetime, by: timedelta) -> datetime:
         raise InvalidOption(option, by, "must end before the year 10000") from None
 
 
-def _unique(value: object) -> str:
+def check_unique(value: object) -> str:
+    """Return ``value`` if it can be a unique key; else raise ``InvalidOption``."""
     return check_key("unique", value, cap=MAX_UNIQUE_KEY_CHARS)
+
+
+def unique_rule(
+    unique: object, *, if_duplicate: object, debounce: object, max_wait: object
+) -> UniqueRule | None:
+    """Return the rule for these options of a job type. Raises ``InvalidOption``."""
+    if debounce is None and max_wait is not None:
+        raise InvalidOption("max_wait", max_wait, "needs debounce=: pass both")
+    if unique is None:
+        for name, value in (("debounce", debounce), ("if_duplicate", if_duplicate)):
+            if value is not None:
+                raise InvalidOption(name, value, "needs unique=: pass both")
+        return None
+    if not (callable(unique) or isinstance(unique, str)):
+        hint = 'must be a text, or a function of the arguments: lambda pk: f"receipt:{pk}"'
+        raise InvalidOption("unique", unique, hint)
+    key = unique if callable(unique) else check_unique(unique)
+    if debounce is None:
+        policy = IfDuplicate.ALLOW_AFTER_FAILURE if if_duplicate is None else if_duplicate
+        return UniqueRule(key, IfDuplicate(_one_of("if_duplicate", IfDuplicate)(policy)))
+    if if_duplicate is not None:
+        raise InvalidOption("if_duplicate", if_duplicate, _NOT_DEBOUNCED)
+    quiet = as_duration(debounce, option="debounce", minimum=ABOVE_ZERO)
+    longest = None if max_wait is None else as_duration(max_wait, option="max_wait", minimum=quiet)
+    return UniqueRule(key, IfDuplicate.WAIT, Debounce(quiet, longest))
 
 
 def validate_after(value: object) -> tuple[UUID, ...]:
@@ -219,7 +253,7 @@ _CHECKS: Final[dict[str, tuple[str, Callable[[Any], Any]]]] = {
     "retry": ("retry", check_retry),
     "max_attempts": ("max_attempts", check_attempts),
     "timeout": ("timeout", check_timeout),
-    "unique": ("unique", _unique),
+    "unique": ("unique", check_unique),
     "if_duplicate": ("if_duplicate", _one_of("if_duplicate", IfDuplicate)),
     "after": ("after", validate_after),
     "after_mode": ("after_mode", _one_of("after_mode", EdgeMode)),
@@ -241,8 +275,13 @@ def _refuse_pair(values: Mapping[str, object], one: str, other: str) -> None:
         )
 
 
-def _refuse_without_effect(options: Options, values: Mapping[str, object]) -> None:
-    if "if_duplicate" in values and options.unique is None:
+def _refuse_without_effect(
+    options: Options, values: Mapping[str, object], rule: UniqueRule | None
+) -> None:
+    if rule is not None and rule.debounce is not None:
+        for name in values.keys() & {"delay", "due_at", "deadline", "if_duplicate"}:
+            raise InvalidOption(name, values[name], _NOT_DEBOUNCED)
+    if "if_duplicate" in values and options.unique is None and rule is None:
         raise InvalidOption("if_duplicate", values["if_duplicate"], "needs unique=: pass both")
     if "after_mode" in values and not options.after and "after" not in values:
         raise InvalidOption("after_mode", values["after_mode"], "needs after=: pass both")

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, Protocol
 
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.jobs.job import IfDuplicate
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
 
@@ -68,6 +69,15 @@ class Signature(Generic[R_co]):
     def new_job(self) -> NewJob:
         """Return a job of the call, which is not stored. Raises what ``enqueue`` raises."""
         return self.caller.new_job(self.args, self.kwargs)
+
+    def new_step(self) -> NewJob:
+        """``new_job`` for a job that others wait for from the start."""
+        job = self.new_job()
+        if job.if_duplicate is IfDuplicate.WAIT:
+            # The job before it in line could wait for this workflow, and neither would ever start.
+            hint = "a step cannot have debounce or if_duplicate='wait': enqueue it from a step"
+            raise InvalidOption("step", job.wire_name, hint)
+        return job
 
     @property
     def wire_name(self) -> str:

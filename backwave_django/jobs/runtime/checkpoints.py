@@ -22,6 +22,7 @@ from backwave_django.core.errors import (
 from backwave_django.core.jobs.checkpoints import POSITION, Checkpoint, SetbackCount, Setbacks
 from backwave_django.core.signals import Cancelled, GiveUp, Released, SavedByNewerVersion
 from backwave_django.jobs.payload.codec import decode, encode
+from backwave_django.jobs.validators import check_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -82,7 +83,7 @@ class Checkpoints:
         version: int = 1,
         upcast: Callable[[Any, int], Any] = lambda position, _version: position,
     ) -> None:
-        self._store = store
+        self.store: Final = store
         self._signals = signals
         self._count = SetbackCount(setbacks or Setbacks())
         self._version = version
@@ -132,7 +133,7 @@ class Checkpoints:
     def _block(self, name: str, text: str, given: T) -> Iterator[T]:
         self._unused = False
         before = self._position(name)
-        with self._store.transaction():
+        with self.store.transaction():
             yield given
             differs = text != self._began_with.get(name)
             count = self._save(before._replace(value=text), differs=differs)
@@ -144,19 +145,21 @@ class Checkpoints:
 
     def known_answer(self, name: str) -> Checkpoint | None:
         """Return the stored result of a call. If there is none, honour a stop request first."""
-        if type(name) is not str or not 0 < len(name) <= MAX_ANSWER_NAME_CHARS:
-            hint = f"must be a text of 1 to {MAX_ANSWER_NAME_CHARS} characters"
-            raise InvalidOption("name", name, hint)
+        saved = self.begin_step(check_key("name", name, cap=MAX_ANSWER_NAME_CHARS), key=name)
+        if saved is None:
+            self.end_if_asked()
+        return saved
+
+    def begin_step(self, name: str, *, key: str) -> Checkpoint | None:
+        """Use ``name`` for a call or a wait, and return the value that is saved under ``key``."""
         if name in self._names:
             hint = "was used before in this attempt; give each call a name of its own"
             raise InvalidOption("name", name, hint)
         # In a transaction of its own: inside another one, a rollback would lose the answer.
-        with self._store.transaction():
-            saved = self._store.load(name)
+        with self.store.transaction():
+            saved = self.store.load(key)
         self._names.add(name)
-        if saved is None:
-            self.end_if_asked()
-        else:
+        if saved is not None:
             check_version(saved.version, known=self._version)
         return saved
 
@@ -176,29 +179,47 @@ class Checkpoints:
         except (PayloadTooLarge, UnserializableValue) as error:
             # Each further attempt would pay for the call again, and end here too.
             raise GiveUp(f"the call was made, but its answer cannot be stored: {error}") from error
-        with self._store.transaction():
-            count = self._save(Checkpoint(name, text), differs=True)
-        self._count = count
+        with self.saving():
+            self.save(Checkpoint(name, text), differs=True)
+
+    @contextmanager
+    def saving(self) -> Iterator[None]:
+        """Open the transaction for one or more calls of ``save``."""
+        count = self._count
+        try:
+            with self.store.transaction():
+                yield
+        except BaseException:
+            self._count = count
+            raise
+
+    def save(self, checkpoint: Checkpoint, *, differs: bool) -> None:
+        """Save a value inside ``saving``. ``differs`` means that the job has made progress."""
+        self._count = self._save(checkpoint, differs=differs)
 
     def end_if_asked(self) -> None:
         """End the attempt if it has to stop, or if the pump shuts down."""
+        self.end_if_cancelled()
+        if self._signals.stopping:
+            raise Released("the pump is shutting down")
+
+    def end_if_cancelled(self) -> None:
+        """End the attempt if it has to stop."""
         reason = self._signals.cancel_reason
         if reason is not None:
             raise Cancelled(f"stop requested: {reason}")
-        if self._signals.stopping:
-            raise Released("the pump is shutting down")
 
     def _save(self, checkpoint: Checkpoint, *, differs: bool) -> SetbackCount:
         count = self._count.after(checkpoint.name, differs=differs)
         written = checkpoint._replace(version=self._version)
-        if not self._store.save(written, setbacks=count.correction(self._count)):
+        if not self.store.save(written, setbacks=count.correction(self._count)):
             raise Released("nothing was saved: the lease is lost, or an earlier commit is unclear")
         return count
 
     def _position(self, name: str) -> Checkpoint:
         """Return the saved position, as it is known here; with no ``saves`` if there is none."""
         if name not in self._positions:
-            saved = self._store.load(name)
+            saved = self.store.load(name)
             if saved is not None:
                 check_version(saved.version, known=self._version)
                 self._began_with[name] = saved.value

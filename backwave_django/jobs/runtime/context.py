@@ -7,6 +7,7 @@ import json
 from collections.abc import Sized
 from contextvars import ContextVar
 from datetime import timedelta
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast, overload
 
 from asgiref.sync import sync_to_async
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from backwave_django.jobs.runtime.ancestors import Ancestor, OfType
     from backwave_django.jobs.runtime.cancellation import Signals
     from backwave_django.jobs.runtime.checkpoints import Checkpoints
+    from backwave_django.jobs.runtime.waits import Call, Waits
     from backwave_django.jobs.tags import TagValue
 
 T = TypeVar("T")
@@ -292,6 +294,49 @@ class JobContext:
             return answer
 
         return await self._signals.shield(call_and_store())
+
+    def snooze(self, name: str, until: Duration | datetime) -> None:
+        """Continue after a duration or at an aware ``datetime``, without holding a slot.
+
+        This ends the attempt. Later, the function starts from the top, and this call returns
+        immediately. So put earlier side effects into ``remember``. The duration counts from when
+        the job first reached ``name``. Raises ``InsideTransaction`` in ``transaction.atomic()``.
+        """
+        self._waits.snooze(name, until)
+
+    def wait_for(self, name: str, *, timeout: Duration | datetime) -> Any:
+        """Return the value of the event ``name``, which ``JobHandle.send`` sends to this job.
+
+        Until the event comes, the job waits as in ``snooze``. After ``timeout``, this raises
+        ``WaitTimeout``. Every later attempt gets the same result.
+        """
+        return self._waits.wait_for(name, timeout)
+
+    def gather(self, name: str, calls: Iterable[Call[T]]) -> list[JobHandle[T]]:
+        """Enqueue up to 10,000 ``calls`` once, and return their handles when all have ended.
+
+        Until then, the job waits as in ``snooze``. The handles have the order of the calls, and
+        include jobs that failed. Raises ``JobGone`` if one of the jobs was deleted.
+        """
+        return self._waits.gather(name, calls)
+
+    async def asnooze(self, name: str, until: Duration | datetime) -> None:
+        """``snooze`` for async job functions."""
+        await self._signals.shield(sync_to_async(self.snooze)(name, until))
+
+    async def await_for(self, name: str, *, timeout: Duration | datetime) -> Any:
+        """``wait_for`` for async job functions."""
+        return await self._signals.shield(sync_to_async(self.wait_for)(name, timeout=timeout))
+
+    async def agather(self, name: str, calls: Iterable[Call[T]]) -> list[JobHandle[T]]:
+        """``gather`` for async job functions."""
+        return await self._signals.shield(sync_to_async(self.gather)(name, calls))
+
+    @cached_property
+    def _waits(self) -> Waits:
+        from backwave_django.jobs.runtime.waits import Waits  # noqa: PLC0415
+
+        return Waits(self._checkpoints, wire_name=self.wire_name)
 
     @property
     def _checkpoints(self) -> Checkpoints:

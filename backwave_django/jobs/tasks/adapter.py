@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from backwave_django.core.durations import Duration
+    from backwave_django.core.jobs.job import IfDuplicate
     from backwave_django.core.jobs.retries import Retry
     from backwave_django.jobs.declare.decorators import Exceptions
     from backwave_django.jobs.declare.job_type import RetryDelay
@@ -55,6 +56,10 @@ class TaskOptions(TypedDict, total=False):
     own_process: bool
     memory_limit: int
     about: AboutFunction | None
+    unique: str | Callable[..., str | None] | None
+    if_duplicate: IfDuplicate | str | None
+    debounce: Duration | None
+    max_wait: Duration | None
 
 
 def job_options(

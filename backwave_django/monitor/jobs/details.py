@@ -126,7 +126,7 @@ def read_job(
         actions=tuple(actions.order_by("-id")[:MAX_ACTIONS]) if job.has_actions else (),
         parents=_relatives(job_id, here="child_id", there="parent_id") if job.has_parents else (),
         children=_relatives(job_id, here="parent_id", there="child_id") if job.has_children else (),
-        saved=saved_values(job_id) if job.has_saved else SavedValues(None, ()),
+        saved=saved_values(job) if job.has_saved else SavedValues(None, ()),
     )
 
 

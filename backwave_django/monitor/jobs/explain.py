@@ -14,6 +14,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
+from backwave_django.core.jobs.checkpoints import WaitKind
 from backwave_django.core.jobs.job import EdgeMode
 from backwave_django.core.jobs.states import REQUEUEABLE, TERMINAL, Cause, JobState
 from backwave_django.core.jobs.workflows import TRIAL_TYPE
@@ -24,7 +25,7 @@ from backwave_django.jobs.validators import is_found
 from backwave_django.models import Dependency, Job, Lease, Outcome, Queue
 from backwave_django.monitor import remedies
 from backwave_django.monitor.formats import format_duration, format_instant
-from backwave_django.monitor.jobs.checkpoints import saved_at
+from backwave_django.monitor.jobs.checkpoints import last_wait, saved_at
 from backwave_django.monitor.jobs.claim_context import MAX_HOLDERS, ClaimContext
 from backwave_django.monitor.labels import describe_ending
 from backwave_django.monitor.limits import (
@@ -227,11 +228,23 @@ def _describe_not_due(job: Job, clock: datetime) -> str:
     if delay_cause in {"lost", "crashed"}:
         return _("The next attempt is due %(time)s.") % {"time": due}
     if delay_cause == "snoozed":
-        return _("The job snoozed itself. It is due %(time)s.") % {"time": due}
+        return _describe_snooze(job, due)
     if delay_cause == "unroutable":
         text = _("No pump has been able to run this job yet. The next try is due %(time)s.")
         return text % {"time": due}
     return _("The job is due %(time)s.") % {"time": due}
+
+
+def _describe_snooze(job: Job, due: str) -> str:
+    wait = last_wait(job)
+    if wait is None:
+        return _("The job snoozed itself. It is due %(time)s.") % {"time": due}
+    if wait.kind is WaitKind.EVENT:
+        text = _("The job is waiting for the event “%(name)s”. The wait times out %(time)s.")
+    else:
+        text = _("The job is sleeping at “%(name)s”. It continues %(time)s.")
+    more = _("“Run job now” does not shorten the wait.")
+    return f"{text % {'name': wait.name, 'time': due}} {more}"
 
 
 def _queue_reasons(name: str, clock: datetime, around: ClaimContext) -> Iterator[Reason]:
@@ -363,6 +376,16 @@ def _explain_awaiting(job: Job) -> Iterator[Reason]:
     parents = {edge.parent_id: edge for edge in edges[: MAX_PARENTS + 1]}
     states = Job.objects.using(get_config().database).filter(pk__in=parents)
     names = {parent.pk: parent for parent in states.only("id", "wire_name", "state")}
+    if any(edge.kind == "line" for edge in parents.values()):
+        yield from _explain_line(job, before=next(iter(parents)))
+        return
+    if parents and (wait := last_wait(job)):
+        text = ngettext(
+            "The job is waiting at “%(name)s” for %(count)s job that it gathers.",
+            "The job is waiting at “%(name)s” for %(count)s jobs that it gathers.",
+            job.pending_parents,
+        )
+        yield Reason("gather", text % {"name": wait.name, "count": f"{job.pending_parents:,}"})
     for parent_id in list(parents)[:MAX_PARENTS]:
         parent = names.get(parent_id)
         words = {"parent": str(parent_id)}
@@ -376,6 +399,19 @@ def _explain_awaiting(job: Job) -> Iterator[Reason]:
         yield Reason("parent", _("The job has more parents than are listed here."))
     if not parents:
         yield Reason("unsettled", _("All parents have ended. The next sweep updates this job."))
+
+
+def _explain_line(job: Job, *, before: UUID) -> Iterator[Reason]:
+    """Yield the job before this one, then the first in line, which blocks all others."""
+    text = _("The job is in line for the unique key %(key)s, behind job %(job)s.")
+    yield Reason("line", text % {"key": job.unique_key, "job": before})
+    in_line = Dependency.objects.filter(child_id=OuterRef("pk"), kind="line", settled=False)
+    jobs = Job.objects.using(get_config().database).defer("payload", "output")
+    first = jobs.filter(~Exists(in_line), unique_key=job.unique_key, terminal_at=None).first()
+    if first is not None:
+        text = _("First in line is %(type)s %(job)s (%(state)s).")
+        words = {"type": first.wire_name, "job": first.pk, "state": first.get_state_display()}
+        yield Reason("first_in_line", text % words)
 
 
 def _explain_running(job: Job, clock: datetime) -> Iterator[Reason]:

@@ -100,8 +100,8 @@ def record_of(job: Job, *, lease: Lease | None = None) -> JobRecord:
 
 _UPWARDS: Final = """
 WITH RECURSIVE up(id) AS (
-  SELECT d.parent_id FROM {edges} d WHERE d.child_id = %s
-  UNION SELECT d.parent_id FROM {edges} d JOIN up ON d.child_id = up.id)
+  SELECT d.parent_id FROM {edges} d WHERE d.child_id = %s AND d.kind IS NULL
+  UNION SELECT d.parent_id FROM {edges} d JOIN up ON d.child_id = up.id AND d.kind IS NULL)
 SELECT up.id FROM up
 """
 #: A lookup of the only ancestor of a type needs two rows to detect that there is another.
@@ -113,10 +113,13 @@ class DatabaseAncestors:
 
     def parents(self, job_id: UUID) -> tuple[JobRecord, ...]:
         """Return the jobs that this one waited for, in the order in which it named them."""
-        edges = Dependency.objects.using(get_config().database).filter(child_id=job_id)
-        ids = list(edges.order_by("id").values_list("parent_id", flat=True))
-        found = {job.pk: job for job in _jobs().filter(pk__in=ids)}
-        return tuple(record_of(found[parent]) for parent in ids if parent in found)
+        edges = Dependency.objects.using(get_config().database).filter(child_id=job_id, kind=None)
+        return self.records(list(edges.order_by("id").values_list("parent_id", flat=True)))
+
+    def records(self, job_ids: Sequence[UUID]) -> tuple[JobRecord, ...]:
+        """Return those of the jobs that exist, in the same order."""
+        found = _jobs().in_bulk(job_ids)
+        return tuple(record_of(found[each]) for each in job_ids if each in found)
 
     def ancestor(self, job_id: UUID, wanted: UUID) -> JobRecord | None:
         """Return the job ``wanted``, if this one waited for it, directly or through others."""

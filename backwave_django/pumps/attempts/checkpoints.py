@@ -11,7 +11,9 @@ from backwave_django.core.errors import InsideTransaction, StoreError
 from backwave_django.store.opening import project_transaction
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
+    from datetime import datetime
+    from uuid import UUID
 
     from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
     from backwave_django.pumps.attempts.assignment import Assignment
@@ -56,14 +58,22 @@ class LeasedCheckpoints:
                 stack.enter_context(project_transaction(self._store.executor, durable=True))
             except RuntimeError as error:
                 raise InsideTransaction(
-                    "checkpoints and remembered calls commit by themselves: use them outside "
-                    "transaction.atomic(), and not in a job with atomic=True"
+                    "checkpoints, remembered calls and waits commit by themselves: use them "
+                    "outside transaction.atomic(), and not in a job with atomic=True"
                 ) from error
             yield
 
     def load(self, name: str) -> Checkpoint | None:
         """Return a saved value, or ``None``."""
         return self._store.load_checkpoint(job_id=self._assignment.job.job_id, name=name)
+
+    def now(self) -> datetime:
+        """Return the time by the pump's clock."""
+        return self._clock.now()
+
+    def await_jobs(self, gathered: Sequence[UUID]) -> None:
+        """Make these jobs the parents of this one, in the open transaction."""
+        self._store.await_jobs(self._assignment.job.job_id, gathered)
 
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
         """Save a value, fenced by the lease. Return false if it must not be committed."""

@@ -12,7 +12,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.durations import as_wait
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.jobs.outcomes import OutcomeKind, Unroutable
-from backwave_django.core.signals import Cancelled, Released, SavedByNewerVersion, Snooze
+from backwave_django.core.signals import Cancelled, Released, SavedByNewerVersion, Snooze, Suspended
 from backwave_django.jobs.declare.job_type import TimeoutMode
 from backwave_django.jobs.payload.codec import encode_output
 from backwave_django.jobs.tags import encode_tags
@@ -111,7 +111,7 @@ class Execution:
         job, now = self.assignment.job, self._ended_at()
         tags = _tags(self.context)
         match error:
-            case Snooze():
+            case Snooze() | Suspended():
                 return e.AttemptSnoozed(
                     lease_id=job.lease_id,
                     started_at=self.started_at,

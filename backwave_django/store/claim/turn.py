@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from backwave_django.core.contract import ReportAnswer, TurnFailed
+from backwave_django.core.jobs.outcomes import OutcomeKind
 from backwave_django.store.claim.claim import claim, complete
 from backwave_django.store.database.faults import database_errors, is_refused_data, translate_error
 from backwave_django.store.edits import repair_and_retry
@@ -42,8 +43,9 @@ def _report_and_claim(
 ) -> tuple[ReportAnswer, list[LeasedJob]] | None:
     """Do both at one commit. Return ``None`` if that is impossible, or a row must be isolated."""
     once = len({outcome.lease_id for outcome in outcomes}) == len(outcomes)
-    routable = all(outcome.unroutable is None for outcome in outcomes)
-    if not (outcomes and once and routable) or is_watched(session, outcomes):
+    # Unroutable and snoozed jobs need statements of their own.
+    plain = all(one.unroutable is None and one.kind is not OutcomeKind.SNOOZED for one in outcomes)
+    if not (outcomes and once and plain) or is_watched(session, outcomes):
         return None
     remember_failures(session, outcomes, now=now)
     try:

@@ -121,7 +121,9 @@ class Session:
             found = self._memories[kind] = kind()
         return found
 
-    def retry_atomic(self, act: Callable[[bool], T], *, again_on: type[Exception]) -> T:
+    def retry_atomic(
+        self, act: Callable[[bool], T], *, again_on: type[Exception], tries: int = _TRIES
+    ) -> T:
         """Return what ``act`` returns in a transaction, or raise what it raises at last.
 
         After ``again_on``, the transaction is rolled back and ``act`` runs again on the current
@@ -130,7 +132,7 @@ class Session:
         transaction holds.
         """
         deadlocks_left = _MAX_DEADLOCKS
-        for tries_left in reversed(range(_TRIES)):
+        for tries_left in reversed(range(tries)):
             try:
                 with self.executor.transaction():
                     return act(tries_left == 0)

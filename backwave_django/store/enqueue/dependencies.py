@@ -7,13 +7,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from backwave_django.core.errors import StoreUnavailable, UnknownParent
 from backwave_django.core.jobs.dependencies import (
     InitialState,
+    circle_error,
     initial_state_of,
     is_over,
     parents_first,
 )
 from backwave_django.core.jobs.job import EdgeMode, Enqueued
 from backwave_django.core.jobs.states import Cause, JobState
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.statements import Id, Statement
 from backwave_django.store.enqueue.unique_keys import HoldersChanged, Keys, resolve_keys
 from backwave_django.store.report.dependents import cancel_rows, queue_parents
 
@@ -49,6 +50,54 @@ UPDATE {job} SET state = CASE WHEN state = 'cancelled' THEN state ELSE %(state)s
   pending_parents = %(pending)s WHERE id = %(job)s
 """
 )
+
+
+_LOCK: Final = Statement("SELECT j.id FROM {job} j WHERE j.id = %(job)s {lock:j}", Id)
+_PARENTS: Final = Statement("SELECT parent_id AS id FROM {dependency} WHERE child_id = %(job)s", Id)
+_OPEN_PARENTS: Final = Statement(
+    "SELECT parent_id AS id FROM {dependency} WHERE child_id {any:jobs} AND settled IS NOT TRUE", Id
+)
+_GATHER: Final = Statement(
+    """
+INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)
+SELECT o.id, %(job)s, 'on_any', {true}, 'gather' FROM {ids:parents} ORDER BY o.place
+"""
+)
+_REOPEN: Final = Statement(
+    "UPDATE {dependency} SET settled = {false}"
+    " WHERE child_id = %(job)s AND parent_id {any:parents} AND settled IS TRUE"
+)
+_COUNT_PENDING: Final = Statement(
+    "UPDATE {job} SET pending_parents = pending_parents + %(count)s WHERE id = %(job)s"
+)
+
+
+def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None:
+    """Let a running job wait for others; see ``Store.await_jobs``."""
+    executor, job = session.executor, {"job": job_id}
+    with executor.transaction():
+        # Under this lock, no other transaction settles an edge into the job.
+        executor.fetch(_LOCK, job)
+        states = read_states(session, gathered)
+        live = [each for each, state in states.items() if not is_over(state)]
+        _refuse_circle(session, job_id, live)
+        linked = {row.id for row in executor.fetch(_PARENTS, job)}
+        new = [each for each in dict.fromkeys(gathered) if each in states and each not in linked]
+        executor.execute(_GATHER, job | {"parents": new})
+        count = executor.execute(_REOPEN, job | {"parents": live})
+        executor.execute(_COUNT_PENDING, job | {"count": count})
+        # One of them may end before we commit, and its report cannot see these edges.
+        queue_parents(session, sorted(live))
+
+
+def _refuse_circle(session: Session, job_id: UUID, parents: Sequence[UUID]) -> None:
+    level, seen = set(parents), set(parents)
+    while level and job_id not in level:
+        rows = session.executor.fetch(_OPEN_PARENTS, {"jobs": list(level)})
+        level = {row.id for row in rows} - seen
+        seen |= level
+    if level:
+        raise circle_error(job_id)
 
 
 def enqueue_related(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:

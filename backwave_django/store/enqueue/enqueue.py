@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from backwave_django.core.jobs.job import Enqueued
+from backwave_django.core.jobs.job import Enqueued, IfDuplicate
 from backwave_django.core.jobs.states import JobState
 from backwave_django.store.enqueue.dependencies import enqueue_related
 from backwave_django.store.hints import announce
@@ -22,7 +22,7 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     if not jobs:
         return ()
     if any(job.unique_key is not None or job.parents for job in jobs):
-        answers = enqueue_related(session, jobs)
+        answers = _enqueue_keyed(session, jobs)
     else:
         answers = tuple(
             Enqueued(job.id, created=True, state=JobState.SCHEDULED, created_at=instant)
@@ -38,3 +38,11 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         ],
     )
     return answers
+
+
+def _enqueue_keyed(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+    if any(job.if_duplicate is IfDuplicate.WAIT and job.unique_key for job in jobs):
+        from backwave_django.store.enqueue.lines import enqueue_in_line  # noqa: PLC0415
+
+        return enqueue_in_line(session, jobs)
+    return enqueue_related(session, jobs)

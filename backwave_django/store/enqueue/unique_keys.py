@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 class _Live(NamedTuple):
-    """A live holder of a key. ``is_awaited`` says that an edge leads from it."""
+    """A live holder of a key. ``is_awaited`` if an edge leads from it, or it is in line."""
 
     unique_live: str
     id: UUID
@@ -54,7 +54,9 @@ class _Terminal(NamedTuple):
 _LIVE: Final = Statement(
     """
 SELECT j.unique_live, j.id, j.run,
-  EXISTS (SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id) AS is_awaited, j.state
+  EXISTS (SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id)
+  OR EXISTS (SELECT 1 FROM {dependency} d WHERE d.child_id = j.id AND d.kind = 'line')
+  AS is_awaited, j.state
 FROM {job} j WHERE j.unique_live {any:keys}
 """,
     _Live,

@@ -38,11 +38,11 @@ if TYPE_CHECKING:
     from backwave_django.store.database.session import Session
     from backwave_django.store.operators.jobs import Locked
 
-_EDGES: Final = Statement(
-    "SELECT parent_id AS parent, child_id AS child, mode FROM {dependency}"
-    " WHERE child_id {any:jobs} ORDER BY id",
-    Edge,
-)
+_INTO: Final = """
+SELECT parent_id AS parent, child_id AS child, mode FROM {dependency} WHERE child_id {any:jobs}
+"""
+_EDGES: Final = Statement(_INTO + "ORDER BY id", Edge)
+_DECLARED_EDGES: Final = Statement(_INTO + "AND kind IS NULL ORDER BY id", Edge)
 # Whatever the planner believes of the tables, edges are looked up parent by parent.
 _BELOW: Final = """
 WITH RECURSIVE below (id) AS (
@@ -79,7 +79,8 @@ WHERE parent_id = %(parent)s AND child_id = %(child)s
 )
 
 
-_FORGET: Final = Statement("DELETE FROM {checkpoint} WHERE job_id {any:jobs}")
+# Rows that no run has saved came from outside, such as events. Nobody would send them again.
+_FORGET: Final = Statement("DELETE FROM {checkpoint} WHERE job_id {any:jobs} AND run > 0")
 
 
 class Requeuer(Struct):
@@ -263,10 +264,16 @@ def in_key_order(job_ids: Sequence[UUID], jobs: Mapping[UUID, Locked]) -> list[U
     return sorted(job_ids, key=lambda each: (each in jobs and jobs[each].unique_key) or "")
 
 
-def edges_into(session: Session, job_ids: Sequence[UUID]) -> dict[UUID, list[Edge]]:
-    """Return the incoming edges of each job that has some, in the order of their making."""
+def edges_into(
+    session: Session, job_ids: Sequence[UUID], *, declared: bool = False
+) -> dict[UUID, list[Edge]]:
+    """Return the incoming edges of each job that has some, in the order of their making.
+
+    ``declared`` leaves out the edges of lines and of ``ctx.gather()``.
+    """
     found: dict[UUID, list[Edge]] = {}
-    for edge in session.executor.fetch(_EDGES, {"jobs": list(job_ids)}):
+    statement = _DECLARED_EDGES if declared else _EDGES
+    for edge in session.executor.fetch(statement, {"jobs": list(job_ids)}):
         found.setdefault(edge.child, []).append(edge)
     return found
 

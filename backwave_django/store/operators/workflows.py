@@ -296,7 +296,7 @@ def _restart(action: _Action, new_id: Callable[[], UUID]) -> WorkflowAnswer:
 
 def _copies(action: _Action, ids: Mapping[UUID, UUID], workflow: UUID) -> list[NewJob]:
     session = action.session
-    edges = edges_into(session, list(ids))
+    edges = edges_into(session, list(ids), declared=True)
     found = session.executor.fetch(_ORIGINALS, {"id": action.workflow_id})
     originals = {job.id: job for job in found}
     return [

@@ -90,11 +90,17 @@ def _apply_and_observe(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
     """Apply outcomes; the jobs of their observers come at the same commit, or neither does."""
-    if not is_watched(session, outcomes):
+    snoozed = [one.job_id for one in outcomes if one.kind is OutcomeKind.SNOOZED]
+    if not (snoozed or is_watched(session, outcomes)):
         return session.database.apply(session, outcomes, fence=fence, now=now)
     with session.executor.transaction():
         answers, clock = session.database.apply(session, outcomes, fence=fence, now=now)
         observe_applied(session, outcomes, answers, now=now)
+        if snoozed:
+            from backwave_django.store.report.waits import resume_or_await  # noqa: PLC0415
+
+            back = {one.job_id for one in answers if one.reported.state is JobState.SCHEDULED}
+            resume_or_await(session, back.intersection(snoozed), now=now)
     return answers, clock
 
 

@@ -4,7 +4,15 @@ import pytest
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.checkpoints import POSITION, Checkpoint, SetbackCount, Setbacks
+from backwave_django.core.jobs.checkpoints import (
+    POSITION,
+    Checkpoint,
+    SetbackCount,
+    Setbacks,
+    Wait,
+    WaitKind,
+    event_key,
+)
 from tests.core.drivers import IDLE, PATIENT, T0, TICK, at, job, lease, raised, rested, told
 
 BEFORE, AFTER = Setbacks(spent=5, lost=7, crashed=2), Setbacks(lost=1)
@@ -60,3 +68,13 @@ def test_timeout_after_progress_is_the_first_failure():
 
 def test_progress_of_a_job_function_that_has_ended_changes_nothing():
     assert rested().step(e.ProgressSaved(lease_id=lease(1), setbacks=Setbacks()), now=T0) == ()
+
+
+def test_wait_is_read_as_it_was_written():
+    waits = [Wait(WaitKind.EVENT, "é ok", T0), Wait(WaitKind.GATHER, "parts")]
+    assert [Wait.decode(wait.encode()) for wait in waits] == waits
+    assert [Wait.decode(text) for text in ("", "1", '["other", "x", null]')] == [None] * 3
+
+
+def test_waits_of_one_name_have_different_checkpoints():
+    assert len({event_key("x"), *(kind.key("x") for kind in WaitKind)}) == 4

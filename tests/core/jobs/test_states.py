@@ -19,7 +19,7 @@ LEGAL = {
     *((None, S), (None, A), (None, CAN)),
     *((S, L), (S, EXP), (S, DEAD), (S, CAN)),
     *((A, S), (A, CAN)),
-    *((L, S), (L, OK), (L, DEAD), (L, QUAR), (L, CAN)),
+    *((L, S), (L, A), (L, OK), (L, DEAD), (L, QUAR), (L, CAN)),
     *((before, after) for before in (OK, DEAD, QUAR, EXP, CAN) for after in (S, A)),
 }
 

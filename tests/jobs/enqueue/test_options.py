@@ -164,7 +164,7 @@ def test_a_unique_key_is_a_text_that_can_be_stored(value):
 
 def test_duplicate_policies_go_by_name():
     assert options(unique="k", if_duplicate="replace").if_duplicate is IfDuplicate.REPLACE
-    assert options(unique="k").if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE
+    assert options(unique="k").policy(None) is IfDuplicate.ALLOW_AFTER_FAILURE
     assert "'replace'" in refusal(unique="k", if_duplicate="replaced")
 
 
