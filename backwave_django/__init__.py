@@ -4,6 +4,9 @@
 this package imports no models.
 """
 
+from importlib import import_module
+from typing import TYPE_CHECKING
+
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor, WorkflowAnswer
 from backwave_django.core.errors import (
     BackwaveError,
@@ -43,7 +46,7 @@ from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle
 from backwave_django.jobs.observers import on_outcome
-from backwave_django.jobs.ports import JobHistory, JobRecord, PastAttempt, Reason
+from backwave_django.jobs.ports import Alert, JobHistory, JobRecord, PastAttempt, Reason
 from backwave_django.jobs.runtime.context import JobContext, current
 from backwave_django.jobs.runtime.injection import context, service
 from backwave_django.jobs.schedules import add_schedule, schedule
@@ -54,6 +57,7 @@ __all__ = [
     "ActionAnswer",
     "ActionResult",
     "Actor",
+    "Alert",
     "BackwaveError",
     "BoundOptions",
     "Cancelled",
@@ -81,6 +85,7 @@ __all__ = [
     "OutcomeEvent",
     "PastAttempt",
     "PayloadTooLarge",
+    "QueueHandle",
     "Reason",
     "Retry",
     "RetryAfter",
@@ -107,6 +112,7 @@ __all__ = [
     "context",
     "current",
     "enqueue",
+    "find_jobs",
     "job",
     "job_of",
     "job_options",
@@ -114,5 +120,16 @@ __all__ = [
     "parallel",
     "schedule",
     "service",
+    "status",
     "workflow",
 ]
+
+if TYPE_CHECKING:
+    from backwave_django.jobs.operators import QueueHandle, find_jobs, status
+else:
+
+    def __getattr__(name: str) -> object:
+        """Load the API for operators at its first use, because most processes never need it."""
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(f"{__name__}.jobs.operators"), name)

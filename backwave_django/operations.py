@@ -24,6 +24,7 @@ from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor, ScheduleAnswer
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.jobs.checkpoints import INPUT_PREFIX
 from backwave_django.core.jobs.states import CANCELLABLE, REQUEUEABLE, TERMINAL, JobState
 from backwave_django.core.limits.keys import queue_key, queue_of
 from backwave_django.core.texts import trim
@@ -32,7 +33,7 @@ from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.validators import check_wait_name, validate_instant
-from backwave_django.models import FailureGroup, Limit, OperatorAction, Queue
+from backwave_django.models import Checkpoint, FailureGroup, Limit, OperatorAction, Queue
 from backwave_django.store import default_store
 from backwave_django.store.database.pauses import give_way
 
@@ -338,6 +339,30 @@ def run_job_type(
             result=ActionResult.DONE,
         )
     return job_id
+
+
+def store_input(job_id: UUID, parts: Sequence[str], *, now: datetime) -> None:
+    """Store encoded values that are too large for a new job's payload, as long as the job."""
+    rows = (
+        Checkpoint(
+            job_id=job_id,
+            name=f"{INPUT_PREFIX}{number:05}",
+            value=part,
+            version=1,
+            run=0,
+            saves=1,
+            saved_at=now,
+        )
+        for number, part in enumerate(parts)
+    )
+    Checkpoint.objects.using(get_config().database).bulk_create(rows, batch_size=4)
+
+
+def read_input(job_id: UUID) -> list[str]:
+    """Return the values of ``store_input``, in order."""
+    rows = Checkpoint.objects.using(get_config().database).filter(job_id=job_id)
+    found = rows.filter(name__startswith=INPUT_PREFIX).values_list("name", "value")
+    return [value for _name, value in sorted(found)]
 
 
 def purge(*, now: datetime) -> int:

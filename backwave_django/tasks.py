@@ -27,6 +27,8 @@ from backwave_django.jobs.framework import (
     framework_of_backend,
     normalize_json,
 )
+from backwave_django.jobs.payload.extended_types import MASK
+from backwave_django.jobs.runtime.parameters import Call
 from backwave_django.jobs.tasks import results
 from backwave_django.jobs.tasks.adapter import declared_job, job_of, job_options
 from backwave_django.jobs.tasks.job_type import TaskJob
@@ -128,6 +130,9 @@ class BackwaveBackend(BaseTaskBackend):
                 if options[option] == getattr(job_type.in_code, option):
                     del options[option]
         handle = job_type.options(**options).enqueue(*args, **kwargs)
+        if job_type.secret:
+            call = Call(tuple(args), kwargs)
+            args, kwargs = job_type.parameters.changed(call, job_type.secret, lambda *_: MASK)
         result = results.result_of_enqueue(task, handle, args, kwargs, backend=self.alias)
         framework_of_backend(self).signals.task_enqueued.send_robust(type(self), task_result=result)
         return result

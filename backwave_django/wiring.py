@@ -5,14 +5,16 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from django.conf import settings
-from django.core.signals import setting_changed
+from django.core.signals import request_finished, setting_changed
 from django.db import connections
 from django.db.models.signals import post_migrate
+from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from backwave_django import (
@@ -21,10 +23,12 @@ from backwave_django import (
     operations,
 )
 from backwave_django.conf import get_config, problems
+from backwave_django.core.jobs.states import JobState
 from backwave_django.core.schedules.schedule import DeclareResult
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.discovery import import_job_modules
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.tags import carrier
 from backwave_django.jobs.tasks.adapter import task_at
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.jobs.records import DatabaseAncestors
@@ -55,6 +59,7 @@ def wire(app: AppConfig) -> None:
             jobs=_JobAccess(),
             ancestors=DatabaseAncestors(),
             flows=_WorkflowAccess(),
+            operators=_Operators(),
             now=database_clock,
         )
     )
@@ -77,6 +82,16 @@ def _wire_settings(*, setting: str = "BACKWAVE", **_: object) -> None:
 
         overrides = Overrides(get_config().job_options)
     registry.override(overrides)
+    carrier.read = None
+    if _is_set("CARRY"):
+        from backwave_django.jobs.runtime.carried import read_values  # noqa: PLC0415
+
+        carrier.read = read_values
+    request_finished.disconnect(dispatch_uid="backwave.alerts")
+    if _is_set("ALERTS") and get_config().alerts is not None:
+        from backwave_django.alerting import after_request  # noqa: PLC0415
+
+        request_finished.connect(after_request, dispatch_uid="backwave.alerts")
 
 
 def _is_set(key: str) -> bool:
@@ -154,6 +169,33 @@ class _JobAccess:
 
     def cancel(self, job_id: UUID, *, actor: Actor) -> ActionAnswer:
         return operations.cancel([job_id], actor=actor, now=database_clock())[0]
+
+
+class _Operators:
+    """The adapter for operators' code. It takes the time from the ports, for the harness."""
+
+    def find(self, conditions: Mapping[str, str]) -> list[UUID]:
+        now, zone = ports.get_ports().now(), timezone.get_current_timezone()
+        wanted = monitor.JobConditions(conditions, now, zone)
+        # A job that changes its state meanwhile may be read twice.
+        return list(dict.fromkeys(monitor.Selection(wanted, states=tuple(JobState)).ids()))
+
+    def on_job(self, action: str, job_id: UUID, *, actor: Actor, **options: Any) -> ActionAnswer:
+        now = ports.get_ports().now()
+        (answer,) = operations.on_jobs(action, [job_id], actor=actor, now=now, **options)
+        return answer
+
+    def queues(self) -> set[str]:
+        return monitor.queue_names()
+
+    def change(self, action: str, target: str, *, actor: Actor, **options: Any) -> None:
+        getattr(operations, action)(target, actor=actor, now=ports.get_ports().now(), **options)
+
+    def status(self) -> dict[str, Any]:
+        plain: dict[str, Any] = json.loads(
+            json.dumps(monitor.status(clock=ports.get_ports().now()))
+        )
+        return plain
 
 
 class _WorkflowAccess:

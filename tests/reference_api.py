@@ -16,6 +16,7 @@ SUBJECTS = {
     "Enqueue jobs": "JobType BoundOptions enqueue aenqueue job_of Signature",
     "Follow a job": "JobHandle JobRecord JobHistory PastAttempt JobState Cause Reason",
     "Inside a job function": "JobContext current Snooze RetryAfter GiveUp Cancelled",
+    "Operate from code": "find_jobs QueueHandle status Alert",
     "Schedules": "schedule add_schedule",
     "Workflows and reactions": "workflow Workflow WorkflowHandle WorkflowStatus RetryScope "
     "chain parallel Graph on_outcome OutcomeEvent",

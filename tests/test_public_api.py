@@ -19,6 +19,8 @@ PUBLIC = {
     # workflows
     *("workflow", "Workflow", "WorkflowHandle", "WorkflowStatus", "WorkflowAnswer", "RetryScope"),
     *("chain", "parallel", "Graph"),
+    # operators
+    *("find_jobs", "QueueHandle", "status", "Alert"),
     # reactions
     *("on_outcome", "OutcomeEvent"),
     # inside of a body

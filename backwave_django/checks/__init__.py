@@ -7,29 +7,36 @@ of its check; the other ids, and the warnings, belong to the rest of the project
 from backwave_django.checks.atomic import check_atomic
 from backwave_django.checks.databases import check_databases, check_server
 from backwave_django.checks.event_loop import check_event_loop
+from backwave_django.checks.mail import check_admins, check_mail
 from backwave_django.checks.processes import check_own_process
 from backwave_django.checks.schedules import check_schedules
 from backwave_django.checks.settings import (
     check_job_options,
     check_paths,
     check_queues,
+    check_secrets,
     check_settings,
+    check_tenants,
 )
 from backwave_django.checks.tasks import check_backport
 from backwave_django.checks.upgrades import check_old_settings, check_single_attempts
 
 __all__ = [
+    "check_admins",
     "check_atomic",
     "check_backport",
     "check_databases",
     "check_event_loop",
     "check_job_options",
+    "check_mail",
     "check_old_settings",
     "check_own_process",
     "check_paths",
     "check_queues",
     "check_schedules",
+    "check_secrets",
     "check_server",
     "check_settings",
     "check_single_attempts",
+    "check_tenants",
 ]

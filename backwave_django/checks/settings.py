@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from django.apps import apps
 from django.conf import settings
 from django.core import checks
 from django.utils.module_loading import import_string
 
 from backwave_django import conf
+from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.settings.fields import settings_of
 from backwave_django.core.settings.validators import DottedPath
 from backwave_django.jobs.declare.registry import registry
@@ -52,16 +55,20 @@ def check_paths(**_kwargs: object) -> list[checks.CheckMessage]:
         )
         for each in settings_of(type(config))
         for path in _paths_in(getattr(config, each.attribute))
-        for problem in _problems_of(path)
+        for problem in import_problems(path)
     ]
 
 
 def _paths_in(value: object) -> Iterator[DottedPath]:
-    values = value if isinstance(value, tuple) else (value,)
-    return (each for each in values if isinstance(each, DottedPath))
+    if isinstance(value, DottedPath):
+        yield value
+    elif isinstance(value, tuple | Mapping):
+        for each in value.values() if isinstance(value, Mapping) else value:
+            yield from _paths_in(each)
 
 
-def _problems_of(path: str) -> Iterator[str]:
+def import_problems(path: str) -> Iterator[str]:
+    """Yield the reason why a dotted path does not lead to a callable, if there is one."""
     try:
         target = import_string(path)
     except ImportError as error:
@@ -110,6 +117,45 @@ def check_job_options(**_kwargs: object) -> list[checks.CheckMessage]:
         if not (key.startswith("celery:") or matches(key, names))
         and ("*" in key or registry.find(key) is None)
     ]
+
+
+@checks.register(TAG)
+def check_tenants(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Warn if the project has django-tenants, and its jobs would run in the public schema."""
+    if conf.problems() or not apps.is_installed("django_tenants"):
+        return []
+    words = repr(dict(conf.get_config().carry)).lower()
+    if "tenant" in words or "schema" in words:
+        return []
+    return [
+        checks.Warning(
+            "django_tenants is installed, but jobs carry no tenant: they run in the public schema.",
+            hint='Add an entry "tenant" to BACKWAVE["CARRY"].',
+            id="backwave.W021",
+        )
+    ]
+
+
+@checks.register(TAG)
+def check_secrets(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Report secret arguments without keys, and keys without the package that uses them."""
+    if conf.problems():
+        return []
+    if conf.get_config().secret_keys or any(job_type.secret for job_type in registry.all()):
+        from backwave_django.jobs.payload.encryption import cipher  # noqa: PLC0415
+
+        try:
+            cipher()
+        except ConfigurationError:
+            return [
+                checks.Error(
+                    'Secret arguments need BACKWAVE["SECRET_KEYS"] and the package cryptography.',
+                    hint="Run: pip install 'backwave-django[secrets]'. Set a list with one key "
+                    "from cryptography.fernet.Fernet.generate_key().",
+                    id="backwave.E055",
+                )
+            ]
+    return []
 
 
 def _warn_of_unserved(queue: str, names: Sequence[str]) -> str:

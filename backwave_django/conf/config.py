@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from backwave_django.conf import queues
-from backwave_django.core.bounds import MAX_GROUP_CHARS, MAX_OWNER_CHARS, MAX_WIRE_NAME_CHARS
+from backwave_django.core.bounds import (
+    MAX_GROUP_CHARS,
+    MAX_OWNER_CHARS,
+    MAX_QUEUE_CHARS,
+    MAX_WIRE_NAME_CHARS,
+)
 from backwave_django.core.contract import StoreSettings
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import GroupSettings, JobDefaults
-from backwave_django.core.settings.fields import NestedByName, setting
+from backwave_django.core.settings.fields import Nested, NestedByName, Section, setting
 from backwave_django.core.settings.validators import (
     DottedPath,
     by_name,
@@ -26,9 +32,13 @@ from backwave_django.core.settings.validators import (
     refusal,
     text,
 )
+from backwave_django.core.texts import same_word
 
 if TYPE_CHECKING:
     from backwave_django.core.limits.keys import Cap
+
+
+ADMINS: Final = "admins"
 
 
 def _alias(value: object, name: str) -> str:
@@ -39,6 +49,57 @@ def _options(value: object, name: str) -> Mapping[str, object]:
     if isinstance(value, Mapping):
         return {str(option).strip().lower(): each for option, each in value.items()}
     raise refusal(name, value, 'a dict of options, such as {"timeout": 60}')
+
+
+def _functions(value: object, name: str) -> tuple[DottedPath, DottedPath]:
+    match value:
+        case [read, apply]:
+            return dotted_path(read, name), dotted_path(apply, name)
+        case _:
+            raise refusal(name, value, "two dotted paths: one that reads, and one that applies")
+
+
+class _Key(bytes):
+    """A key that no message or error report shows."""
+
+    def __repr__(self) -> str:
+        return "<not shown>"
+
+    __str__ = __repr__
+
+
+def _keys(value: object, name: str) -> tuple[bytes, ...]:
+    listed = [*filter(None, value.split(","))] if isinstance(value, str) else value
+    if isinstance(listed, list | tuple):
+        given = (
+            each.encode(errors="replace") if isinstance(each, str) else each for each in listed
+        )
+        keys = tuple(_Key(each.strip() if isinstance(each, bytes) else b"") for each in given)
+        if all(re.fullmatch(rb"[\w+/-]{43}=", key) for key in keys):
+            return keys
+    raise refusal(name, _Key(), "a list of keys from cryptography.fernet.Fernet.generate_key()")
+
+
+def _recipient(value: object, name: str) -> str:
+    if isinstance(value, str) and same_word(value, [ADMINS]):
+        return ADMINS
+    if isinstance(value, str) and "." in value and "@" not in value:
+        return dotted_path(value, name)
+    raise refusal(name, value, '"admins" or the dotted path of a function')
+
+
+@dataclass(frozen=True, kw_only=True)
+class MailSettings(Section):
+    """Where the mail of Backwave's email backend goes, in a project without ``MAILERS``."""
+
+    backend: DottedPath = setting(
+        dotted_path,
+        "django.core.mail.backends.smtp.EmailBackend",
+        meaning="The email backend that the jobs send with.",
+    )
+    queue: str | None = setting(
+        optional(text(maximum=MAX_QUEUE_CHARS)), None, meaning="The queue of the jobs."
+    )
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -107,6 +168,33 @@ class Config(StoreSettings, JobDefaults):
         check="E050",
         meaning="[Options for job types and tasks](../how-to/jobs-of-packages.md) by name or "
         'pattern: `{"wagtail.*": {"timeout": 60}}`. They take precedence over the decorator.',
+    )
+    carry: Mapping[str, tuple[DottedPath, DottedPath]] = setting(
+        by_name(_functions, named=text(maximum=100), example='{"tenant": ("a.read", "a.apply")}'),
+        {},
+        check="E051",
+        meaning="[Values that follow a job](../how-to/carry-context.md), by name: the dotted paths "
+        "of a function that reads one, and of a context manager that applies it.",
+    )
+    secret_keys: tuple[bytes, ...] = setting(
+        _keys,
+        (),
+        check="E052",
+        meaning="Fernet keys for [secret arguments](../how-to/secret-arguments.md) and mail. The "
+        "first one encrypts, and all decrypt.",
+    )
+    alerts: str | None = setting(
+        optional(_recipient),
+        None,
+        check="E053",
+        meaning='Who [hears of problems](../how-to/get-alerts.md): `"admins"`, or the dotted path '
+        "of a function that gets a list of alerts.",
+    )
+    mail: MailSettings = setting(
+        Nested(MailSettings),
+        MailSettings(),
+        check="E054",
+        meaning="The `BACKEND` and `QUEUE` for [mail through jobs](../how-to/send-mail.md).",
     )
     schedule_owner: str = setting(
         text(maximum=MAX_OWNER_CHARS),

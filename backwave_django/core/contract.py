@@ -349,7 +349,10 @@ class Store(Protocol):
         """
 
     def pause(self, queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None:
-        """Stop claims from ``queue`` that begin after this commits. Audited."""
+        """Stop claims from ``queue`` that begin after this commits. Audited.
+
+        A pause with an end is refused if the queue is already paused for longer.
+        """
 
     def resume(self, queue: str, *, actor: Actor, now: datetime) -> None:
         """Let ``queue`` be claimed again. Audited."""

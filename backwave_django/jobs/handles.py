@@ -189,6 +189,25 @@ class JobHandle(Generic[R_co]):
         """``send`` for async code."""
         return await sync_to_async(self.send)(name, value)
 
+    def requeue(
+        self, *, from_beginning: bool = False, actor: str, reason: str = ""
+    ) -> ActionAnswer:
+        """Run a job again that has ended without success, with all attempts available.
+
+        It continues from its saved position, unless ``from_beginning``. See ``cancel``.
+        """
+        return ports.get_ports().operators.on_job(
+            "requeue", self.id, from_beginning=from_beginning, actor=actor_of(actor, reason)
+        )
+
+    def run_now(self, *, actor: str, reason: str = "") -> ActionAnswer:
+        """Make a scheduled job due now. See ``cancel``."""
+        return ports.get_ports().operators.on_job("run_now", self.id, actor=actor_of(actor, reason))
+
+    def delete(self, *, actor: str, reason: str = "") -> ActionAnswer:
+        """Delete a job that has ended, with its attempts. See ``cancel``."""
+        return ports.get_ports().operators.on_job("delete", self.id, actor=actor_of(actor, reason))
+
     def explain(self) -> tuple[Reason, ...]:
         """Return the reasons why the job is not running, the decisive one first.
 

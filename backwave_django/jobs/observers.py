@@ -89,7 +89,7 @@ class ObserverRegistry:
             return ()
         event = _event(ended, tags)
         mark = {MARK: str(ended.job_id)}
-        jobs = (one.options().new_job((event,), {}) for one in observers)
+        jobs = (one.options().new_job((event,), {}, carries=False) for one in observers)
         tagged = (replace(job, tags=_with_tags(job.tags, tags | mark)) for job in jobs)
         return tuple(replace(job, about=ended.about, trace=ended.trace) for job in tagged)
 
@@ -198,6 +198,8 @@ def _check(job_type: JobType[..., Any]) -> None:
         raise InvalidDeclaration(
             f"{job_type.label} observes outcomes, so it gets one job for each: remove unique="
         )
+    if job_type.secret:
+        raise InvalidDeclaration(f"{job_type.label} observes outcomes: remove secret=")
     if job_type.about is not None:
         raise InvalidDeclaration(
             f"{job_type.label} observes outcomes, so its jobs take about from the job "

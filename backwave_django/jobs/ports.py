@@ -6,7 +6,7 @@ So decorating and enqueueing import neither models nor store.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from django.core.exceptions import AppRegistryNotReady
 from msgspec import Struct
@@ -82,6 +82,21 @@ class Reason(NamedTuple):
     code: str
     text: str
     blocks: bool = True
+
+
+class Alert(NamedTuple):
+    """A problem and its remedy. ``severe`` is true if work is not being done.
+
+    ``about`` is the kind and the key of one thing, as in the operator log: a queue, a pump or a
+    schedule; of several queues without a key. For ``jobs``, the key has the conditions that select
+    them, as in a URL.
+    """
+
+    code: str
+    text: str
+    remedy: str
+    severe: bool = True
+    about: tuple[str, str] | None = None
 
 
 class PastAttempt(NamedTuple):
@@ -194,6 +209,30 @@ class Flows(Protocol):
         ...
 
 
+class Operators(Protocol):
+    """Finds jobs, and does what operators can do, at the time of ``Ports.now``. Audited."""
+
+    def find(self, conditions: Mapping[str, str]) -> list[UUID]:
+        """Return the jobs that meet conditions as commands take them."""
+        ...
+
+    def on_job(self, action: str, job_id: UUID, *, actor: Actor, **options: Any) -> ActionAnswer:
+        """Requeue, run or delete a job."""
+        ...
+
+    def queues(self) -> set[str]:
+        """Return the queues that are in use, or that an operator has changed."""
+        ...
+
+    def change(self, action: str, target: str, *, actor: Actor, **options: Any) -> None:
+        """Pause or resume a queue, or set a limit."""
+        ...
+
+    def status(self) -> dict[str, Any]:
+        """Return the state of the whole system, as JSON holds it."""
+        ...
+
+
 class Ports(Struct, frozen=True, kw_only=True):
     """One complete wiring. ``now`` is the clock that ``delay`` and ``deadline`` count from.
 
@@ -204,6 +243,7 @@ class Ports(Struct, frozen=True, kw_only=True):
     jobs: JobAccess
     ancestors: Ancestors
     flows: Flows
+    operators: Operators
     now: Callable[[], datetime]
     advance: Callable[[timedelta, Callable[[], bool]], object] | None = None
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final, TypeAlias
 
 from backwave_django.core.bounds import MAX_TAGS_BYTES
@@ -14,6 +14,17 @@ from backwave_django.jobs.payload.codec import encode
 TagValue: TypeAlias = str | int | float | bool
 
 NO_TAGS: Final = "{}"
+#: The beginning of the tags that hold the values of ``BACKWAVE["CARRY"]``.
+CARRIED: Final = "backwave.carry."
+
+
+class _Carrier:
+    """Holds the function that returns these tags for a new job, if the setting is in use."""
+
+    read: Callable[[], dict[str, TagValue]] | None = None
+
+
+carrier: Final = _Carrier()
 
 
 def validate_tags(tags: object) -> dict[str, TagValue]:
@@ -25,6 +36,8 @@ def validate_tags(tags: object) -> dict[str, TagValue]:
     for name, value in tags.items():
         if type(name) is not str or not name:
             raise InvalidOption("tags", name, "the name of a tag must be a non-empty str")
+        if name.startswith(CARRIED):
+            raise InvalidOption("tags", name, 'is set by BACKWAVE["CARRY"]: use another name')
         if type(value) not in (str, int, float, bool):
             raise InvalidOption(f"tags[{name!r}]", value, "must be a str, a number, True or False")
         if type(value) is float and not math.isfinite(value):

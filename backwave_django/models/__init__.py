@@ -8,6 +8,7 @@ from backwave_django.models.failure import FailureGroup
 from backwave_django.models.graph import Dependency, SettleQueue, Workflow
 from backwave_django.models.job import Job
 from backwave_django.models.lease import Lease
+from backwave_django.models.notice import Notice
 from backwave_django.models.outcome import Outcome
 from backwave_django.models.pump import FormerPump, Pump
 from backwave_django.models.queue import Bucket, Limit, Queue
@@ -24,6 +25,7 @@ __all__ = [
     "JobType",
     "Lease",
     "Limit",
+    "Notice",
     "OperatorAction",
     "Outcome",
     "Pump",

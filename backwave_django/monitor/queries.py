@@ -1,6 +1,6 @@
 """The names of the package ``monitor``, which loads this module when one is first used."""
 
-from backwave_django.jobs.ports import Reason
+from backwave_django.jobs.ports import Alert, Reason
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.failures import (
     TRIAL,
@@ -21,11 +21,12 @@ from backwave_django.monitor.formats import (
     read_instant,
     read_time,
 )
-from backwave_django.monitor.health.alerts import Alert, alerts
+from backwave_django.monitor.health.alerts import alerts, alerts_by_cause
 from backwave_django.monitor.health.doctor import examine
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.overview import Overview, overview
 from backwave_django.monitor.health.preflight import Stranded, find_stranded
+from backwave_django.monitor.health.status import status
 from backwave_django.monitor.jobs.about import JobAbout, jobs_about
 from backwave_django.monitor.jobs.checkpoints import have_saved, last_wait
 from backwave_django.monitor.jobs.details import AttemptDetail, JobDetail, Relative, read_job
@@ -69,6 +70,7 @@ from backwave_django.monitor.queues import (
     QueueView,
     known_queues,
     known_wire_names,
+    queue_names,
     queue_view,
     queue_views,
     queues_in_use,
@@ -137,6 +139,7 @@ __all__ = [
     "WorkflowDetail",
     "WorkflowGraph",
     "alerts",
+    "alerts_by_cause",
     "attempts_since",
     "cause_label",
     "closed_text",
@@ -177,6 +180,7 @@ __all__ = [
     "progress_of",
     "pump_of",
     "pump_views",
+    "queue_names",
     "queue_view",
     "queue_views",
     "queues_in_use",
@@ -192,6 +196,7 @@ __all__ = [
     "schedule_views",
     "set_by",
     "state_label",
+    "status",
     "status_label",
     "type_view",
     "type_views",

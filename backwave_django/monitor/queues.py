@@ -121,10 +121,16 @@ def queue_views(
     pumps = [view for view in found if view.claims]
     if names is not None:
         return _views(names, pumps, clock)
+    return _views(sorted(queue_names(pumps))[:MAX_QUEUES], pumps, clock)
+
+
+def queue_names(pumps: Sequence[PumpView] | None = None) -> set[str]:
+    """Return every queue with jobs, a group, a type, a pump or a row."""
+    if pumps is None:
+        pumps = pump_views(clock=database_clock(), gone=False)
     switched = Queue.objects.using(get_config().database).values_list("pk", flat=True)
     known = known_queues(pumps) | limited_queues()
-    known |= set(switched[:MAX_QUEUES]) | _queues_with_jobs()
-    return _views(sorted(known)[:MAX_QUEUES], pumps, clock)
+    return known | set(switched[:MAX_QUEUES]) | _queues_with_jobs()
 
 
 def worst_first(views: Iterable[QueueView]) -> list[QueueView]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import ExitStack, suppress
 from contextvars import copy_context
 from dataclasses import dataclass
 from datetime import timedelta
@@ -18,6 +19,8 @@ from backwave_django.core.signals import GiveUp, RetryAfter
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.carried import applied
+from backwave_django.jobs.tags import CARRIED
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
@@ -182,13 +185,21 @@ class InlineAttempts:
         for wrapper, savepoint in savepoints:
             _end_savepoint(wrapper, savepoint)
         raised = self._errors.raised
-        for error in self._hooks.run():
+        for error in self._run_hooks(job):
             raised.append(error)
             if isinstance(ended, e.AttemptSucceeded):  # Its function would have raised this.
                 ended = self._failed(job, error)
         if raised and isinstance(raised[-1], KeyboardInterrupt):
             raise raised.pop()
         return (*told, ended)
+
+    def _run_hooks(self, job: LeasedJob) -> list[Exception]:
+        """Run the ``on_commit`` callbacks of an attempt with the values that its job carries."""
+        with ExitStack() as stack:
+            if CARRIED in job.tags:
+                with suppress(Exception):  # The attempt has failed with it, and left no callbacks.
+                    stack.enter_context(applied(job.tags))
+            return list(self._hooks.run())
 
     def _run_attempt(self, assignment: Assignment) -> e.AttemptEnded:
         # A pump does not inherit the language or time zone of the test or its last request.

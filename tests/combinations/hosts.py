@@ -7,12 +7,14 @@ import sys
 
 from django.contrib.auth.models import Group
 from django.core.management import call_command
-from django.test import TestCase, TransactionTestCase
+from django.test import TestCase, TransactionTestCase, override_settings
+from django.utils import translation
 
 from backwave_django.models import Job, Outcome
 from backwave_django.testing import Harness
 from backwave_django.web import with_pumps
 from tests.combinations.jobs import JOB_TYPES
+from tests.combinations.settings import MAIL_SETTINGS
 from tests.pumps.waiting import until
 
 #: Two jobs of each type, because the second one meets what the first one has left behind.
@@ -22,7 +24,8 @@ ROUNDS = "12"
 def run_cells(run):
     for name, job_type in JOB_TYPES.items():
         for number in ROUNDS:
-            job_type.enqueue(f"{name}.{number}")
+            with translation.override("de" if name.endswith(".carried") else None):
+                job_type.enqueue(f"{name}.{number}")
     run()
     done = set(Group.objects.values_list("name", flat=True))
     failures = Outcome.objects.exclude(kind="succeeded")
@@ -55,12 +58,14 @@ def main():
     run_cells(HOSTS[os.environ["HOST_NAME"]])
 
 
+@override_settings(**MAIL_SETTINGS)
 class InHarness(TestCase):
     def test(self):
         with Harness(raises=False) as harness:
             run_cells(harness.run_until_idle)
 
 
+@override_settings(**MAIL_SETTINGS)
 class ByCallCommand(TransactionTestCase):
     def test(self):
         run_cells(lambda: call_command("runpumps", group=["field"], drain=True))

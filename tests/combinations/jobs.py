@@ -12,8 +12,11 @@ from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
 from django.contrib.contenttypes.models import ContentType
 from django.core.cache import cache as django_cache
+from django.core.mail import send_mail
+from django.core.mail.backends.base import BaseEmailBackend
 from django.db import transaction
 from django.dispatch import Signal
+from django.utils.translation import get_language
 
 import backwave_django as backwave
 from tests.tasks.framework import task
@@ -93,7 +96,34 @@ def chunks(cell):
     orm("".join(letters))
 
 
+def carried(cell):
+    orm(cell if get_language() == "de" else "another language")
+
+
+def mails(cell):
+    send_mail(cell, "", None, ["ada@example.com"])
+
+
+class MailsAsGroups(BaseEmailBackend):
+    def send_messages(self, messages):
+        return len([orm(each.subject) for each in messages])
+
+
+def operates(cell):
+    running = backwave.find_jobs(state="leased", type=cell.rpartition(".")[0])
+    assert backwave.JobHandle(backwave.current().job_id) in running
+    backwave.QueueHandle("other").set_limit(3, actor=cell)
+    orm(cell)
+
+
+def secrets(cell):
+    assert cell not in backwave.current().leased.payload
+    orm(cell)
+
+
 BODIES = (orm, on_commit, threads, subprocesses, shared_client, signals, caching, chunks)
+BODIES += (carried, mails, operates, secrets)
+OPTIONS = {secrets: {"secret": ["cell"]}}
 #: Bodies that async jobs write in another way. They call the others with ``sync_to_async``.
 ASYNC_BODIES = {shared_client: async_shared_client}
 
@@ -102,27 +132,27 @@ def as_function(name, body, **options):
     return backwave.job(name, retry=ONCE, **options)(lambda cell: body(cell))  # noqa: PLW0108
 
 
-def as_class(name, body):
+def as_class(name, body, **options):
     class Job:
         def run(self, cell):
             body(cell)
 
-    return backwave.job(name, retry=ONCE)(Job)
+    return backwave.job(name, retry=ONCE, **options)(Job)
 
 
-def as_async(name, body):
+def as_async(name, body, **options):
     async def run(cell):
         await ASYNC_BODIES.get(body, sync_to_async(body))(cell)
 
-    return backwave.job(name, retry=ONCE)(run)
+    return backwave.job(name, retry=ONCE, **options)(run)
 
 
-def as_task(name, body):
+def as_task(name, body, **options):
     def run(cell):
         body(cell)
 
     run.__name__ = run.__qualname__ = name.replace(".", "_")
-    return task(backwave.job_options(name, retry=ONCE)(run))
+    return task(backwave.job_options(name, retry=ONCE, **options)(run))
 
 
 KINDS = {
@@ -135,7 +165,7 @@ KINDS = {
 }
 
 JOB_TYPES = {
-    f"{kind}.{body.__name__}": declare(f"{kind}.{body.__name__}", body)
+    f"{kind}.{body.__name__}": declare(f"{kind}.{body.__name__}", body, **OPTIONS.get(body, {}))
     for kind, declare in KINDS.items()
     for body in BODIES
     if kind != os.environ.get("WITHOUT_KIND")

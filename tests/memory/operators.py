@@ -132,6 +132,9 @@ class Desk:
         """Stop claims from a queue."""
         row = self._tables.queue(queue)
         before = _pause_view(row)
+        if row.paused and until and (row.paused_until is None or row.paused_until > until):
+            self._audit("pause", ("queue", queue), before, before, ActionResult.REFUSED)
+            return
         row.paused, row.paused_at, row.paused_until = True, self._now, until
         row.paused_by, row.pause_reason = self._actor.name, self._actor.reason
         self._audit("pause", ("queue", queue), before, _pause_view(row))

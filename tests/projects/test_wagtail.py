@@ -2,6 +2,7 @@
 
 import re
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -17,8 +18,11 @@ DATABASES["default"]["OPTIONS"] = {
     "transaction_mode": "IMMEDIATE",
     "init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;",
 }
-# Wagtail indexes a new page several times. If two such tasks collide, one is retried later.
-BACKWAVE = {"GROUPS": {"default": {"QUEUES": ["default"], "POOL_SIZE": 1}}}
+"""
+GUIDE = Path(__file__).parents[2] / "docs" / "how-to" / "jobs-of-packages.md"
+DELETE_AN_IMAGE = """
+from wagtail.images.models import Image
+Image.objects.create(title="Heron", file="heron.png", width=1, height=1).delete()
 """
 PUBLISH = """
 from home.models import HomePage
@@ -64,12 +68,18 @@ def test_published_page_is_found_once_the_pumps_have_run(python, tmp_path):
     run(python.with_name("wagtail"), "start", "site_", ".", cwd=tmp_path)
     site = Project(python, tmp_path)
     site.append("site_/settings/base.py", SETTINGS)
+    site.append("site_/settings/base.py", GUIDE.read_text().split("```")[1].removeprefix("python"))
+    assert "backwave.W020" not in site.manage("check", "--fail-level=WARNING", "--tag=backwave")
     site.manage("migrate")
     site.shell(PUBLISH)
     assert site.shell(SEARCH) == "False"
     site.manage("runpumps", "--drain")
     assert site.shell(SEARCH) == "True"
     assert site.shell("print(*{job.state for job in Job.objects.all()})") == "succeeded"
+    site.shell(DELETE_AN_IMAGE)
+    site.manage("runpumps", "--drain")
+    ends = site.shell("print(*sorted({f'{job.state}:{job.run}' for job in Job.objects.all()}))")
+    assert ends == "dead_lettered:1 succeeded:1"
     assert "\nOK\n" in site.manage("test")
 
 

@@ -18,11 +18,11 @@ from django.views.debug import SafeExceptionReporterFilter
 
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.jobs.payload.codec import BESIDE_CALL, decode
+from backwave_django.jobs.payload.extended_types import MASK
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-MASK: Final = "********"
 #: How much of a value one page shows.
 MAX_CHARS: Final = 16_000
 PREVIEW_CHARS: Final = 80

@@ -14,6 +14,8 @@ from msgspec.structs import replace
 POSITION: Final = ""
 #: The names of the positions of further ``ctx.chunks()`` loops begin with this.
 LOOP_PREFIX: Final = "ctx.chunks "
+#: The names of the parts of an input that is too large for a payload begin with this.
+INPUT_PREFIX: Final = "backwave.input "
 #: The name under which an attempt saves the ``Wait`` that ends it.
 WAITING: Final = "ctx.waiting"
 #: The value of an event that did not come in time. No encoded value is empty.

@@ -94,6 +94,7 @@ def job(
     if_duplicate: IfDuplicate | str | None = None,
     debounce: Duration | None = None,
     max_wait: Duration | None = None,
+    secret: str | Sequence[str] = (),
 ) -> JobDecorator: ...
 def job(subject: Any = None, /, **options: Any) -> Any:
     """Declare a job type: a function, an async function, or a class with a ``run`` method.
@@ -121,6 +122,7 @@ def job(subject: Any = None, /, **options: Any) -> Any:
       one or ``None``. With ``if_duplicate="wait"``, the jobs of one key run in order.
     * ``debounce`` turns a burst of enqueues under one key into one job with the last arguments. The
       job is due this long after the last enqueue, and at most ``max_wait`` after the first.
+    * ``secret`` names the parameters whose arguments are stored encrypted, with ``SECRET_KEYS``.
     * ``version`` is the version of the arguments, from 1. See ``JobType.upcast``.
     * ``schedulable=True`` lets people run the job type in the admin, now or on a schedule.
     * ``atomic=True`` commits what the function writes together with its success, or not at all.
@@ -171,6 +173,7 @@ def build_declaration(
     if_duplicate: IfDuplicate | str | None = None,
     debounce: Duration | None = None,
     max_wait: Duration | None = None,
+    secret: str | Sequence[str] = (),
 ) -> Declaration:
     """Validate the options of ``job`` and return a declaration. Raises ``InvalidOption``."""
     if retry_delay is not None and not callable(retry_delay):
@@ -198,6 +201,7 @@ def build_declaration(
         own_process=_flag("own_process", own_process),
         memory_limit=_memory_limit(memory_limit, own_process=own_process),
         about=_about(about),
+        secret=_secret(secret),
         unique=unique_rule(unique, if_duplicate=if_duplicate, debounce=debounce, max_wait=max_wait),
     )
 
@@ -249,6 +253,13 @@ def _about(about: object) -> AboutFunction | None:
         return about
     hint = "must be a function of the arguments: lambda order_id: Order(pk=order_id)"
     raise InvalidOption("about", about, hint)
+
+
+def _secret(names: object) -> tuple[str, ...]:
+    listed = (names,) if isinstance(names, str) else names
+    if isinstance(listed, list | tuple | set) and all(isinstance(name, str) for name in listed):
+        return tuple(listed)
+    raise InvalidOption("secret", names, 'must be names of parameters, such as ["token"]')
 
 
 def _version(version: object) -> int | None:

@@ -25,6 +25,7 @@ from backwave_django.jobs.enqueue.enqueue import BoundOptions
 from backwave_django.jobs.enqueue.options import NO_OPTIONS, OptionValues
 from backwave_django.jobs.enqueue.shares import check_share
 from backwave_django.jobs.payload.codec import UNNAMED, decode_call, encode_call
+from backwave_django.jobs.payload.extended_types import SECRET_TAG
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.direct_call import local_attempt
 from backwave_django.jobs.runtime.function import JobFunction
@@ -109,6 +110,7 @@ class Declaration:
     own_process: bool = False
     memory_limit: int | None = None
     about: AboutFunction | None = None
+    secret: tuple[str, ...] = ()
     unique: UniqueRule | None = None
 
 
@@ -143,6 +145,7 @@ class JobType(Generic[P, R]):
         self.share: Final = declaration.share
         self.unique: Final = declaration.unique
         self.atomic: Final = declaration.atomic
+        self.secret: Final = declaration.secret
         self.tags: Final = declaration.tags
         self.schedulable: Final = declaration.schedulable
         self.encoded_tags: Final = encode_tags(declaration.tags)
@@ -349,7 +352,24 @@ class JobType(Generic[P, R]):
         Raises ``WrongArguments`` and ``UnserializableValue``.
         """
         call = self.parameters.bind(self.wire_name, args, kwargs)
+        if self.secret:
+            call = self._encrypt(call)
         return encode_call(call.args, call.kwargs, names=self.parameters.ordered)
+
+    def _encrypt(self, call: Call) -> Call:
+        from backwave_django.jobs.payload.encryption import encrypt  # noqa: PLC0415 - Few need it.
+
+        return self.parameters.changed(
+            call, self.secret, lambda name, value: encrypt(value, where=f"argument {name!r}")
+        )
+
+    def _decrypt(self, args: tuple[object, ...], kwargs: dict[str, object]) -> Call:
+        from backwave_django.jobs.payload.encryption import NoKey, decrypt  # noqa: PLC0415 - as above
+
+        try:
+            return Call(tuple(map(decrypt, args)), {key: decrypt(kwargs[key]) for key in kwargs})
+        except NoKey as error:  # Another pump may have the key.
+            raise WrongArguments(self.wire_name, str(error)) from None
 
     def decode(self, payload: str, version: int) -> Call:
         """Return the arguments that were stored as ``payload`` under ``version``.
@@ -358,6 +378,8 @@ class JobType(Generic[P, R]):
         arguments do not match the job function's signature.
         """
         args, kwargs = decode_call(payload)
+        if SECRET_TAG in payload:
+            args, kwargs = self._decrypt(args, kwargs)
         if version < self.version and self._upcasters:
             args, kwargs = self._upcast_arguments(args, kwargs, version)
         return self._function.parameters.bind(self.wire_name, args, kwargs)
@@ -406,5 +428,14 @@ def _check(declaration: Declaration, body: JobFunction) -> None:
             f"{body.label} is async, so it cannot be atomic: Django's transactions belong "
             "to a thread; use a plain def, and async_to_sync to call async code"
         )
+    for name in declaration.secret:
+        found = body.parameters.signature.parameters.get(name)
+        if found is None or found.kind in {found.VAR_POSITIONAL, found.VAR_KEYWORD}:
+            raise InvalidDeclaration(
+                f"{body.label}: secret={name!r}: must be a named parameter of "
+                f"{body.parameters.shown}"
+            )
+        if name == declaration.share:
+            raise InvalidDeclaration(f"{body.label}: share={name!r} would store a secret as it is")
     if declaration.share is not None:
         check_share(declaration.share, body.parameters)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import difflib
 import threading
 from contextlib import nullcontext
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
 from django.apps import apps
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
     from backwave_django.jobs.runtime.parameters import Call
 
 AnyJobType: TypeAlias = JobType[Any, Any]
+#: Backwave's job type for mail, which a process declares when it first needs it.
+MAIL_TYPE: Final = "backwave.send_mail"
 
 
 class Source(Protocol):
@@ -118,6 +121,9 @@ class Registry:
             return self.built_in[wire_name]
         if self.source is not None and apps.ready and (task := self.source.find(wire_name)):
             return task
+        if wire_name == MAIL_TYPE:
+            import_module("backwave_django.mail")
+            return self._by_name.get(wire_name)
         return None if self.resolver is None else self.resolver(wire_name)
 
     def declared(self, wire_name: str) -> AnyJobType | None:
@@ -144,12 +150,12 @@ class Registry:
         return found
 
     def all(self) -> tuple[AnyJobType, ...]:
-        """Return every job type once, by wire name."""
+        """Return every job type of the project once, by wire name."""
         self.load()
         self._name_all()
         with self._lock:
             once = {job_type.wire_name: job_type for job_type in self._by_name.values()}
-        return tuple(once[name] for name in sorted(once))
+        return tuple(once[name] for name in sorted(once) if name != MAIL_TYPE)
 
     def known(self) -> tuple[tuple[str, int], ...]:
         """Return each wire name and alias with the newest payload version that can be run."""

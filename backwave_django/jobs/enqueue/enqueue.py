@@ -23,7 +23,7 @@ from backwave_django.jobs.enqueue.shares import share_of
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.tags import encode_tags
+from backwave_django.jobs.tags import carrier, encode_tags
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
@@ -228,6 +228,7 @@ class BoundOptions(Generic[P, R]):
         kwargs: Mapping[str, Any],
         *,
         now: Callable[[], datetime] | None = None,
+        carries: bool = True,
     ) -> NewJob:
         """Return the job of a call, which is not stored. Raises what ``enqueue`` raises.
 
@@ -240,6 +241,8 @@ class BoundOptions(Generic[P, R]):
         by = target.share
         share = "" if by is None else share_of(by, target.parameters, args, kwargs)
         about = options.about or _about(target, args, kwargs)
+        has_more = options.tags or carrier.read is not None
+        tags = _tags(target, options, carries=carries) if has_more else target.encoded_tags
         rule = target.unique
         if options is NO_OPTIONS and rule is None:
             return NewJob(
@@ -249,7 +252,7 @@ class BoundOptions(Generic[P, R]):
                 payload=payload,
                 payload_version=target.version,
                 priority=target.priority,
-                tags=target.encoded_tags,
+                tags=tags,
                 limit_key=limit_key,
                 share=share,
                 about=about,
@@ -267,7 +270,7 @@ class BoundOptions(Generic[P, R]):
             priority=target.priority if options.priority is None else options.priority,
             due_at=due_at,
             deadline=options.deadline_at(due_at, now),
-            tags=_tags(target, options),
+            tags=tags,
             limit_key=limit_key,
             share=share,
             own_retry=None if options.retry is None else options.retry.encode(),
@@ -323,15 +326,15 @@ def _unique_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     return None if key is None else check_unique(key)
 
 
+def _tags(target: Target, options: Options, *, carries: bool) -> str:
+    """Return a job's tags. With ``carries``, they have the values of ``BACKWAVE["CARRY"]``."""
+    carried = carrier.read() if carrier.read is not None and carries else {}
+    return encode_tags({**target.tags, **options.tags, **carried})
+
+
 def _about(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
     if target.about is None:
         return None
     call = target.parameters.for_function(target.about, args, kwargs)
     subject = target.about(*call.args, **call.kwargs)
     return None if subject is None else about_text(subject)
-
-
-def _tags(target: Target, options: Options) -> str:
-    if not options.tags:
-        return target.encoded_tags
-    return encode_tags({**target.tags, **options.tags})

@@ -9,6 +9,7 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.jobs.job import IfDuplicate
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
+from backwave_django.jobs.payload.extended_types import SECRET_TAG
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -47,7 +48,9 @@ class Caller(Protocol):
     def one_off_option(self) -> str | None:
         """Return the name of a given option that applies to one job only, or ``None``."""
 
-    def new_job(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
+    def new_job(
+        self, args: tuple[Any, ...], kwargs: Mapping[str, Any], *, carries: bool = True
+    ) -> NewJob:
         """Return the job of a call. Raises what ``enqueue`` raises before it writes."""
 
     def enqueue(self, *args: Any, **kwargs: Any) -> JobHandle:
@@ -98,7 +101,10 @@ class Signature(Generic[R_co]):
 
         Raises what an enqueue would raise: for arguments that do not bind, or cannot be serialized.
         """
-        job = self.caller.new_job(self.args, self.kwargs)
+        job = self.caller.new_job(self.args, self.kwargs, carries=False)
+        if SECRET_TAG in job.payload:  # Each migrate would change its ciphertext.
+            hint = "a schedule cannot have secret arguments: let the job function look them up"
+            raise InvalidOption("job", job.wire_name, hint)
         return ScheduleSpec(
             name=job.wire_name if name is None else name,
             rule=rule,

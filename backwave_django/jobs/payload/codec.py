@@ -294,6 +294,7 @@ _WRITERS: Final[dict[type, _Writer]] = {
     UUID: tags.write_uuid,
     bytes: tags.write_bytes,
     OutcomeEvent: _write_event,
+    tags.Secret: tags.write_secret,
 }
 
 _PLAIN_JSON: Final = json.JSONDecoder(

@@ -10,6 +10,7 @@ negative zero loses its sign. Such floats are tagged.
 """
 
 import base64
+import json
 import math
 import re
 import reprlib
@@ -17,7 +18,7 @@ from collections.abc import Callable
 from dataclasses import fields
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, Self
 from uuid import UUID
 
 from backwave_django.core.errors import UndecodablePayload
@@ -32,6 +33,31 @@ PLAIN_INT_BITS: Final = 2048
 _EVENT_FIELDS: Final = tuple(field.name for field in fields(OutcomeEvent))
 
 _TINY_OFFSET: Final = re.compile(r"([+-])00:00:00\.(\d{6})$", re.ASCII)
+
+
+#: What people see instead of a secret, and the text that shows that a payload may have one.
+MASK: Final = "********"
+SECRET_TAG: Final = '"$secret"'  # noqa: S105 - not a password
+
+
+class Secret(str):
+    """An encrypted value. As a text it is the mask, so that no page or log can show more."""
+
+    __slots__ = ("token",)
+    token: str
+
+    def __new__(cls, token: str) -> Self:
+        """Return the secret whose ciphertext is ``token``."""
+        made = super().__new__(cls, MASK)
+        made.token = token
+        return made
+
+
+def write_secret(value: Secret, depth: int, _room: int) -> str:
+    """Return an encrypted value. Only whole arguments are decrypted, so it cannot be in another."""
+    if depth:
+        raise ValueRefused("it is the mask of a secret", "pass it as an argument of its own")
+    return tagged("secret", json.dumps(value.token))
 
 
 def tagged(tag: str, json_text: str) -> str:
@@ -214,6 +240,7 @@ _READERS: Final[dict[str, Callable[[object], object]]] = {
     "event": _read_event,
     "float": _read_float,
     "int": lambda content: int(_text(content), 16),
+    "secret": lambda content: Secret(_text(content)),
     "time": _read_time,
     "timedelta": _read_timedelta,
     "tuple": _read_tuple,

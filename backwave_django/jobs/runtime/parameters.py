@@ -114,6 +114,20 @@ class Parameters:
             named = {name: named[name] for name in names[len(bound.args) :] if name in named}
         return Call(bound.args[:ordered], named)
 
+    def changed(
+        self, call: Call, names: Collection[str], change: Callable[[str, Any], Any]
+    ) -> Call:
+        """Return the call with ``change(name, value)`` for the arguments with these names."""
+        args = list(call.args)
+        for place, name in enumerate(self.ordered[: len(args)]):
+            if name in names:
+                args[place] = change(name, args[place])
+        kwargs = {
+            name: change(name, value) if name in names else value
+            for name, value in call.kwargs.items()
+        }
+        return Call(tuple(args), kwargs)
+
     @property
     def shown(self) -> str:
         """The names that a caller passes, as in a signature: no annotations, no values."""

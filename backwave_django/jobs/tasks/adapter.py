@@ -56,6 +56,7 @@ class TaskOptions(TypedDict, total=False):
     own_process: bool
     memory_limit: int
     about: AboutFunction | None
+    secret: str | Sequence[str]
     unique: str | Callable[..., str | None] | None
     if_duplicate: IfDuplicate | str | None
     debounce: Duration | None

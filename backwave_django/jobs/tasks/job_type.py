@@ -44,6 +44,8 @@ class TaskJob(JobType[P, R]):
     def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         """Return the arguments as they are stored, with how many were passed by position."""
         call = self.parameters.bind(self.wire_name, args, kwargs)
+        if self.secret:
+            call = self._encrypt(call)
         return encode_call(
             call.args, call.kwargs, names=self.parameters.ordered, positional=len(args)
         )

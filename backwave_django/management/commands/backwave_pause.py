@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from django.core.management.base import CommandError
+
 from backwave_django import monitor, operations
 from backwave_django.management.base import (
     DatabaseCommand,
@@ -52,6 +54,10 @@ class Command(DatabaseCommand):
         until = options["until"] and assume_utc(self, "--until", options["until"])
         until = now + options["length"] if options["length"] else until
         operations.pause(queue, until=until, actor=actor_from(options), now=now)
+        view = monitor.queue_view(queue, clock=now)
+        if view.switches is not None and view.switches.paused_until != until:
+            longer = monitor.paused_text(view.switches, clock=now)
+            raise CommandError(f"{longer} To shorten this pause, resume the queue first.")
         end = (
             f"The pause ends {monitor.format_instant(until, now=now)}."
             if until

@@ -7,7 +7,10 @@ import sys
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
-from backwave_django import monitor
+from django.core.management.base import CommandError
+
+from backwave_django import alerting, monitor
+from backwave_django.conf import get_config
 from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.management.terminal import Verbatim
 
@@ -31,25 +34,34 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take a format."""
+        """Take a format, and whether to report problems."""
         parser.add_argument(
             "--format",
             choices=["text", "json"],
             default="text",
             help="The output format. Default: text.",
         )
+        parser.add_argument(
+            "--notify",
+            action="store_true",
+            help='Also report new problems as BACKWAVE["ALERTS"] says. Run this from cron.',
+        )
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Print the status."""
+        if options["notify"]:
+            _notify()
         clock = monitor.database_clock()
-        alerts = monitor.alerts(clock=clock)
-        queues = monitor.queue_views(clock=clock)
-        pumps = monitor.pump_views(clock=clock)
         if options["format"] == "json":
-            self._write_json(alerts, queues, pumps, clock)
+            status = monitor.status(clock=clock)
+            self.stdout.write(Verbatim(json.dumps(status, indent=2)))
+            is_healthy = status["healthy"]
         else:
+            alerts = monitor.alerts(clock=clock)
+            queues, pumps = monitor.queue_views(clock=clock), monitor.pump_views(clock=clock)
             self._write_text(alerts, queues, pumps, clock)
-        if any(alert.severe for alert in alerts):
+            is_healthy = not any(alert.severe for alert in alerts)
+        if not is_healthy:
             sys.exit(NEEDS_ATTENTION)
 
     def _write_text(
@@ -84,23 +96,11 @@ class Command(DatabaseCommand):
         attempts = ", ".join(f"{number:,} {monitor.kind_label(kind)}" for kind, number in ends)
         self.stdout.write(f"attempts in the last hour: {attempts or 'none'}")
 
-    def _write_json(
-        self,
-        alerts: Sequence[monitor.Alert],
-        queues: Sequence[monitor.QueueView],
-        pumps: Sequence[monitor.PumpView],
-        clock: datetime,
-    ) -> None:
-        status = {
-            "healthy": not any(alert.severe for alert in alerts),
-            "alerts": [alert._asdict() for alert in alerts],
-            "queues": [_queue_json(view) for view in queues],
-            "groups": monitor.group_health(pumps),
-            "pumps": [_pump(view) for view in pumps],
-            "attempts_last_hour": monitor.attempts_since(clock - HOUR),
-            "jobs": {state: count._asdict() for state, count in monitor.job_counts().items()},
-        }
-        self.stdout.write(Verbatim(json.dumps(status, indent=2)))
+
+def _notify() -> None:
+    if get_config().alerts is None:
+        raise CommandError('--notify needs BACKWAVE["ALERTS"]. Set it to "admins" or a function.')
+    alerting.check()
 
 
 def _queue_notes(view: monitor.QueueView) -> Iterator[str]:
@@ -126,39 +126,3 @@ def _queue_notes(view: monitor.QueueView) -> Iterator[str]:
             else f"opens in {monitor.format_duration(opening - view.clock)}"
         )
         yield f"window {view.window} ({sources['window']}, {state})"
-
-
-def _queue_json(view: monitor.QueueView) -> dict[str, object]:
-    counts = view.counts
-    return {
-        "name": view.name,
-        "paused": view.paused,
-        "limit": view.cap.number,
-        "rate": view.cap.rate and str(view.cap.rate),
-        "next_token": view.next_token and view.next_token.isoformat(),
-        "window": view.window,
-        "opens_at": view.opens_at and view.opens_at.isoformat(),
-        "set_by": dict(view.sources),
-        "running": counts.running._asdict(),
-        "due": counts.due._asdict(),
-        "later": counts.later._asdict(),
-        "oldest_due": counts.oldest_due and counts.oldest_due.isoformat(),
-        "pumps": len(view.pumps),
-    }
-
-
-def _pump(view: monitor.PumpView) -> dict[str, object]:
-    pump = view.pump
-    return {
-        "id": str(pump.pk),
-        "group": pump.group,
-        "hostname": pump.hostname,
-        "pid": pump.pid,
-        "version": pump.version,
-        "queues": pump.queues,
-        "pulse": view.pulse,
-        "silent_seconds": view.silent.total_seconds(),
-        "executing": pump.executing,
-        "slots": pump.pool_size,
-        "settings": pump.settings or {},
-    }

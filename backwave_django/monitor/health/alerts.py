@@ -11,6 +11,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
+from backwave_django.jobs.ports import Alert
 from backwave_django.models import Lease
 from backwave_django.monitor import remedies
 from backwave_django.monitor.failures import failure_groups
@@ -46,21 +47,6 @@ MAX_FAILURES = 5
 MAX_QUEUES = 3
 
 
-class Alert(NamedTuple):
-    """A problem and its remedy. ``severe`` is true if work is not being done.
-
-    ``about`` is the kind and the key of one thing, as in the operator log: a queue, a pump or a
-    schedule; of several queues without a key. For ``jobs``, the key has the conditions that select
-    them, as in a URL.
-    """
-
-    code: str
-    text: str
-    remedy: str
-    severe: bool = True
-    about: tuple[str, str] | None = None
-
-
 class AlertInputs(NamedTuple):
     """The data from which alerts are derived, for callers that show it too."""
 
@@ -94,6 +80,31 @@ def alerts(*, clock: datetime, seen: AlertInputs | None = None) -> tuple[Alert, 
         *_schedule_alerts(seen.schedules, clock),
     ]
     return tuple(sorted(found, key=lambda alert: not alert.severe))
+
+
+def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
+    """Return the problems that people must hear of, by a text that stays while each lasts.
+
+    Unlike ``alerts``, this leaves no failure out, and sums no queues up.
+    """
+    seen = read_alert_inputs(clock=clock)
+    groups = {("pump", str(view.pump.pk)): view.pump.group for view in seen.pumps}
+    found: dict[str, Alert] = {}
+    for alert in (
+        *_lost_pump_alerts(seen.pumps, clock),
+        *_pump_alerts(seen.pumps, clock),
+        *(alert for view in seen.queues for alert in _queue_alerts([view])),
+        *_schedule_alerts(seen.schedules, clock),
+        *_limit_alerts(),
+    ):
+        if alert.severe or alert.code in {"gone", "halted"}:
+            subject = groups.get(alert.about, alert.about[1]) if alert.about else alert.remedy
+            found[f"{alert.code} {subject}"] = alert
+    for row in seen.failing:
+        for alert in () if row.is_acknowledged else _failure_alerts([row], clock):
+            if alert.code != "retrying":
+                found[f"{alert.code} {row.key} {row.back_at and row.back_at.timestamp()}"] = alert
+    return found
 
 
 def _queue_alerts(queues: Iterable[QueueView]) -> Iterator[Alert]:

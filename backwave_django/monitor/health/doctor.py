@@ -12,11 +12,12 @@ from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.jobs.states import JobState
+from backwave_django.jobs.ports import Alert
 from backwave_django.models import Dependency, Job, Lease
 from backwave_django.models.choices import TERMINAL_STATES
 from backwave_django.monitor.database import connection, database_clock
 from backwave_django.monitor.formats import format_duration
-from backwave_django.monitor.health.alerts import Alert, alerts
+from backwave_django.monitor.health.alerts import alerts
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.preflight import find_stranded
 from backwave_django.store.opening import DjangoExecutor

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from datetime import datetime
 
+    from backwave_django.jobs.ports import Alert
     from backwave_django.monitor.failures import FailureRow
-    from backwave_django.monitor.health.alerts import Alert
     from backwave_django.monitor.pumps import PumpView
     from backwave_django.monitor.queues import QueueView
     from backwave_django.monitor.schedules import ScheduleView

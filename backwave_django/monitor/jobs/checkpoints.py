@@ -11,6 +11,7 @@ from django.utils.translation import gettext as _
 from backwave_django.conf import get_config
 from backwave_django.core.jobs.checkpoints import (
     EVENT_PREFIX,
+    INPUT_PREFIX,
     LOOP_PREFIX,
     POSITION,
     TIMED_OUT,
@@ -37,7 +38,8 @@ _IS_WAIT = (
     | Q(name__startswith=_ENDED_BY_TIME)
     | Q(name__startswith=_GATHERED)
 )
-_IS_PRIVATE = Q(name=WAITING) | Q(name__startswith=WaitKind.EVENT.key(""))
+_IS_INPUT = Q(name__startswith=INPUT_PREFIX)
+_IS_PRIVATE = Q(name=WAITING) | Q(name__startswith=WaitKind.EVENT.key("")) | _IS_INPUT
 
 
 class SavedValues(NamedTuple):
@@ -88,4 +90,5 @@ def saved_at(job_id: UUID) -> datetime | None:
 
 def have_saved(job_ids: Iterable[UUID]) -> bool:
     """Return whether any of the jobs has saved something."""
-    return Checkpoint.objects.using(get_config().database).filter(job_id__in=job_ids).exists()
+    saved = Checkpoint.objects.using(get_config().database).exclude(_IS_INPUT)
+    return saved.filter(job_id__in=job_ids).exists()

@@ -5,6 +5,7 @@ Every error in a job function becomes an outcome. No exception of a job function
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack, ExitStack
 from contextvars import Context
 from dataclasses import replace
 from datetime import timedelta
@@ -19,6 +20,7 @@ from backwave_django.core.jobs.retries import Retry
 from backwave_django.jobs.declare.registry import CannotRun, registry, route
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.context import JobContext
+from backwave_django.jobs.tags import CARRIED
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.checkpoints import LeasedCheckpoints
@@ -183,9 +185,10 @@ class AttemptRunner:
         signals = assignment.signals
         if signals.stopping or signals.cancel_reason is not None:
             return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
+        run = self._run_carrying if CARRIED in job.tags else self._run_in_scope
         try:
             return self._scopes.run(
-                lambda services: self._run_in_scope(assignment, services, started_at=started_at)
+                lambda services: run(assignment, services, started_at=started_at)
             )
         except BaseException as error:
             return self._fail_broken_scope(job, error, started_at=started_at)
@@ -199,10 +202,10 @@ class AttemptRunner:
         if signals.stopping or signals.cancel_reason is not None:
             return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at)
         sync_calls = assignment.sync_calls = self._new_sync_calls()
+        run = self._arun_carrying if CARRIED in job.tags else self._arun_in_scope
         try:
             return await self._scopes.arun(
-                lambda services: self._arun_in_scope(assignment, services, started_at=started_at),
-                sync_calls,
+                lambda services: run(assignment, services, started_at=started_at), sync_calls
             )
         except BaseException as error:
             return self._fail_broken_scope(job, error, started_at=started_at)
@@ -220,6 +223,33 @@ class AttemptRunner:
         except BaseException:  # inspecting the exception raises another one
             stand_in = RuntimeError("the job function raised an exception that cannot be shown")
             return self._fail(job, stand_in, started_at=started_at)
+
+    def _run_carrying(
+        self, assignment: Assignment, services: Services, *, started_at: datetime
+    ) -> e.AttemptEnded:
+        """Run an attempt with the values that its job carries, or fail it before it starts."""
+        from backwave_django.jobs.runtime.carried import applied  # noqa: PLC0415 - Few need it.
+
+        with ExitStack() as stack:
+            try:
+                stack.enter_context(applied(assignment.job.tags))
+            except Exception as error:
+                return self._fail(assignment.job, error, started_at=started_at)
+            stack.callback(services.close)
+            return self._run_in_scope(assignment, services, started_at=started_at)
+
+    async def _arun_carrying(
+        self, assignment: Assignment, services: Services, *, started_at: datetime
+    ) -> e.AttemptEnded:
+        from backwave_django.jobs.runtime.carried import aapplied  # noqa: PLC0415 - as above
+
+        async with AsyncExitStack() as stack:
+            try:
+                await stack.enter_async_context(aapplied(assignment.job.tags))
+            except Exception as error:
+                return self._fail(assignment.job, error, started_at=started_at)
+            stack.push_async_callback(services.aclose)
+            return await self._arun_in_scope(assignment, services, started_at=started_at)
 
     def _run_in_scope(
         self, assignment: Assignment, services: Services, *, started_at: datetime

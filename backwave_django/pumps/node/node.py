@@ -119,8 +119,7 @@ class Node:
         with default_sigterm_in_forks(), registry.running(has_pumps=True), ExitStack() as stack:
             signals = StopSignals(first=self.drain, ends_process=ends_process)
             stack.enter_context(signals)
-            if self._config.hints:
-                stack.enter_context(HintSource(self._config, self.pumps))
+            self._start_threads(stack)
             for pump in self.pumps:
                 pump.start()
             left = set(self.pumps)
@@ -144,6 +143,15 @@ class Node:
             if self._own_processes is not None:
                 self._own_processes.close()
         return self._exit_code(stuck=bool(left))
+
+    def _start_threads(self, stack: ExitStack) -> None:
+        """Listen for new jobs and check for alerts, as set, until ``stack`` ends."""
+        if self._config.hints:
+            stack.enter_context(HintSource(self._config, self.pumps))
+        if self._config.alerts is not None:
+            from backwave_django.alerting import checking  # noqa: PLC0415 - Few need it.
+
+            stack.enter_context(checking())
 
     def pids(self) -> tuple[int, ...]:
         """Return the id of this process."""

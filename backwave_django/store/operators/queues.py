@@ -67,6 +67,12 @@ def pause(
     """Stop claims from ``queue``; see ``Store.pause``."""
     with session.executor.transaction():
         before = _queue_view(session, queue)
+        ((paused, end),) = session.executor.fetch(_QUEUE, {"queue": queue})
+        if paused and until is not None and (end is None or end > until):
+            audit = Audit(session, actor, now)
+            audit.note("pause", ("queue", queue), before, before, ActionResult.REFUSED)
+            audit.write()
+            return
         session.executor.execute(
             _PAUSE,
             {

@@ -23,6 +23,7 @@ MODULES = {
     ".admin": (),
     ".apps": ("BackwaveConfig",),
     ".celery": (),
+    ".mail": (),
     ".models": (),
     ".pumps.joblog": ("JobFilter",),
     ".tasks": (),

@@ -1,0 +1,123 @@
+"""What operators do, from code: find jobs, pause and limit queues, and read the status."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from django.db.models import Model
+
+from backwave_django.core.bounds import MAX_CAP
+from backwave_django.core.durations import as_duration
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.limits.keys import queue_key
+from backwave_django.core.limits.rates import Rate
+from backwave_django.core.settings.validators import optional, whole
+from backwave_django.core.texts import same_word
+from backwave_django.jobs import ports
+from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.enqueue.about import about_text
+from backwave_django.jobs.handles import JobHandle
+from backwave_django.jobs.tasks.adapter import as_job
+from backwave_django.jobs.validators import actor_of, check_queue, validate_instant
+
+if TYPE_CHECKING:
+    from types import EllipsisType
+
+    from backwave_django.core.durations import Duration
+
+
+def find_jobs(**conditions: object) -> list[JobHandle]:
+    """Return the jobs that meet all conditions now.
+
+    The conditions are those of ``backwave_requeue``: ``state``, ``type``, ``queue``, ``error``,
+    ``about``, ``tag``, ``since`` and so on. Each takes a text. ``type`` also takes a job type or
+    task, ``about`` a model instance, and ``since`` and ``until`` a ``datetime`` or ``timedelta``.
+
+    Raises ``InvalidOption`` without a condition, and for an unknown or empty one.
+    """
+    if not conditions:
+        raise InvalidOption("conditions", conditions, 'pass at least one, such as type="mail.*"')
+    texts = {name: _as_text(name, value) for name, value in conditions.items()}
+    return [JobHandle(job_id) for job_id in ports.get_ports().operators.find(texts)]
+
+
+def _as_text(name: str, value: object) -> str:
+    if name == "type" and isinstance(found := as_job(value), JobType):
+        return found.wire_name
+    if name == "about" and isinstance(value, Model):
+        return about_text(value)
+    if name in {"since", "until"} and isinstance(value, timedelta):
+        value = ports.get_ports().now() - as_duration(value, option=name)
+    if name in {"since", "until"} and isinstance(value, datetime):
+        return validate_instant(name, value).isoformat()
+    if isinstance(value, str | UUID):
+        return str(value)
+    raise InvalidOption(name, value, "must be a text: pass one, or leave the condition out")
+
+
+def status() -> dict[str, Any]:
+    """Return the data of ``backwave_status --format json``: ``status()["healthy"]`` and more."""
+    return ports.get_ports().operators.status()
+
+
+class QueueHandle:
+    """A queue to pause, resume or limit.
+
+    ``actor`` is your name for the operator log. The methods raise ``InvalidOption`` for a queue
+    that no group, job type or waiting job has.
+    """
+
+    __slots__ = ("name",)
+
+    def __init__(self, name: str) -> None:
+        self.name = check_queue(name)
+
+    def __repr__(self) -> str:
+        return f"<QueueHandle {self.name}>"
+
+    def pause(
+        self, *, until: datetime | Duration | None = None, actor: str, reason: str = ""
+    ) -> None:
+        """Start no jobs until a time, for a duration, or until ``resume``.
+
+        If the queue is already paused for longer, that pause stays.
+        """
+        wired = ports.get_ports()
+        if until is not None and not isinstance(until, datetime):
+            until = wired.now() + as_duration(until, option="until")
+        wired.operators.change("pause", self._known(), until=until, actor=actor_of(actor, reason))
+
+    def resume(self, *, actor: str, reason: str = "") -> None:
+        """End the pause, whoever began it."""
+        ports.get_ports().operators.change("resume", self._known(), actor=actor_of(actor, reason))
+
+    def set_limit(
+        self,
+        number: int | EllipsisType | None = ...,
+        *,
+        rate: str | EllipsisType | None = ...,
+        actor: str,
+        reason: str = "",
+    ) -> None:
+        """Limit how many jobs run at the same time, how many start in a period, or both.
+
+        A value that you leave out does not change. With ``None``, the settings apply again.
+        """
+        change: dict[str, object] = {}
+        if number is not ...:
+            change["number"] = optional(whole(minimum=0, maximum=MAX_CAP))(number, "number")
+        if rate is not ...:
+            change["rate"] = None if rate is None else Rate.parse(rate)
+        if not change:
+            raise InvalidOption("number", number, "pass a number, a rate=, or both")
+        key, who = queue_key(self._known()), actor_of(actor, reason)
+        ports.get_ports().operators.change("set_limit", key, actor=who, **change)
+
+    def _known(self) -> str:
+        queues = ports.get_ports().operators.queues()
+        found = same_word(self.name, queues)
+        if found is None:
+            raise InvalidOption("queue", self.name, f"must be one of {', '.join(sorted(queues))}")
+        return found

@@ -1,0 +1,64 @@
+"""Secret arguments: encrypted with the first of ``SECRET_KEYS``, and decrypted with any."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any
+
+from backwave_django.conf import get_config
+from backwave_django.core.bounds import MAX_PAYLOAD_BYTES
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.jobs.payload.codec import decode, encode
+from backwave_django.jobs.payload.extended_types import Secret
+
+if TYPE_CHECKING:
+    from cryptography.fernet import MultiFernet
+
+
+class NoKey(Exception):
+    """No key of this process decrypts a value."""
+
+
+def cipher() -> MultiFernet:
+    """Return the cipher of the settings. Raises ``ConfigurationError`` if there is none."""
+    return _cipher(get_config().secret_keys)
+
+
+@lru_cache(maxsize=1)
+def _cipher(keys: tuple[bytes, ...]) -> MultiFernet:
+    if not keys:
+        raise ConfigurationError(
+            'Secret arguments need BACKWAVE["SECRET_KEYS"].',
+            "Set a list with one key from cryptography.fernet.Fernet.generate_key().",
+        )
+    try:
+        from cryptography.fernet import Fernet, MultiFernet  # noqa: PLC0415 - It is an extra.
+    except ImportError as error:
+        raise ConfigurationError(
+            "Secret arguments need the package cryptography.",
+            "Run: pip install 'backwave-django[secrets]'",
+        ) from error
+    return MultiFernet(map(Fernet, keys))
+
+
+def encrypt(value: object, *, where: str, limit: int = MAX_PAYLOAD_BYTES) -> Secret:
+    """Return a value encrypted. Raises what ``encode`` and ``cipher`` raise."""
+    if isinstance(value, Secret):  # an argument of another job
+        return value
+    return Secret(cipher().encrypt(encode(value, where=where, limit=limit).encode()).decode())
+
+
+def decrypt(value: Any) -> Any:
+    """Return what a secret stands for, and any other value as it is. Raises ``NoKey``."""
+    if not isinstance(value, Secret):
+        return value
+    try:
+        keys = cipher()
+    except ConfigurationError as error:
+        raise NoKey(str(error)) from None
+    from cryptography.fernet import InvalidToken  # noqa: PLC0415 - as above
+
+    try:
+        return decode(keys.decrypt(value.token.encode()).decode())
+    except InvalidToken:
+        raise NoKey('no key in BACKWAVE["SECRET_KEYS"] decrypts its secret arguments') from None

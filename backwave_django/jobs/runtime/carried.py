@@ -1,0 +1,107 @@
+"""``BACKWAVE["CARRY"]``: values that are read at an enqueue, and applied around each attempt."""
+
+from __future__ import annotations
+
+import json
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextvars import Context, copy_context
+from enum import Enum
+from typing import TYPE_CHECKING, Any
+
+from asgiref.sync import sync_to_async
+from django.db import connections
+from django.utils.module_loading import import_string
+
+from backwave_django.conf import get_config
+from backwave_django.core.errors import ConfigurationError, InvalidOption
+from backwave_django.jobs.tags import CARRIED, validate_tags
+from backwave_django.logs import SafeLogger
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterator
+
+    from backwave_django.jobs.tags import TagValue
+
+logger = SafeLogger("backwave.job")
+
+
+def read_values() -> dict[str, TagValue]:
+    """Return the current values as tags. Raises ``InvalidOption`` for one that cannot be a tag."""
+    found: dict[str, TagValue] = {}
+    for name, (read, _apply) in get_config().carry.items():
+        value = import_string(read)()
+        if isinstance(value, str) and not isinstance(value, Enum):
+            value = str.__str__(value)
+        try:
+            if value is not None:
+                found[CARRIED + name] = validate_tags({name: value})[name]
+        except InvalidOption as error:
+            hint = f"{error.hint}, or None: change what {read} returns"
+            raise InvalidOption(f'BACKWAVE["CARRY"]["{name}"]', value, hint) from None
+    return found
+
+
+@contextmanager
+def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
+    """Apply the values in a job's tags, in the order of the setting. Leaving raises nothing."""
+    stored = json.loads(tags)
+    values = {
+        name.removeprefix(CARRIED): stored[name] for name in stored if str(name).startswith(CARRIED)
+    }
+    entries = get_config().carry
+    for name in values.keys() - entries.keys():
+        raise ConfigurationError(
+            f'The job carries {name!r}, but BACKWAVE["CARRY"] has no such entry.',
+            "Keep an entry until the jobs that carry its value have ended.",
+        )
+    stack = ExitStack()
+    try:
+        for name, (read, apply) in entries.items():
+            if name not in values:
+                continue
+            with _refusing_thread_state(name, read) if shares_threads else ExitStack():
+                stack.enter_context(import_string(apply)(values[name]))
+        yield
+    finally:
+        try:
+            stack.close()
+        except Exception:
+            logger.exception("could not undo a value that a job carries")
+
+
+@asynccontextmanager
+async def aapplied(tags: str) -> AsyncIterator[None]:
+    """``applied`` for attempts on the event loop: in their context, and on their connections."""
+    manager = applied(tags, shares_threads=True)
+
+    def enter() -> Context:
+        # Each synchronous call has another context, and ContextVar.reset needs the same as set.
+        own = copy_context()
+        own.run(manager.__enter__)
+        for variable, value in own.items():
+            variable.set(value)
+        return own
+
+    own = await sync_to_async(enter)()
+    try:
+        yield
+    finally:
+        await sync_to_async(own.run)(manager.__exit__, None, None, None)
+
+
+@contextmanager
+def _refusing_thread_state(name: str, path: str) -> Iterator[None]:
+    """Raise if the block stores its value in the thread, where other async jobs would see it."""
+    read: Callable[[], object] = import_string(path)
+    before, on_connections = Context().run(read), _connection_state()
+    yield
+    if _connection_state() == on_connections and Context().run(read) != before:
+        raise ConfigurationError(
+            f'BACKWAVE["CARRY"]["{name}"] keeps its value in the thread, but async jobs share '
+            "threads.",
+            "Use a ContextVar or asgiref.local.Local instead of threading.local.",
+        )
+
+
+def _connection_state() -> list[dict[str, Any]]:
+    return [dict(vars(each)) for each in connections.all(initialized_only=True)]

@@ -1,0 +1,24 @@
+"""The problems that people were told about."""
+
+from __future__ import annotations
+
+from django.db import models
+
+
+class Notice(models.Model):
+    """A problem, when a check last saw it, and when it was reported. ``cause`` is a hash.
+
+    The row with an empty cause elects the process that checks next. Its ``seen_at`` is the time of
+    the last check, and only it has ``next_check_at``.
+    """
+
+    cause = models.CharField(primary_key=True, max_length=64)
+    seen_at = models.DateTimeField()
+    reported_at = models.DateTimeField(null=True)
+    next_check_at = models.DateTimeField(null=True)
+
+    class Meta:
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return f"notice {self.cause}"

@@ -1,0 +1,68 @@
+"""The state of the whole system as data, for ``backwave_status`` and ``backwave.status()``."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+from backwave_django.monitor.health.alerts import alerts
+from backwave_django.monitor.pumps import group_health, pump_views
+from backwave_django.monitor.queues import queue_views
+from backwave_django.monitor.stats.attempts import attempts_since
+from backwave_django.monitor.stats.counts import job_counts
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from backwave_django.monitor.pumps import PumpView
+    from backwave_django.monitor.queues import QueueView
+
+
+def status(*, clock: datetime) -> dict[str, Any]:
+    """Return alerts, queues, pumps and job counts, as values that JSON can hold."""
+    problems, pumps = alerts(clock=clock), pump_views(clock=clock)
+    return {
+        "healthy": not any(alert.severe for alert in problems),
+        "alerts": [alert._asdict() for alert in problems],
+        "queues": [_queue_json(view) for view in queue_views(clock=clock, pumps=pumps)],
+        "groups": group_health(pumps),
+        "pumps": [_pump(view) for view in pumps],
+        "attempts_last_hour": attempts_since(clock - timedelta(hours=1)),
+        "jobs": {state: count._asdict() for state, count in job_counts().items()},
+    }
+
+
+def _queue_json(view: QueueView) -> dict[str, object]:
+    counts = view.counts
+    return {
+        "name": view.name,
+        "paused": view.paused,
+        "limit": view.cap.number,
+        "rate": view.cap.rate and str(view.cap.rate),
+        "next_token": view.next_token and view.next_token.isoformat(),
+        "window": view.window,
+        "opens_at": view.opens_at and view.opens_at.isoformat(),
+        "set_by": dict(view.sources),
+        "running": counts.running._asdict(),
+        "due": counts.due._asdict(),
+        "later": counts.later._asdict(),
+        "oldest_due": counts.oldest_due and counts.oldest_due.isoformat(),
+        "pumps": len(view.pumps),
+    }
+
+
+def _pump(view: PumpView) -> dict[str, object]:
+    pump = view.pump
+    return {
+        "id": str(pump.pk),
+        "group": pump.group,
+        "hostname": pump.hostname,
+        "pid": pump.pid,
+        "version": pump.version,
+        "queues": pump.queues,
+        "pulse": view.pulse,
+        "silent_seconds": view.silent.total_seconds(),
+        "executing": pump.executing,
+        "slots": pump.pool_size,
+        "settings": pump.settings or {},
+    }

@@ -1,0 +1,69 @@
+"""The memory of the checks for alerts: who checks next, and which problems were reported."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from datetime import timedelta
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final
+
+from django.db.models import Q
+
+from backwave_django.conf import get_config
+from backwave_django.models import Notice
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from datetime import datetime
+
+    from django.db.models import QuerySet
+
+#: The least time between two checks. It is under a minute, so that cron does not miss each second.
+INTERVAL: Final = timedelta(seconds=50)
+#: How long others wait for a check that does not end, because its process has died.
+MAX_DURATION: Final = timedelta(minutes=5)
+#: A problem that was gone for this long counts as new.
+FORGET_AFTER: Final = timedelta(minutes=15)
+
+
+def _notices() -> QuerySet[Notice]:
+    return Notice.objects.using(get_config().database)
+
+
+@contextmanager
+def turn_to_check(*, late: timedelta, now: datetime) -> Iterator[bool]:
+    """Yield whether the caller checks now. One caller does, once the check is ``late``."""
+    last, _created = _notices().get_or_create(
+        cause="", defaults={"seen_at": now, "next_check_at": now}
+    )
+    election = _notices().filter(cause="")
+    is_due = last.next_check_at is None or last.next_check_at + late <= now
+    unchanged = election.filter(next_check_at=last.next_check_at)
+    if not (is_due and unchanged.update(seen_at=now, next_check_at=now + MAX_DURATION)):
+        yield False
+        return
+    try:
+        missed = _notices().filter(seen_at__lt=last.seen_at).exclude(cause="")
+        missed.filter(Q(reported_at=None) | Q(seen_at__lte=now - FORGET_AFTER)).delete()
+        yield True
+    finally:
+        election.filter(seen_at=now).update(next_check_at=now + INTERVAL)
+
+
+def note(causes: Iterable[str], *, now: datetime) -> list[str]:
+    """Note the causes that a check sees. Return the unreported ones that the last one saw too."""
+    seen = {_key(cause): cause for cause in causes}
+    known = _notices().filter(pk__in=seen)
+    reported = dict(known.values_list("cause", "reported_at"))
+    known.update(seen_at=now)
+    _notices().bulk_create(Notice(cause=key, seen_at=now) for key in seen.keys() - reported.keys())
+    return [cause for key, cause in seen.items() if key in reported and reported[key] is None]
+
+
+def mark_reported(causes: Iterable[str], *, now: datetime) -> None:
+    """Note that people have heard of these causes."""
+    _notices().filter(pk__in=[*map(_key, causes)]).update(reported_at=now)
+
+
+def _key(cause: str) -> str:
+    return sha256(cause.encode(errors="replace")).hexdigest()

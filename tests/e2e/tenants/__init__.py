@@ -1,0 +1,1 @@
+"""A project with django-tenants. Each tenant has its own groups."""

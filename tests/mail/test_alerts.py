@@ -1,0 +1,219 @@
+"""``BACKWAVE["ALERTS"]``: people hear of each problem once."""
+
+import threading
+from contextlib import suppress
+from dataclasses import replace
+from datetime import timedelta
+from io import StringIO
+
+import django
+import pytest
+from django.core.handlers.wsgi import WSGIHandler
+from django.core.management import CommandError, call_command
+from django.core.signals import request_finished
+from django.db import connections
+from django.utils import timezone
+
+import backwave_django as backwave
+from backwave_django import alerting
+from backwave_django.checks import check_admins, check_paths
+from backwave_django.models import FailureGroup, Job, Notice
+from backwave_django.store import notices
+from backwave_django.testing import Harness
+from tests.factories import PumpFactory
+from tests.pumps.running import RunningNode
+from tests.pumps.waiting import until
+
+reports = []
+before_report = []
+idle = backwave.job("alerts.idle")(lambda: None)
+
+
+def give_up():
+    raise backwave.GiveUp("no")
+
+
+broken = [backwave.job(f"alerts.broken{number}")(give_up) for number in range(7)]
+
+
+async def page(alerts):
+    reports.append(alerts)
+
+
+def report(alerts):
+    if before_report:
+        before_report.pop()()
+    reports.append(alerts)
+
+
+@pytest.fixture(autouse=True)
+def set_alerts(settings):
+    def change(recipient):
+        settings.BACKWAVE = {**settings.BACKWAVE, "ALERTS": recipient}
+
+    reports.clear()
+    change(f"{__name__}.report")
+    return change
+
+
+@pytest.fixture
+def harness(db):
+    with Harness(raises=False) as opened:
+        yield opened
+
+
+@pytest.fixture
+def checks(harness):
+    """Check each minute, while no job runs. Return the codes of each report so far."""
+
+    def check(times=1):
+        for _ in range(times):
+            harness._clock.move_to(harness.now + timedelta(minutes=1))
+            alerting.check()
+        return [[alert.code for alert in each] for each in reports]
+
+    return check
+
+
+def test_problem_is_reported_at_its_second_check_and_once_while_it_grows(checks):
+    assert checks(3) == []  # No pump is running, but nothing is due.
+    idle.enqueue()
+    assert checks() == []
+    assert checks() == [["unserved"]]
+    idle.enqueue()
+    assert checks(30) == [["unserved"]]
+    assert isinstance(reports[0][0], backwave.Alert)
+
+
+def test_short_deploys_send_nothing(checks, harness):
+    for _ in range(3):
+        idle.enqueue()
+        checks()
+        harness.run_until_idle()
+        assert checks() == []
+
+
+@pytest.mark.parametrize(("minutes", "number"), [(10, 1), (15, 2)])
+def test_problem_is_new_after_a_quarter_of_an_hour_without_it(checks, harness, minutes, number):
+    idle.enqueue()
+    checks(2)
+    harness.run_until_idle()
+    checks(minutes)
+    idle.enqueue()
+    assert len(checks(2)) == number
+
+
+def test_no_failure_and_no_queue_is_left_out(checks, harness, set_alerts):
+    set_alerts(f"{__name__}.page")
+    for job_type in broken:
+        job_type.enqueue()
+    harness.run_until_idle()
+    for number in range(5):
+        idle.options(queue=f"q{number}").enqueue()
+    assert checks(2) == [["unserved"] * 5 + ["failing"] * 7]
+
+
+def test_failure_is_new_when_it_came_back_and_silent_when_acknowledged(checks, harness):
+    broken[0].enqueue(), broken[1].enqueue()
+    harness.run_until_idle()
+    FailureGroup.objects.filter(wire_name="alerts.broken1").update(acknowledged_at=harness.now)
+    assert checks(3) == [["failing"]]
+    FailureGroup.objects.filter(wire_name="alerts.broken0").update(back_at=harness.now)
+    assert checks(3) == [["failing"], ["failing"]]
+
+
+def test_lost_pumps_of_one_group_are_one_problem(checks, harness):
+    for _ in range(2):
+        last = harness.now - timedelta(minutes=5)
+        PumpFactory(group="default", started_at=harness.now - timedelta(hours=1), seen_at=last)
+        assert checks(3) == [["gone"]]
+
+
+def test_failed_delivery_is_repeated_at_the_next_check(checks):
+    idle.enqueue()
+    checks()
+    before_report.append(give_up)
+    with pytest.raises(backwave.GiveUp):
+        checks()
+    assert checks(3) == [["unserved"]]
+
+
+def test_second_checker_waits_for_a_slow_delivery(checks):
+    idle.enqueue()
+    before_report.append(lambda: checks(3))
+    assert checks(5) == [["unserved"]]
+
+
+def test_one_of_several_checkers_is_elected(transactional_db):
+    now, start, elected = timezone.now(), threading.Barrier(4), []
+
+    def compete():
+        start.wait()
+        with notices.turn_to_check(late=timedelta(0), now=now) as is_elected:
+            elected.append(is_elected)
+        connections.close_all()
+
+    threads = [threading.Thread(target=compete) for _ in range(4)]
+    [thread.start() for thread in threads]
+    [thread.join() for thread in threads]
+    assert sorted(elected) == [False, False, False, True]
+
+
+def test_cron_mails_the_admins_without_a_job(harness, set_alerts, smtp, settings):
+    set_alerts("Admins ")
+    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    idle.enqueue()
+    for _ in range(3):
+        harness._clock.move_to(harness.now + timedelta(minutes=30))
+        with suppress(SystemExit):
+            call_command("backwave_status", "--notify", stdout=StringIO())
+    (received,) = smtp.accepted
+    assert received["Subject"] == "[Django] Background jobs: 1 new problem"
+    assert "1 job is due in queue default, but no pump serves it." in received.get_content()
+    assert Job.objects.count() == 1
+
+
+def join_checkers():
+    for thread in threading.enumerate():
+        if thread.name == "backwave-alerts":
+            thread.join()
+
+
+def test_process_with_pumps_checks(transactional_db, monkeypatch):
+    monkeypatch.setattr(alerting, "LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(notices, "INTERVAL", timedelta(0))
+    broken[0].enqueue()
+    running = RunningNode()
+    running.node._config = replace(running.node._config, alerts=f"{__name__}.report")
+    with running:
+        until(lambda: any(alert.code == "failing" for each in reports for alert in each))
+    join_checkers()
+
+
+def test_web_process_takes_over_a_late_check(transactional_db, monkeypatch):
+    def request(*, late, sender=WSGIHandler, is_time=True):
+        Notice.objects.filter(cause="").update(next_check_at=timezone.now() - timedelta(hours=late))
+        if is_time:
+            monkeypatch.setattr(alerting.after_request, "next_look", float("-inf"))
+        request_finished.send(sender)
+        join_checkers()
+        return len(reports)
+
+    monkeypatch.setattr(alerting, "LOOK_SECONDS", 3600)
+    monkeypatch.setattr(alerting, "WEB_AFTER", timedelta(hours=1))
+    idle.enqueue()
+    alerting.check()
+    assert request(late=0) == 0
+    assert request(late=2, is_time=False) == 0
+    assert request(late=2, sender=None) == 0  # the test client
+    assert request(late=2) == 1
+
+
+def test_checks_report_alerts_that_reach_nobody(set_alerts, db):
+    set_alerts("admins")
+    assert [each.id for each in check_admins()] == ["backwave.W023"]
+    set_alerts("shop.nowhere")
+    assert [each.id for each in check_paths()] == ["backwave.E053"]
+    set_alerts(None)
+    with pytest.raises(CommandError, match="--notify needs"):
+        call_command("backwave_status", "--notify")

@@ -1,0 +1,231 @@
+"""Mail through jobs."""
+
+import logging
+import os
+import socket
+from email.message import MIMEPart
+from email.mime.image import MIMEImage
+
+import django
+import pytest
+from cryptography.fernet import Fernet
+from django.contrib.auth.forms import PasswordResetForm
+from django.contrib.auth.models import User
+from django.core import mail
+from django.core.mail.backends.base import BaseEmailBackend
+from django.db import transaction
+from django.urls import include, path
+from django.utils.log import AdminEmailHandler
+from django.utils.translation import gettext_lazy
+
+import backwave_django as backwave
+from backwave_django import monitor
+from backwave_django.checks import check_mail
+from backwave_django.mail import EmailBackend
+from backwave_django.mail.backend import sender
+from backwave_django.models import Checkpoint, Job, Outcome
+from backwave_django.testing import Harness
+from tests.mail.conftest import DROP, OURS, SMTP, send_through_jobs
+
+LOCMEM = "django.core.mail.backends.locmem.EmailBackend"
+PNG = b"\x89PNG\r\n\x1a\n" + bytes(range(256))
+urlpatterns = [path("", include("django.contrib.auth.urls"))]
+
+
+@pytest.fixture
+def harness(db):
+    with Harness(raises=False) as opened:
+        yield opened
+
+
+def hello(to="ada@example.com", kind=mail.EmailMultiAlternatives, **more):
+    return kind(**{"subject": "Hello", "body": "Grüezi", "to": [to], **more})
+
+
+def inline_image():
+    if django.VERSION < (6, 0):
+        image = MIMEImage(PNG, "png")
+        image["Content-ID"] = "<logo>"
+        image.add_header("Content-Disposition", "inline", filename="logo.png")
+        return image
+    image = MIMEPart()
+    image.set_content(PNG, "image", "png", disposition="inline", cid="<logo>", filename="logo.png")
+    return image
+
+
+def described(message):
+    varies = {"date", "message-id", "content-type", "mime-version"}
+    return [
+        (
+            part.get_content_type(),
+            {name: str(value) for name, value in part.items() if name.lower() not in varies},
+            part.get_payload(decode=True),
+        )
+        for part in message.walk()
+    ]
+
+
+def test_password_reset_is_sent_by_a_job_unless_its_transaction_rolls_back(smtp, run, settings):
+    settings.ROOT_URLCONF = __name__
+    User.objects.create_user("ada", "ada@example.com", "secret")
+    form = PasswordResetForm({"email": "ada@example.com"})
+    assert form.is_valid()
+    with transaction.atomic():
+        form.save(domain_override="rolled-back.example")
+        transaction.set_rollback(True)
+    form.save(domain_override="shop.example")
+    assert (smtp.offered, Job.objects.get().queue) == ([], "mail")
+    run()
+    (received,) = smtp.accepted
+    assert "http://shop.example/reset/" in received.get_content()
+
+
+@pytest.mark.parametrize("size", [10, 1_500_000])
+def test_server_gets_what_it_would_get_without_jobs(smtp, run, size):
+    message = hello(
+        subject=gettext_lazy("Password reset"),
+        from_email="Zoë <zoe@example.com>",
+        cc=["cc@example.com"],
+        bcc=["bcc@example.com"],
+        reply_to=["help@example.com"],
+        headers={"X-Order": gettext_lazy("Yes")},
+    )
+    message.attach_alternative('<img src="cid:logo">', "text/html")
+    message.attach(inline_image())
+    message.attach("größe.pdf", os.urandom(size), "application/pdf")
+    message.attach("wide.csv", "a,b".encode("utf-16-le"), "text/csv")
+    message.attach("forwarded.eml", hello(), "message/rfc822")
+    if django.VERSION < (6, 0):
+        message.mixed_subtype = "related"
+    html = hello(kind=mail.EmailMessage, body="<p>Hello</p>")
+    html.content_subtype = "html"
+    for each in (message, html):
+        smtp.accepted.clear()
+        assert each.send() == 1
+        run()
+        sender(None).send_messages([each])
+        queued, direct = smtp.accepted
+        assert described(queued) == described(direct)
+        assert smtp.recipients[-1] == smtp.recipients[-2]
+
+
+def test_refusals_and_dropped_connections_are_retried_with_one_message_id(smtp, harness):
+    smtp.replies = ["451 busy", DROP]
+    hello().send()
+    harness.advance(hours=1)
+    assert (len(smtp.offered), len(smtp.accepted)) == (3, 1)
+    assert len({each["Message-ID"] for each in smtp.offered}) == 1
+
+
+def test_closed_port_is_retried(harness, settings):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        send_through_jobs(settings, SMTP, host="127.0.0.1", port=closed.getsockname()[1], timeout=1)
+        hello().send()
+        harness.run_until_idle()
+    assert Job.objects.values_list("state", "spent").get() == ("scheduled", 1)
+
+
+@pytest.mark.parametrize(
+    ("to", "replies", "state"),
+    [
+        ("unknown@example.com", [], "dead_lettered"),
+        ("ada@example.com", ["554 spam"], "dead_lettered"),
+        ("grey@example.com", [], "scheduled"),
+        ("ada@example.com", ["530 log in first"], "scheduled"),
+    ],
+)
+def test_only_a_permanent_refusal_ends_the_job(smtp, harness, to, replies, state):
+    smtp.replies = list(replies)
+    hello(to).send()
+    harness.run_until_idle()
+    assert Job.objects.values_list("state", "run").get() == (state, 1)
+
+
+class Silent(BaseEmailBackend):
+    def send_messages(self, _messages):
+        return 0
+
+
+def test_backend_that_sends_nothing_has_failed(harness, settings):
+    send_through_jobs(settings, f"{__name__}.Silent")
+    hello().send()
+    harness.run_until_idle()
+    assert "did not send" in Outcome.objects.get().message
+
+
+def test_large_encrypted_mail_outlasts_a_requeue_from_the_beginning(smtp, harness, settings):
+    settings.BACKWAVE = {**settings.BACKWAVE, "SECRET_KEYS": [Fernet.generate_key()]}
+    smtp.replies = ["554 spam"]
+    hello(attachments=[("big.txt", "Grüezi 😀\n" * 50_000, "text/plain")]).send()
+    harness.run_until_idle()
+    hello().send()
+    stored = str([*Job.objects.values("payload"), *Checkpoint.objects.values("value")])
+    assert ("Grüezi" in stored, "example.com" in stored) == (False, False)
+    (failed,) = backwave.find_jobs(state="dead_lettered")
+    failed.requeue(from_beginning=True, actor="ada")
+    assert not monitor.find_stranded()[0]
+    harness.run_until_idle()
+    big = next(part for each in smtp.accepted for part in each.iter_attachments())
+    assert big.get_content().count("😀") == 50_000
+
+
+def test_api_backends_get_fields_and_extra_attributes(harness, settings, caplog):
+    class Tagged(mail.EmailMessage):
+        track_opens = True
+
+    send_through_jobs(settings, LOCMEM)
+    message = hello(kind=Tagged)
+    message.metadata, message.client = {"order": 42}, object()
+    message.send()
+    harness.run_until_idle()
+    (sent,) = mail.outbox
+    assert (sent.metadata, sent.track_opens, sent.extra_headers) == ({"order": 42}, True, {})
+    assert "Tagged.client, because jobs cannot store" in caplog.text
+
+
+def test_logged_failure_is_mailed_directly_and_enqueues_nothing(smtp, harness, settings):
+    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    logger, handler = logging.getLogger("backwave"), AdminEmailHandler()
+    handler.setLevel(logging.ERROR)
+    logger.addHandler(handler)
+    try:
+        hello("unknown@example.com").send()
+        harness.run_until_idle()
+    finally:
+        logger.removeHandler(handler)
+    assert (Job.objects.count(), smtp.recipients) == (1, [["ops@example.com"]])
+
+
+class Signed(mail.EmailMessage):
+    def message(self, **options):
+        return super().message(**options)
+
+
+@pytest.mark.parametrize(
+    ("bad", "error"),
+    [
+        (lambda: hello(subject="a\nBcc: eve@example.com"), ValueError),
+        (lambda: hello(kind=Signed), backwave.InvalidOption),
+        (lambda: hello(attachments=[("a.bin", bytes(26 * 2**20))]), backwave.PayloadTooLarge),
+    ],
+)
+def test_bad_message_raises_at_once_and_enqueues_no_other(db, bad, error):
+    with pytest.raises(error):
+        EmailBackend(fail_silently=True).send_messages([hello(), bad()])
+    assert not Job.objects.exists()
+
+
+def test_credentials_of_a_call_are_refused_without_showing_them():
+    with pytest.raises(backwave.InvalidOption, match="password") as refusal:
+        EmailBackend(username=None, password="hunter2")  # noqa: S106
+    assert "hunter2" not in str(refusal.value)
+
+
+@pytest.mark.parametrize(
+    ("backend", "queue", "found"),
+    [(SMTP, "mail", set()), (OURS, "mail", {"backwave.E056"}), (SMTP, "post", {"backwave.W022"})],
+)
+def test_checks_report_mail_that_would_never_be_sent(settings, backend, queue, found):
+    send_through_jobs(settings, backend, queue=queue)
+    assert {each.id for each in check_mail()} == found
