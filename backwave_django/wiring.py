@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
@@ -70,6 +71,22 @@ def wire(app: AppConfig) -> None:
     post_migrate.connect(_sync_schedules, sender=app)
     _wire_settings()
     setting_changed.connect(_wire_settings)
+    if _may_serve_celery():
+        from backwave_django.celery_broker.source import install  # noqa: PLC0415 - It needs Celery.
+
+        install()
+
+
+def _may_serve_celery() -> bool:
+    """Return whether Celery names us in the settings, or has its configuration elsewhere."""
+    broker = getattr(settings, "CELERY_BROKER_URL", None) or getattr(settings, "BROKER_URL", None)
+    urls = (
+        broker,
+        getattr(settings, "CELERY_RESULT_BACKEND", None),
+        os.getenv("CELERY_BROKER_URL"),
+    )
+    is_named = any(str(url).startswith("backwave:") for url in urls)
+    return is_named or (not broker and "celery" in sys.modules)
 
 
 def _wire_settings(*, setting: str = "BACKWAVE", **_: object) -> None:

@@ -1,4 +1,4 @@
-"""A check that Django 5.2 is set up for tasks. The backend checks its own settings."""
+"""Checks that Django 5.2 is set up for tasks, and Celery for us. Backends check themselves."""
 
 from __future__ import annotations
 
@@ -6,8 +6,10 @@ import sys
 
 import django
 from django.apps import apps
+from django.conf import settings
 from django.core import checks
 
+from backwave_django import conf
 from backwave_django.checks.settings import TAG
 from backwave_django.jobs.declare.registry import registry
 
@@ -27,5 +29,37 @@ def check_backport(**_kwargs: object) -> list[checks.CheckMessage]:
             "the framework logs nothing.",
             hint='Add "django_tasks" to INSTALLED_APPS.',
             id="backwave.W012",
+        )
+    ]
+
+
+@checks.register(TAG)
+def check_celery(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Report what a Celery app asks for, and cannot have from ``backwave://``."""
+    if registry.source is None or conf.problems():
+        return []
+    from backwave_django.celery_broker.checks import find_problems  # noqa: PLC0415 - It needs Celery.
+
+    return find_problems()
+
+
+@checks.register(TAG)
+def check_celery_bridge(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Name the settings and tasks of Celery that ``backwave_django.celery`` does not take over."""
+    if "backwave_django.celery" not in sys.modules or registry.source is not None:
+        return []
+    read = ("BROKER_URL", "TASK_ALWAYS_EAGER", "TASK_EAGER_PROPAGATES")
+    names = [name for name in dir(settings) if name.startswith("CELERY")]
+    left = [name for name in names if name.removeprefix("CELERY_") not in read]
+    if "celery" in sys.modules:
+        tasks = sys.modules["celery"].current_app.tasks
+        left += sorted(f"task {name}" for name in tasks if not name.startswith("celery."))
+    if not left:
+        return []
+    return [
+        checks.Warning(
+            f"backwave_django.celery ignores {', '.join(left)}.",
+            hint='Import from celery again, and set CELERY_BROKER_URL = "backwave://".',
+            id="backwave.W047",
         )
     ]

@@ -52,6 +52,8 @@ class DeclaredObserver(NamedTuple):
     states: frozenset[JobState]
     patterns: tuple[str, ...]
     job_type: JobType[..., Any]
+    #: Leaves out some of these ends.
+    wants: Callable[[OutcomeEvent], bool] = bool
 
 
 class ObserverRegistry:
@@ -64,7 +66,7 @@ class ObserverRegistry:
         self._lock = threading.Lock()
         self._declared: tuple[DeclaredObserver, ...] = ()
         self._states: frozenset[JobState] = frozenset()
-        self._matching: dict[tuple[str, JobState], tuple[JobType[..., Any], ...]] = {}
+        self._matching: dict[tuple[str, JobState], tuple[DeclaredObserver, ...]] = {}
 
     def add(self, declared: DeclaredObserver) -> None:
         """Register a declaration. A module that is loaded again replaces its earlier ones."""
@@ -89,31 +91,31 @@ class ObserverRegistry:
             return ()
         event = _event(ended, tags)
         mark = {MARK: str(ended.job_id)}
-        jobs = (one.options().new_job((event,), {}, carries=False) for one in observers)
+        wanting = dict.fromkeys(each.job_type for each in observers if each.wants(event))
+        jobs = (one.options().new_job((event,), {}, carries=False) for one in wanting)
         tagged = (replace(job, tags=_with_tags(job.tags, tags | mark)) for job in jobs)
         return tuple(replace(job, about=ended.about, trace=ended.trace) for job in tagged)
 
-    def _observers_of(self, wire_name: str, state: JobState) -> tuple[JobType[..., Any], ...]:
+    def _observers_of(self, wire_name: str, state: JobState) -> tuple[DeclaredObserver, ...]:
         key = wire_name, state
         found = self._matching.get(key)
         if found is None:
             found = self._matching[key] = self._match(wire_name, state)
         return found
 
-    def _match(self, wire_name: str, state: JobState) -> tuple[JobType[..., Any], ...]:
-        """Return each matching observer once, by the job's stored name and its type's name."""
+    def _match(self, wire_name: str, state: JobState) -> tuple[DeclaredObserver, ...]:
+        """Return the declarations that match the job's stored name and its type's name."""
         known = registry.find(wire_name)
         names = {wire_name} if known is None else {wire_name, known.wire_name}
         declared = self._declared
         if wire_name == TRIAL_TYPE or any(each.job_type is known for each in declared):
             return ()
-        wanting = (
-            each.job_type
+        return tuple(
+            each
             for each in declared
             if state in each.states
             and any(fnmatchcase(name, pattern) for name in names for pattern in each.patterns)
         )
-        return tuple(dict.fromkeys(wanting))
 
 
 observers: Final = ObserverRegistry()

@@ -12,6 +12,8 @@ MODULES = {
     "django-tasks-db": "django_tasks_db",
     "django-ox": "django_ox",
     "dramatiq": "dramatiq",
+    "celery": "celery",
+    "celery-on-backwave": "celery_on_backwave",
 }
 PEERS = [name for name in MODULES if name != "backwave"]
 
@@ -20,6 +22,13 @@ def settings_of(name: str) -> dict[str, Any]:
     """Return what the contestant adds to the settings."""
     extra: dict[str, dict[str, Any]] = {
         "backwave": {"INSTALLED_APPS": ["backwave_django", "testproject.bench.ours"]},
+        "celery": {"CELERY_TASK_ROUTES": {"bench.*": {"queue": "bench"}}},
+        "celery-on-backwave": {
+            "INSTALLED_APPS": ["backwave_django", "testproject.bench.ours"],
+            "CELERY_BROKER_URL": "backwave://",
+            "CELERY_RESULT_BACKEND": "backwave://",
+            "CELERY_TASK_ROUTES": {"bench.*": {"queue": "bench"}},
+        },
         "procrastinate": {
             "INSTALLED_APPS": ["procrastinate.contrib.django"],
             "PROCRASTINATE_IMPORT_PATHS": ["testproject.bench.contestants.procrastinate"],

@@ -70,6 +70,12 @@ class Command(BaseCommand):
             "--peer", action="append", choices=PEERS, default=[], help="run it in turn with ours"
         )
         parser.add_argument(
+            "--ours",
+            choices=["backwave", "celery-on-backwave"],
+            default="backwave",
+            help="whose figures the ratios compare with the peers' (default: backwave)",
+        )
+        parser.add_argument(
             "--delay", type=float, default=0, metavar="MS", help="delay each answer of PostgreSQL"
         )
         parser.add_argument("--json", action="store_true", help="print the JSON lines only")
@@ -99,7 +105,7 @@ class Command(BaseCommand):
         """Measure each workload with each contestant in turn, A B A B."""
         chosen = options["workload"] or ["noop"]
         workloads = [name for one in chosen for name in _GROUPS.get(one, (one,))]
-        contestants = ["backwave", *options["peer"]]
+        contestants = list(dict.fromkeys([options["ours"], *options["peer"]]))
         rows: list[dict[str, Any]] = []
         with ExitStack() as stack:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench")))
@@ -130,8 +136,8 @@ class Command(BaseCommand):
                     if repeat < 0:
                         continue
                     lines[name].append(line)
-                    if name != "backwave":
-                        line["ratio"] = ratio(workload, lines["backwave"][-1], line)
+                    if name != options["ours"]:
+                        line["ratio"] = ratio(workload, lines[options["ours"]][-1], line)
                     self._say({**line, "repeat": repeat})
         return list(lines.values())
 

@@ -1,0 +1,65 @@
+"""The project's Celery apps that use Backwave, and their options for it."""
+
+from __future__ import annotations
+
+from fnmatch import fnmatchcase
+from typing import Any, Final
+
+from celery import _state
+from kombu.utils.functional import maybe_list
+from msgspec import Struct
+
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.settings.validators import one_of
+
+SCHEME: Final = "backwave"
+OPTIONS: Final = ("priorities", "outside_transaction")
+
+
+def is_ours(url: object) -> bool:
+    """Return whether a broker or backend URL names Backwave."""
+    return isinstance(url, str) and url.partition(":")[0] == SCHEME
+
+
+def our_apps() -> list[Any]:
+    """Return the apps whose broker is Backwave, the current one first."""
+    current = _state.get_current_app()
+    apps = sorted(_state._get_active_apps(), key=lambda app: app is not current)  # noqa: SLF001 - no public list
+    return [app for app in apps if is_ours(app.conf.broker_write_url)]
+
+
+def main_app() -> Any:
+    """Return the app that decides about a message whose task is not known here."""
+    return next(iter(our_apps()), None) or _state.get_current_app()
+
+
+def queue_name(app: Any, name: str) -> str:
+    """Return our name of one of Celery's queues."""
+    return "default" if name == app.conf.task_default_queue else name
+
+
+class BrokerOptions(Struct, frozen=True, kw_only=True):
+    """The options in ``broker_transport_options``. ``priorities`` is ``None`` unless it is set."""
+
+    priorities: str | None
+    outside_transaction: tuple[str, ...]
+
+    @classmethod
+    def read(cls, given: dict[str, Any]) -> BrokerOptions:
+        """Return the checked options. Raises ``InvalidOption``."""
+        order, names = given.get("priorities"), maybe_list(given.get("outside_transaction") or ())
+        if not all(isinstance(name, str) for name in names):
+            raise InvalidOption("outside_transaction", names, "must be a list of task names")
+        if order is not None:
+            order = one_of("low_first", "high_first")(order, "priorities")
+        return cls(priorities=order, outside_transaction=tuple(names))
+
+    def is_outside(self, task_name: str) -> bool:
+        """Return whether a task is published outside the caller's transaction."""
+        return any(fnmatchcase(task_name, pattern) for pattern in self.outside_transaction)
+
+
+def guess_priorities(app: Any) -> str:
+    """Return the order of the former broker. RabbitMQ has priorities only with a maximum."""
+    arguments = (queue.queue_arguments or {} for queue in app.amqp.queues.values())
+    return "high_first" if any("x-max-priority" in each for each in arguments) else "low_first"

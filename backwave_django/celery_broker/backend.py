@@ -1,0 +1,187 @@
+"""The result backend ``backwave://``."""
+
+from __future__ import annotations
+
+import threading
+import time
+from contextlib import nullcontext
+from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from celery import exceptions, maybe_signature, states
+from celery.backends.base import KeyValueStoreBackend
+from celery.result import GroupResult, allow_join_result
+from celery.utils.functional import _regen
+from kombu.utils.encoding import ensure_bytes
+
+from backwave_django.celery_broker.connections import here, jobs_connection, reconnecting
+from backwave_django.celery_broker.messages import shorten
+from backwave_django.celery_broker.results import adopt
+from backwave_django.jobs import ports
+from backwave_django.logs import SafeLogger
+from backwave_django.store import celery as tables
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+
+logger = SafeLogger("backwave.job")
+
+_FIRST_POLL_SECONDS: Final = 0.01
+
+
+class Backend(KeyValueStoreBackend):
+    """Results in the jobs' database. Chords work as on Redis: the last member enqueues the body."""
+
+    supports_native_join = True
+    supports_autoexpire = True
+    supports_result_compression = True
+    supports_failure_expires = True
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        adopt(self)
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return one value, or ``None``."""
+        return self.mget([key])[0]
+
+    def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Return the value of each key, or ``None``."""
+        names = [shorten(key) for key in keys]
+        found = reconnecting(partial(tables.read, names))
+        return [found.get(name) for name in names]
+
+    def set(self, key: bytes, value: bytes | str, state: str | None = None) -> None:
+        """Store a value. Nothing replaces the result of a task that has succeeded."""
+        own = self.app.conf.get("result_failure_expires") if state == states.FAILURE else None
+        seconds = self.expires if own is None else self.prepare_expires(own)
+        options: dict[str, Any] = {
+            "is_final": state == states.SUCCESS,
+            "keep_for": timedelta(seconds=float(seconds)) if seconds else None,
+        }
+        reconnecting(partial(tables.write, shorten(key), ensure_bytes(value), **options))
+
+    def delete(self, key: bytes) -> None:
+        """Delete a value."""
+        reconnecting(partial(tables.delete, shorten(key)))
+
+    def cleanup(self) -> None:
+        """Delete what has expired."""
+        here(lambda: tables.purge(now=ports.get_ports().now()))
+
+    def _store_result(
+        self, task_id: str, result: Any, state: str, traceback: Any = None, **kwargs: Any
+    ) -> Any:
+        # The base class reads the stored state first, which the write checks here.
+        meta = self._get_result_meta(result, state, traceback, kwargs.get("request"))
+        meta["task_id"] = task_id
+        self.set(self.get_key_for_task(task_id), self.encode(meta), state)
+        return result
+
+    def wait_for_pending(
+        self, result: Any, timeout: float | None = None, *, callback: Any = None, **options: Any
+    ) -> Any:
+        """Wait for the end of a task, and return its value or raise its exception."""
+        self._ensure_not_eager()
+        ((_task_id, meta),) = self.get_many([result.id], timeout, **options)
+        if meta["status"] != states.SUCCESS and options.get("on_interval"):
+            options["on_interval"]()  # Raises the error of a chord's member, as Redis does.
+        result._maybe_set_cache(meta)  # noqa: SLF001 - as each backend does
+        return result.maybe_throw(propagate=options.get("propagate", True), callback=callback)
+
+    def get_many(
+        self,
+        task_ids: Iterable[str],
+        timeout: float | None = None,
+        *,
+        interval: float | None = None,
+        on_message: Callable[[Any], object] | None = None,
+        on_interval: Callable[[], object] | None = None,
+        **_options: Any,
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield the results of tasks as they end. Polls often at first, then each ``interval``."""
+        seen: dict[str, bytes | None] = dict.fromkeys(task_ids)
+        began, pause, never = time.perf_counter(), _FIRST_POLL_SECONDS, threading.Event()
+        while True:
+            yield from self._poll(seen, on_message)
+            if not seen:
+                return
+            if on_interval:
+                on_interval()
+            left = pause if timeout is None else began + timeout - time.perf_counter()
+            if left <= 0:
+                raise exceptions.TimeoutError("The operation timed out.")
+            never.wait(min(pause, left))
+            pause = min(pause * 1.5, interval or 0.5)
+
+    def _poll(
+        self, seen: dict[str, bytes | None], on_message: Callable[[Any], object] | None
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield the results that have ended, and take them out of ``seen``."""
+        values = self.mget([self.get_key_for_task(task_id) for task_id in seen])
+        for task_id, value in zip(tuple(seen), values, strict=True):
+            if value is not None and value != seen[task_id]:
+                seen[task_id], meta = value, self.decode_result(value)
+                if on_message is not None:
+                    on_message(meta)
+                if meta["status"] in states.READY_STATES:
+                    del seen[task_id]
+                    yield task_id, meta
+
+    def apply_chord(self, header_result_args: Any, *_args: Any, **_options: Any) -> None:
+        """Save the shape of a header with nested groups, because the body gets nested lists."""
+        if not isinstance(header_result_args[1], _regen):  # a generator must stay unread
+            header = self.app.GroupResult(*header_result_args)
+            if any(isinstance(each, GroupResult) for each in header.results):
+                header.save(backend=self)
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        """Set how many members the body waits for."""
+        here(partial(tables.size_chord, shorten(group_id), chord_size))
+
+    def add_to_chord(self, group_id: str, _result: Any) -> None:
+        """Let the body wait for one more member."""
+        here(partial(tables.grow_chord, shorten(group_id)))
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_options: Any) -> None:
+        """Count the end of a member. The last one enqueues the body, or fails it."""
+        if not (request.group and request.id):
+            return
+        part = tables.Part(
+            task=shorten(request.id),
+            position=request.group_index,
+            value=ensure_bytes(self.encode([request.id, state, self.encode_result(result, state)])),
+            has_failed=state in states.PROPAGATE_STATES,
+        )
+        with tables.transaction():
+            values = tables.add_part(shorten(request.group), part)
+            if values is not None:
+                self._end_chord(request, values)
+
+    def _end_chord(self, request: Any, values: list[bytes]) -> None:
+        body = maybe_signature(request.chord, app=self.app)
+        try:
+            results = [self._result_of(value) for value in values]
+            if (header := self.restore_group(request.group, cache=False)) is not None:
+                with allow_join_result():
+                    results = header.join_native(timeout=self.app.conf.result_chord_join_timeout)
+            with tables.transaction():
+                body.delay(results)
+        except Exception as error:
+            logger.warning("chord %s failed: %s", request.group, type(error).__name__)
+            is_members = isinstance(error, exceptions.ChordError)
+            reason = error if is_members else exceptions.ChordError(f"Callback error: {error!r}")
+            self.chord_error_from_stack(body, reason)
+
+    def _result_of(self, value: bytes) -> Any:
+        task_id, state, result = self.decode(value)
+        if state in states.PROPAGATE_STATES:
+            error = self.exception_to_python(result)
+            raise exceptions.ChordError(f"Dependency {task_id} raised {error!r}") from error
+        return result
+
+    def _call_task_errbacks(self, *args: Any) -> None:
+        # An errback whose query fails must not roll back the end of its chord.
+        with tables.transaction() if jobs_connection().in_atomic_block else nullcontext():
+            super()._call_task_errbacks(*args)

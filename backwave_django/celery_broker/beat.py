@@ -1,0 +1,102 @@
+"""``beat_schedule`` as schedules. Each run publishes its task as ``celery beat`` would."""
+
+from __future__ import annotations
+
+import copy
+from typing import TYPE_CHECKING, Any, Final
+
+from celery import beat
+from celery import schedules as rules
+
+from backwave_django.celery_broker.apps import our_apps
+from backwave_django.celery_broker.job_type import routed_queue
+from backwave_django.celery_broker.steps import end_mark
+from backwave_django.core.errors import InvalidOption, UsageError
+from backwave_django.core.signals import GiveUp
+from backwave_django.jobs.runtime.context import current
+from backwave_django.jobs.schedules import add_schedule
+from backwave_django.store import celery as tables
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from backwave_django.jobs.declare.job_type import JobType
+
+_DEFAULT_SCHEDULER: Final = "celery.beat:PersistentScheduler"
+#: The same scheduler under another name. A project that names any keeps its ``celery beat``.
+KEEP_BEAT: Final = 'set CELERY_BEAT_SCHEDULER, for example to "celery.beat.PersistentScheduler"'
+_WEEK: Final = 7
+
+
+def entries_of(app: Any) -> dict[str, Any]:
+    """Return the entries that pumps run. There are none if the project names a scheduler."""
+    return dict(app.conf.beat_schedule) if app.conf.beat_scheduler == _DEFAULT_SCHEDULER else {}
+
+
+def publish_entry(name: str) -> None:
+    """Publish the task of an entry in Celery's beat_schedule."""
+    ctx = current()
+    assert ctx is not None, "a job function has a context"
+    app = next((each for each in our_apps() if name in entries_of(each)), None)
+    if app is None:
+        raise GiveUp(f"beat_schedule has no entry {name!r}: run migrate to remove its schedule")
+    fields = entries_of(app)[name]
+    # Beat adds a header to the options.
+    options = {key: copy.copy(each) for key, each in (fields.get("options") or {}).items()}
+    entry = beat.ScheduleEntry(**{**fields, "name": name, "options": options, "app": app})
+    # Celery needs both days to match and cron either, so the schedule has only one of them.
+    weekday = (ctx.scheduled_for or ctx.due_at).astimezone(app.timezone).isoweekday() % _WEEK
+    is_by_hand = ctx.scheduled_for is None
+    if is_by_hand or weekday in getattr(entry.schedule, "day_of_week", [weekday]):
+        with tables.transaction():
+            if tables.mark(end_mark(ctx.job_id)):
+                beat.Scheduler(app, lazy=True).apply_async(entry, advance=False)
+
+
+def declare_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[tuple[str, str]]:
+    """Declare a schedule for each entry. Yield the name and problem of those that have none."""
+    for name, entry in entries_of(app).items():
+        try:
+            queue = routed_queue(app, entry["task"], dict(entry.get("options") or {}))
+            rule = rules.maybe_schedule(entry["schedule"], entry.get("relative", False), app=app)
+            cron = _cron(rule) if type(rule) is rules.crontab else None
+            if cron is None and (type(rule) is not rules.schedule or rule.relative):
+                raise InvalidOption("schedule", rule, "must be a crontab or a plain interval")
+            add_schedule(
+                name,
+                cron,
+                job=publisher.options(queue=queue).s(name),
+                every=None if cron else rule.run_every,
+                timezone=str(app.timezone) if app.conf.timezone else None,
+                catch_up="coalesce",
+            )
+        except KeyError as error:
+            yield name, f"it has no {error}"
+        except UsageError as error:
+            yield name, str(error)
+
+
+def _cron(rule: Any) -> str:
+    days = _field(rule.day_of_month, range(1, 32))
+    return " ".join(
+        (
+            _field(rule.minute, range(60)),
+            _field(rule.hour, range(24)),
+            days,
+            _field(rule.month_of_year, range(1, 13)),
+            _field(rule.day_of_week, range(_WEEK)) if days == "*" else "*",
+        )
+    )
+
+
+def _field(values: set[int], every: range) -> str:
+    for step in range(1, len(every) // 2 + 1):
+        if values == set(every[::step]):
+            return "*" if step == 1 else f"*/{step}"
+    return ",".join(map(str, sorted(values)))
+
+
+def refuse_second_beat(sender: Any, **_: object) -> None:
+    """End a ``celery beat`` that would run the same entries as the pumps."""
+    if sender.app in our_apps() and entries_of(sender.app):
+        raise SystemExit(f"Pumps run beat_schedule. Stop celery beat, or {KEEP_BEAT}.")

@@ -1,0 +1,158 @@
+"""System checks of what a Celery app asks for, and cannot have from Backwave."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import celery
+from celery import signals
+from celery.app.defaults import DEFAULTS
+from django.apps import apps
+from django.conf import settings
+from django.core.checks import CheckMessage, Error, Info, Warning  # noqa: A004 - Django's name
+
+from backwave_django.celery_broker import beat
+from backwave_django.celery_broker.apps import OPTIONS, BrokerOptions, is_ours, our_apps, queue_name
+from backwave_django.celery_broker.connections import jobs_connection
+from backwave_django.celery_broker.job_type import CeleryJob, routed_queue
+from backwave_django.celery_broker.source import Tasks
+from backwave_django.celery_broker.worker import boot_steps
+from backwave_django.conf import get_config
+from backwave_django.core.errors import InvalidOption
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.store.databases import DATABASES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+#: The tracer is not a public interface, so each of these versions is tested.
+TESTED: Final = ((5, 5), (5, 6), (5, 7))
+_OBEYED: Final = ("worker_deduplicate_successful_tasks", "worker_disable_rate_limits")
+_UNSENT: Final = (
+    *("setup_logging", "after_setup_logger", "after_setup_task_logger", "heartbeat_sent"),
+    *("task_unknown", "task_rejected", "worker_before_create_process"),
+)
+
+
+def find_problems() -> list[CheckMessage]:
+    """Return the problems of all apps that use Backwave."""
+    registry.load()
+    jobs = [each for each in registry.all() if isinstance(each, CeleryJob)]
+    found = list(_of_project())
+    for app in our_apps():
+        found += [*_errors(app), *_warnings(app, jobs), *_of_queues(app), *_of_beat(app)]
+    return found
+
+
+def _of_project() -> Iterator[CheckMessage]:
+    is_named = is_ours(getattr(settings, "CELERY_BROKER_URL", None))
+    if is_named and not our_apps() and not celery.current_app.conf.broker_url:
+        yield Error(
+            "CELERY_BROKER_URL is backwave://, but no Celery app has read it.",
+            hint="Import your Celery app in the __init__.py of your project.",
+            id="backwave.E070",
+        )
+    if our_apps() and tuple(celery.VERSION[:2]) not in TESTED:
+        yield Warning(
+            f"Backwave is not tested with Celery {celery.__version__}.",
+            hint="Run: pip install 'backwave-django[celery]'.",
+            id="backwave.W040",
+        )
+    assert isinstance(registry.source, Tasks), "install() has set it"
+    for name, problem in registry.source.refused:
+        yield Error(
+            f"Pumps cannot run Celery's task or schedule {name!r}: {problem}.",
+            hint="Correct it. For any schedule, set CELERY_BEAT_SCHEDULER and run celery beat.",
+            id="backwave.E071",
+        )
+
+
+def _errors(app: Any) -> Iterator[CheckMessage]:
+    problems = []
+    try:
+        options = BrokerOptions.read(app.conf.broker_transport_options)
+        database = DATABASES.get(jobs_connection().vendor)
+        if options.outside_transaction and database is not None and database.has_one_writer:
+            problems.append("outside_transaction needs a second writer, which SQLite does not have")
+    except InvalidOption as error:
+        problems.append(str(error))
+    if app.conf.task_protocol != DEFAULTS["task_protocol"]:
+        problems.append("task_protocol must be 2")
+    if str(app.conf.result_backend).startswith("rpc"):
+        problems.append('results cannot travel by rpc://, but by "backwave://"')
+    for problem in problems:
+        yield Error(
+            f"A setting of Celery cannot work with backwave://: {problem}.",
+            hint="Change or remove the setting.",
+            id="backwave.E072",
+        )
+
+
+def _warnings(app: Any, jobs: list[CeleryJob]) -> Iterator[CheckMessage]:
+    if ignored := ", ".join([*_ignored(app), *_ignored_of_tasks(jobs)]):
+        yield Warning(
+            f"Pumps ignore these parts of your Celery setup: {ignored}.",
+            hint="Remove them. The guide Come from Celery lists what replaces them.",
+            id="backwave.W041",
+        )
+    accepted = [*app.conf.accept_content, *(app.conf.result_accept_content or ())]
+    if {"pickle", "application/x-python-serialize"}.intersection(accepted):
+        yield Warning(
+            "Celery accepts pickle, so anybody who can write to the jobs' tables can run any code.",
+            hint='Use the serializer "json", and remove "pickle" from accept_content.',
+            id="backwave.W042",
+        )
+    has_priorities = app.conf.task_default_priority or any(each.task.priority for each in jobs)
+    if has_priorities and "priorities" not in app.conf.broker_transport_options:
+        yield Warning(
+            "Celery's tasks have priorities, whose order depended on the former broker.",
+            hint='Set "priorities" in CELERY_BROKER_TRANSPORT_OPTIONS: "low_first" as on Redis, '
+            'or "high_first" as on RabbitMQ.',
+            id="backwave.W043",
+        )
+
+
+def _ignored(app: Any) -> Iterator[str]:
+    for name, default in DEFAULTS.items():
+        is_workers = name.startswith("worker_") and name not in _OBEYED
+        if (is_workers or name == "task_send_sent_event") and app.conf.get(name) != default:
+            yield name
+    for name in sorted(app.conf.broker_transport_options.keys() - set(OPTIONS)):
+        yield f"transport option {name}"
+    for name in _UNSENT:
+        if getattr(signals, name).receivers:
+            yield f"receivers of {name}"
+    for step in boot_steps(app):
+        if hasattr(step, "start"):
+            yield f"start() of boot step {step.__name__}"
+
+
+def _ignored_of_tasks(jobs: list[CeleryJob]) -> Iterator[str]:
+    for job in jobs:
+        if job.task.Strategy != celery.Task.Strategy:
+            yield f"Strategy of {job.task.name}"
+        for option in sorted(job.set_by.keys() & {"retry", "retry_on", "give_up_on"}):
+            yield f"{option} in JOB_OPTIONS for {job.task.name}"
+
+
+def _of_queues(app: Any) -> Iterator[CheckMessage]:
+    """Report the queues of schedules and ``task_queues``. Another check has those of tasks."""
+    named = {queue_name(app, name) for name in app.amqp.queues}
+    for entry in app.conf.beat_schedule.values():
+        named.add(routed_queue(app, entry.get("task", ""), dict(entry.get("options") or {})))
+    for queue in sorted(named - get_config().queues - registry.queues()):
+        yield Warning(
+            f"Celery sends tasks to queue {queue!r}, but no group serves it.",
+            hint=f'Add "{queue}" to the QUEUES of a group in BACKWAVE["GROUPS"].',
+            id="backwave.W044",
+        )
+
+
+def _of_beat(app: Any) -> Iterator[CheckMessage]:
+    has_own = bool(app.conf.beat_schedule) and not beat.entries_of(app)
+    if has_own or apps.is_installed("django_celery_beat"):
+        yield Info(
+            "Pumps do not run the schedules of your own scheduler or of django-celery-beat.",
+            hint="Keep celery beat running, and name its scheduler in CELERY_BEAT_SCHEDULER.",
+            id="backwave.I040",
+        )

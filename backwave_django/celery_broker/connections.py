@@ -1,0 +1,72 @@
+"""The choice of a database connection, because Celery's calls also come from async code."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
+from typing import TYPE_CHECKING, TypeVar
+
+from django.db import Error as DatabaseError
+from django.db import connections
+
+from backwave_django.conf import get_config
+from backwave_django.jobs import ports
+from backwave_django.store.database.faults import is_transient
+from backwave_django.store.databases import database_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
+T = TypeVar("T")
+
+
+def jobs_connection() -> BaseDatabaseWrapper:
+    """Return the calling thread's connection to the jobs' database."""
+    return connections[get_config().database]
+
+
+def in_harness() -> bool:
+    """Return whether a harness runs the jobs, on the test's connection."""
+    return ports.get_ports().advance is not None
+
+
+def here(call: Callable[[], T]) -> T:
+    """Call on this thread's connection, or on another thread if this one runs an event loop."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        pass
+    else:
+        return _on_thread(call)
+    return call()
+
+
+def reconnecting(call: Callable[[], T]) -> T:
+    """``here`` for a call that may be repeated, because a long task may outlive its connection."""
+    try:
+        return here(call)
+    except DatabaseError as error:
+        if jobs_connection().in_atomic_block or not is_transient(error):
+            raise
+    here(lambda: jobs_connection().close())
+    return here(call)
+
+
+def outside_transaction(call: Callable[[], T]) -> T:
+    """Call so that a rollback does not undo it. On SQLite, that would wait for its own caller."""
+    is_possible = not (in_harness() or database_of(get_config().database).has_one_writer)
+    return _on_thread(call) if is_possible and jobs_connection().in_atomic_block else here(call)
+
+
+def _on_thread(call: Callable[[], T]) -> T:
+    def call_and_close() -> T:
+        try:
+            return call()
+        finally:
+            connections.close_all()
+
+    with ThreadPoolExecutor(1, thread_name_prefix="backwave-celery") as thread:
+        return thread.submit(copy_context().run, call_and_close).result()

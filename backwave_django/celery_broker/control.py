@@ -1,0 +1,163 @@
+"""Celery's remote control, answered from the tables. The pumps of one host count as one worker."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from celery import states
+from celery.backends.base import DisabledBackend
+from kombu.matcher import match
+from kombu.utils.functional import maybe_list
+
+from backwave_django.celery_broker.apps import main_app, queue_name
+from backwave_django.celery_broker.messages import (
+    PREFIX,
+    Message,
+    revocation,
+    shorten,
+    stamp_revocations,
+)
+from backwave_django.core.actions import Actor
+from backwave_django.core.errors import UndecodablePayload, UsageError
+from backwave_django.core.jobs.states import JobState
+from backwave_django.jobs import ports
+from backwave_django.monitor.pumps import ENDED, pump_views
+from backwave_django.store import celery as tables
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+    from datetime import datetime
+    from uuid import UUID
+
+    from backwave_django.monitor.pumps import PumpView
+
+_ACTOR: Final = Actor(name="celery", source="code")
+
+
+def answer(command: dict[str, Any]) -> list[dict[str, Any]]:
+    """Carry out a command, and return the reply of each worker. Raises ``UsageError``."""
+    method = command["method"]
+    if method in _ACTIONS:
+        done = {"ok": _ACTIONS[method](**command["arguments"])}
+        return [{name: done} for name in _workers(command)] if "reply_to" in command else []
+    if method not in _QUESTIONS:
+        raise UsageError(
+            f"backwave:// does not support the remote control command {method!r}: use the admin, "
+            f"or one of {', '.join([*_ACTIONS, *_QUESTIONS])}"
+        )
+    return [{name: _QUESTIONS[method](pumps)} for name, pumps in _workers(command).items()]
+
+
+def purge(queue: str) -> int:
+    """Cancel the tasks that are waiting in one of Celery's queues, and return their number."""
+    jobs = waiting(queue)
+    for job_id in jobs:
+        _cancel(job_id)
+    return len(jobs)
+
+
+def waiting(queue: str) -> list[UUID]:
+    """Return the jobs of the tasks that are waiting in one of Celery's queues."""
+    return tables.waiting(PREFIX, queue_name(main_app(), queue))
+
+
+def _cancel(job_id: UUID) -> None:
+    ports.get_ports().jobs.cancel(job_id, actor=_ACTOR)
+
+
+def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:
+    """Return the running pumps that a command is for, by the name of their host."""
+    found: dict[str, list[PumpView]] = {}
+    for view in pump_views(clock=ports.get_ports().now()):
+        if view.pulse not in ENDED:
+            found.setdefault(f"celery@{view.pump.hostname}", []).append(view)
+    if command.get("destination"):
+        return {name: found[name] for name in found if name in command["destination"]}
+    if command.get("pattern"):
+        pattern, matcher = command["pattern"], command.get("matcher")
+        return {name: found[name] for name in found if match(name, pattern, matcher)}
+    return found
+
+
+def _revoke(task_id: Any, *, terminate: bool = False, **_: object) -> str:
+    """Cancel the jobs of task IDs. The mark also stops a job that is published later."""
+    backend, task_ids = main_app().backend, maybe_list(task_id) or []
+    for each in task_ids:
+        tables.mark(revocation(each))
+        jobs = tables.unfinished(PREFIX, shorten(each))
+        for job_id, state in jobs:
+            if terminate or state != JobState.LEASED:
+                _cancel(job_id)
+        is_waiting = all(state != JobState.LEASED for _job_id, state in jobs)
+        has_results = not isinstance(backend, DisabledBackend)
+        if is_waiting and has_results and backend.get_state(each) in {states.PENDING, states.RETRY}:
+            backend.mark_as_revoked(each, reason="revoked")
+    return f"tasks {set(task_ids)} flagged as revoked"
+
+
+def _revoke_stamps(headers: Any, *, terminate: bool = False, **_: object) -> str:
+    if isinstance(headers, list):
+        headers = dict(each.split("=", 1) for each in headers)
+    marks = set(stamp_revocations(headers))
+    for mark in marks:
+        tables.mark(mark)
+    if not terminate:
+        return f"headers {headers} flagged as revoked, but not terminated"
+    for job_id, message, _pump_id, _began_at in _running():
+        if not marks.isdisjoint(message.stamp_marks()):
+            _cancel(job_id)
+    return f"headers {headers} revoked"
+
+
+def _running() -> Iterator[tuple[UUID, Message, UUID, datetime]]:
+    for job_id, wire_name, payload, pump_id, began_at in tables.running(PREFIX):
+        with suppress(UndecodablePayload):
+            message = Message.from_payload(payload)
+            message.headers.setdefault("id", str(job_id))
+            message.headers.setdefault("task", wire_name.removeprefix(PREFIX))
+            yield job_id, message, pump_id, began_at
+
+
+def _active(pumps: list[PumpView]) -> list[dict[str, Any]]:
+    by_id, found = {each.pump.pk: each.pump for each in pumps}, []
+    for _job_id, message, pump_id, began_at in _running():
+        if pump_id in by_id:
+            headers = message.headers
+            args, kwargs = headers.get("argsrepr"), headers.get("kwargsrepr")
+            if message.content_type == "application/json":
+                args, kwargs, _embed = message.delivered(["json"]).payload
+            found.append(
+                {"id": headers["id"], "name": headers["task"], "type": headers["task"]}
+                | {"args": args, "kwargs": kwargs, "delivery_info": message.delivery_info}
+                | {"time_start": began_at.timestamp(), "worker_pid": by_id[pump_id].pid}
+                | {"hostname": f"celery@{by_id[pump_id].hostname}", "acknowledged": True}
+            )
+    return found
+
+
+def _active_queues(pumps: list[PumpView]) -> list[dict[str, str]]:
+    default = main_app().conf.task_default_queue
+    queues = {default if name == "default" else name for each in pumps for name in each.pump.queues}
+    return [{"name": name, "routing_key": name} for name in sorted(queues)]
+
+
+def _registered(pumps: list[PumpView]) -> list[str]:
+    names = {name for each in pumps for name in each.pump.wire_names if name.startswith(PREFIX)}
+    return sorted(each[len(PREFIX) :] for each in names if not each.startswith(f"{PREFIX}celery."))
+
+
+_ACTIONS: Final[Mapping[str, Callable[..., str]]] = {
+    "revoke": _revoke,
+    "revoke_by_stamped_headers": _revoke_stamps,
+}
+_QUESTIONS: Final[Mapping[str, Callable[[list[PumpView]], object]]] = {
+    "ping": lambda _pumps: {"ok": "pong"},
+    "active": _active,
+    "active_queues": _active_queues,
+    "registered": _registered,
+    "reserved": lambda _pumps: [],  # Jobs wait in the database until a slot is free.
+    "stats": lambda pumps: {
+        "pool": {"max-concurrency": sum(each.pump.pool_size for each in pumps)}
+    },
+}

@@ -1,0 +1,113 @@
+"""Celery's tasks as job types."""
+
+from __future__ import annotations
+
+import inspect
+from fractions import Fraction
+from typing import TYPE_CHECKING, Any, Final
+
+from celery.utils.time import rate
+
+from backwave_django.celery_broker.apps import our_apps, queue_name
+from backwave_django.celery_broker.messages import Message, wire_name_of
+from backwave_django.celery_broker.tracing import Tracer
+from backwave_django.core.jobs.retries import MAX_ATTEMPTS, Retry
+from backwave_django.jobs.declare.decorators import build_declaration
+from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.limits import Limit
+from backwave_django.jobs.runtime.context import current
+from backwave_django.jobs.runtime.injection import parameters_of
+from backwave_django.jobs.runtime.parameters import Call
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from backwave_django.jobs.declare.job_type import Declaration
+
+_SECONDS_OF_A_DAY: Final = 86_400
+
+
+class CeleryJob(JobType[..., Any]):
+    """The job type of one task."""
+
+    def __init__(self, task: Any) -> None:
+        super().__init__(_function(task), _declaration(task))
+        self.task: Final = task
+
+    def decode(self, payload: str, version: int) -> Call:  # noqa: ARG002 - messages have none
+        """Return the message. Celery itself reports arguments that do not fit."""
+        return Call((Message.from_payload(payload),), {})
+
+    def retries(self, kind: type[BaseException]) -> bool:  # noqa: ARG002 - as for any job type
+        """Return false, because Celery has already stored the failure and called the errbacks."""
+        return False
+
+
+_by_task: Final[dict[str, CeleryJob]] = {}
+
+
+def job_type_of(task_name: str) -> CeleryJob | None:
+    """Return the job type of a task that this process has imported, or ``None``."""
+    if task_name in _by_task:
+        return _by_task[task_name]
+    task = next((app.tasks[task_name] for app in our_apps() if task_name in app.tasks), None)
+    if task is None:
+        return None
+    made = CeleryJob(task)
+    registry.add(made)
+    _by_task[task_name] = made
+    return made
+
+
+def routed_queue(app: Any, task_name: str, options: dict[str, Any]) -> str:
+    """Return the queue of a task's messages, as far as it does not depend on their arguments."""
+    task = app.tasks.get(task_name)
+    own = {} if task is None else task._get_exec_options()  # noqa: SLF001 - as apply_async does
+    try:
+        queue = app.amqp.router.route(own | options, task_name, (), {}, task)["queue"]
+    except Exception:  # A project's router may need the arguments.
+        return "default"
+    return queue_name(app, queue.name)
+
+
+def _function(task: Any) -> Callable[..., Any]:
+    """Return the job function, with the name and the parameters of the task's."""
+    tracer = Tracer(task)
+
+    def run(message: Message) -> str | None:
+        ctx = current()
+        assert ctx is not None, "a job function has a context"
+        return tracer.run(message, ctx)
+
+    kind = type(task)
+    run.__module__, run.__doc__ = kind.__module__, kind.__doc__
+    run.__name__ = run.__qualname__ = kind.__name__
+    vars(run).update(__wrapped__=task.run, __signature__=inspect.Signature(parameters_of(task.run)))
+    return run
+
+
+def _declaration(task: Any) -> Declaration:
+    name, retries = wire_name_of(task.name), task.max_retries
+    # Further retries get a new job.
+    attempts = min(retries + 1, MAX_ATTEMPTS) if type(retries) is int and retries >= 0 else 1000
+    return build_declaration(
+        name,
+        queue=routed_queue(task.app, task.name, {}),
+        retry=Retry(max_attempts=attempts),
+        retry_on=(),
+        at_most_once=not (task.acks_late or getattr(task, "retry_on_worker_lost", False)),
+        timeout=task.time_limit or None,
+        timeout_mode="raise",
+        limit=_rate_limit(task, name),
+        schedulable=not task.name.startswith("celery."),
+    )
+
+
+def _rate_limit(task: Any, key: str) -> Limit | None:
+    per_second = 0 if task.app.conf.worker_disable_rate_limits else rate(task.rate_limit)
+    if not per_second:
+        return None
+    # In lowest terms, because Celery spreads the starts evenly: "10/m" is one in 6 seconds.
+    starts = Fraction(per_second).limit_denominator(366 * _SECONDS_OF_A_DAY)
+    return Limit(key, rate=f"{starts.numerator}/{starts.denominator} seconds")

@@ -1,0 +1,161 @@
+"""A task's message as the payload of a job, and the names under which tasks are stored.
+
+Arguments in JSON are stored as those of any job, so that operators can read them. Any other body is
+stored as it came. Only ``Message.request`` decodes it, under the app's ``accept_content``.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import socket
+from datetime import datetime
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, Final
+
+import kombu
+from celery.utils.imports import symbol_by_name
+from celery.utils.time import maybe_make_aware
+from kombu.serialization import prepare_accept_content
+from kombu.utils import json as kombu_json
+from msgspec import Struct
+
+from backwave_django.core.bounds import MAX_ABOUT_CHARS, MAX_WIRE_NAME_CHARS
+from backwave_django.core.errors import UndecodablePayload, UnserializableValue
+from backwave_django.core.texts import is_storable
+from backwave_django.jobs.payload.codec import MESSAGE, call_as_given, decode, encode_call
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+PREFIX: Final = "celery:"
+HOSTNAME: Final = f"celery@{socket.gethostname()}"
+#: The headers that each retry changes, and that the next attempt of the same job can do without.
+_OF_ONE_TRY: Final = {"retries", "eta", "origin", "parent_id", "argsrepr", "kwargsrepr"}
+
+
+def wire_name_of(task_name: str) -> str:
+    """Return the wire name of a task. Other characters than a wire name's are escaped."""
+    text = re.sub(r"[^A-Za-z0-9_.-]", lambda found: f":{ord(found[0]):x}:", task_name)
+    return shorten(PREFIX + text, maximum=MAX_WIRE_NAME_CHARS)
+
+
+def shorten(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:
+    """Return a name that fits a column, because callers may choose any text as a task's ID."""
+    text = name.decode(errors="surrogateescape") if isinstance(name, bytes) else str(name)
+    if len(text) <= maximum and is_storable(text):
+        return text
+    digest = blake2b(text.encode(errors="surrogatepass"), digest_size=16).hexdigest()
+    return f"{text[: maximum - len(digest)]}{digest}" if is_storable(text) else digest
+
+
+def revocation(task_id: object) -> str:
+    """Return the name of the mark of a revoked task ID."""
+    return shorten(f"revoked:{task_id}")
+
+
+def stamp_revocations(stamps: dict[str, Any]) -> list[str]:
+    """Return the names of the marks that revoke tasks with one of these stamps."""
+    listed = {
+        key: each if isinstance(each, list | tuple) else [each] for key, each in stamps.items()
+    }
+    pairs = ([key, each] for key in listed for each in listed[key] if each is not None)
+    return [shorten(f"stamp:{kombu_json.dumps(pair, sort_keys=True)}") for pair in pairs]
+
+
+class Message(Struct, frozen=True, kw_only=True):
+    """One message of Celery's protocol 2. Without a ``content_type``, ``body`` is not encoded."""
+
+    headers: dict[str, Any]
+    properties: dict[str, Any] = {}
+    delivery_info: dict[str, Any] = {}
+    content_type: str | None = None
+    content_encoding: str | None = None
+    body: Any
+
+    def __repr__(self) -> str:
+        return f"<message of {self.headers.get('task')}>"
+
+    def to_payload(self, names: Sequence[str]) -> str:
+        """Return the payload of the job. ``names`` are the task's positional parameters."""
+        envelope = {name: getattr(self, name) for name in self.__struct_fields__ if name != "body"}
+        parts = self._plain_body()
+        if parts is not None:
+            args, kwargs, embed = parts
+            named = dict(zip(names, args, strict=False))
+            is_named = len(named) == len(args) and named.keys().isdisjoint(kwargs)
+            call = ((), named | kwargs) if is_named else (args, kwargs)
+            text = kombu_json.dumps(envelope | {"embed": json.dumps(embed)})
+            try:
+                return encode_call(*call, positional=len(args), message=text)
+            except UnserializableValue:  # JSON has more than every database can store, such as NUL
+                pass
+        return encode_call((), {}, message=kombu_json.dumps(envelope | {"body": self.body}))
+
+    def _plain_body(self) -> Any:
+        """Return the parts of the body, if writing them as JSON gives the same body again."""
+        if self.content_type != "application/json" or not isinstance(self.body, str):
+            return None
+        parts = json.loads(self.body)
+        return parts if json.dumps(parts) == self.body else None
+
+    @classmethod
+    def from_payload(cls, payload: str) -> Message:
+        """Return the message of a job. Raises ``UndecodablePayload``.
+
+        A job that Celery did not publish, such as one from the admin, has no headers.
+        """
+        args, kwargs = call_as_given(payload)
+        stored: Any = decode(payload)
+        if MESSAGE not in stored:
+            return cls(headers={}, body=(args, kwargs, {}))
+        try:
+            envelope = kombu_json.loads(stored[MESSAGE])
+            if "embed" in envelope:
+                envelope["body"] = f"{json.dumps([args, kwargs])[:-1]}, {envelope.pop('embed')}]"
+            return cls(**{name: envelope[name] for name in cls.__struct_fields__})
+        except (ValueError, TypeError, KeyError) as error:
+            raise UndecodablePayload(f"not a message of Celery: {error!r}") from error
+
+    def delivered(self, accept: Sequence[str] | None, **headers: object) -> Any:
+        """Return the message as Kombu delivers it. Its ``payload`` decodes the body."""
+        return kombu.Message(
+            body=self.body,
+            content_type=self.content_type,
+            content_encoding=self.content_encoding,
+            delivery_info=dict(self.delivery_info),
+            properties=self.properties,
+            headers=self.headers | headers,
+            accept=prepare_accept_content(accept),
+        )
+
+    def request(self, task: Any, job_id: object, **headers: object) -> Any:
+        """Return a worker's request for the message. Raises what Celery raises for its body."""
+        defaults = {"id": str(job_id), "task": task.name}
+        message = self.delivered(task.app.conf.accept_content, **defaults | self.headers | headers)
+        body = self.body if self.content_type is None else message.payload
+        kind = symbol_by_name(task.Request)
+        request = kind(message, app=task.app, task=task, hostname=HOSTNAME, body=body, decoded=True)
+        request.request_dict.update(body[2] or {}, is_eager=False)
+        return request
+
+    def instant(self, header: str, app: Any) -> datetime | None:
+        """Return ``eta`` or ``expires``. As in a worker, a naive one is in the app's time zone."""
+        text = self.headers.get(header)
+        if text is None:
+            return None
+        found: datetime = maybe_make_aware(datetime.fromisoformat(text), app.timezone)
+        return found
+
+    def stamp_marks(self) -> list[str]:
+        """Return the names of the marks that revoke this message by its stamps."""
+        return stamp_revocations(self.headers.get("stamps") or {})
+
+    def is_repeated_by(self, retry: Message) -> bool:
+        """Return whether a retry differs from this message only in its number and time."""
+        return self._lasting() == retry._lasting()
+
+    def _lasting(self) -> tuple[object, ...]:
+        headers = {key: each for key, each in self.headers.items() if each not in (None, [], {})}
+        kept = {key: headers[key] for key in headers.keys() - _OF_ONE_TRY}
+        return kept, self.body, self.delivery_info, self.properties.get("priority")

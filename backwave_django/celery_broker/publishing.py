@@ -1,0 +1,123 @@
+"""From a task's message to its job."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
+
+from django.utils import timezone
+from kombu.exceptions import OperationalError
+
+from backwave_django.celery_broker.apps import guess_priorities, main_app, queue_name
+from backwave_django.celery_broker.connections import here, in_harness, outside_transaction
+from backwave_django.celery_broker.job_type import job_type_of
+from backwave_django.celery_broker.messages import shorten, wire_name_of
+from backwave_django.celery_broker.results import adopt, note_publication
+from backwave_django.celery_broker.steps import current_step, insert_jobs
+from backwave_django.core.bounds import MAX_PRIORITY
+from backwave_django.core.errors import StoreUnavailable
+from backwave_django.jobs import ports
+from backwave_django.jobs.declare.job_type import Declaration, JobType
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.enqueue import BoundOptions
+from backwave_django.logs import SafeLogger
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from backwave_django.celery_broker.apps import BrokerOptions
+    from backwave_django.celery_broker.messages import Message
+    from backwave_django.core.jobs.job import NewJob
+
+logger = SafeLogger("backwave.job")
+
+
+class _Encoded:
+    """A job type whose call is encoded already."""
+
+    def __init__(self, job_type: JobType[..., Any], payload: str) -> None:
+        self._job_type = job_type
+        self._payload = payload
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._job_type, name)
+
+    def encode(self, *_call: object) -> str:
+        return self._payload
+
+
+def publish(message: Message, queue: str, options: BrokerOptions) -> None:
+    """Enqueue the job of a message, in the caller's transaction."""
+    name = message.headers["task"]
+    found = job_type_of(name)
+    if found is None:
+        registry.load()  # Without its module, the job would not count against its rate limit.
+        found = job_type_of(name)
+    app = main_app() if found is None else found.task.app
+    job = _new_job(found or _elsewhere(name), message, queue_name(app, queue), app, options)
+    step = current_step.get()
+    if step is not None and step.holds(job, message):
+        return
+    adopt(app.backend)
+    try:
+        if options.is_outside(name) and not (step and step.is_ending):
+            outside_transaction(partial(insert_jobs, [job]))
+        else:
+            here(partial(insert_jobs, [job]))
+            note_publication()
+    except StoreUnavailable as error:  # Callers of Celery catch this class.
+        raise OperationalError(str(error)) from error
+
+
+def _elsewhere(task_name: str) -> JobType[..., Any]:
+    """Return a job type for a task whose code only other processes have."""
+    return JobType(_any_call, Declaration(wire_name=wire_name_of(task_name)))
+
+
+def _any_call(*_args: object, **_kwargs: object) -> None:
+    """Stand for a function that is not known here. No pump calls this."""
+
+
+def _new_job(
+    job_type: JobType[..., Any], message: Message, queue: str, app: Any, options: BrokerOptions
+) -> NewJob:
+    # What the message only repeats from its task is left to the job type, and so to JOB_OPTIONS.
+    limit, declared = (message.headers.get("timelimit") or [None])[0], job_type.in_code.timeout
+    is_own_limit = limit and (declared is None or limit != declared.total_seconds())
+    target: Any = _Encoded(job_type, message.to_payload(job_type.parameters.ordered))
+    bound: BoundOptions[..., Any] = BoundOptions(target).options(
+        queue=None if queue == job_type.in_code.queue else queue,
+        priority=_priority(message, app, options),
+        timeout=limit if is_own_limit else None,
+        about=shorten(message.headers["id"]),
+    )
+    args, kwargs = (), {}
+    if job_type.limit is not None and job_type.limit.by is not None:
+        args, kwargs, _embed = message.delivered([str(message.content_type)]).payload
+    job = bound.new_job(args, kwargs)
+    due_at, deadline = (_on_our_clock(message.instant(each, app)) for each in ("eta", "expires"))
+    # Not as options, which refuse a deadline before the due time. Celery revokes such a task.
+    return replace(job, due_at=due_at, deadline=deadline) if due_at or deadline else job
+
+
+def _on_our_clock(instant: datetime | None) -> datetime | None:
+    """Celery counts from the real time, and a harness has its own."""
+    if instant is None or not in_harness():
+        return instant
+    return ports.get_ports().now() + (instant - timezone.now())
+
+
+def _priority(message: Message, app: Any, options: BrokerOptions) -> int | None:
+    number = min(max(int(message.properties.get("priority") or 0), 0), MAX_PRIORITY)
+    if not number:
+        return None
+    order = options.priorities or _warn_of_guess(guess_priorities(app))
+    return number if order == "high_first" else -number
+
+
+@cache
+def _warn_of_guess(order: str) -> str:
+    text = 'a task has a priority, assuming "%s": set "priorities" in broker_transport_options'
+    logger.warning(text, order)
+    return order

@@ -1,0 +1,100 @@
+"""The additions that each result backend gets, because the broker is a database."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from celery import exceptions, states
+from celery.backends.base import DisabledBackend
+
+from backwave_django.celery_broker.connections import jobs_connection, outside_transaction
+from backwave_django.celery_broker.steps import step_of
+from backwave_django.core.errors import InsideTransaction
+from backwave_django.jobs import ports
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+#: How much virtual time a harness lets pass for a ``get()`` without a timeout.
+_WITHOUT_TIMEOUT: Final = timedelta(days=1)
+
+
+def adopt(backend: Any) -> None:
+    """Wrap the methods of one backend object, once. Each thread has its own object."""
+    if "mark_as_done" not in vars(backend):
+        backend.mark_as_done = partial(_mark_as_done, backend.mark_as_done)
+        backend.store_result = partial(_store_result, backend.store_result)
+        if not isinstance(backend, DisabledBackend):
+            backend.wait_for_pending = partial(_wait, backend.wait_for_pending)
+            backend.iter_native = partial(_wait, backend.iter_native)
+
+
+def note_publication() -> None:
+    """Note that the open transaction has published a task, which no pump can see yet."""
+    connection = jobs_connection()
+    if connection.in_atomic_block and not _has_published():
+        connection.on_commit(_published)
+
+
+def _published() -> None:
+    """Do nothing. Django forgets this callback with the transaction or savepoint that it marks."""
+
+
+def _has_published() -> bool:
+    return any(entry[1] is _published for entry in jobs_connection().run_on_commit)
+
+
+def _mark_as_done(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> None:
+    call, step = partial(original, task_id, *args, **kwargs), step_of(task_id)
+    if step is not None and step.has_returned and step.has_next_steps:
+        step.end(call)
+    else:
+        call()
+
+
+def _store_result(
+    original: Callable[..., Any], task_id: str, result: Any, state: str, *args: Any, **kwargs: Any
+) -> Any:
+    """Show a state of the task's own as the job's progress, and store it immediately."""
+    call, step = partial(original, task_id, result, state, *args, **kwargs), step_of(task_id)
+    if step is None or not step.has_begun or state in states.READY_STATES | {states.RETRY}:
+        return call()
+    meta = result if isinstance(result, dict) else {}
+    done, total = _number(meta.get("current", meta.get("done"))), _number(meta.get("total"))
+    step.ctx.progress(done or 0, total, meta.get("description") or state)
+    return outside_transaction(call)
+
+
+def _number(value: Any) -> int | None:
+    try:
+        return int(value)
+    except (TypeError, ValueError, OverflowError):
+        return None
+
+
+def _wait(
+    original: Callable[..., Any], result: Any, timeout: Any = None, *args: Any, **kwargs: Any
+) -> Any:
+    """Let a harness run the task first, and refuse a wait that cannot end."""
+    advance = ports.get_ports().advance
+    if advance is not None and not _has_ended(result):
+        patience = _WITHOUT_TIMEOUT if timeout is None else timedelta(seconds=timeout)
+        advance(patience, partial(_has_ended, result))
+        if not _has_ended(result):
+            raise exceptions.TimeoutError("The operation timed out.")
+    elif advance is None and _has_published() and not _has_ended(result):
+        raise InsideTransaction(
+            f"cannot wait for task {result.id} in the transaction that published tasks: pumps see "
+            "them only after the commit; wait after it, or use transaction.non_atomic_requests"
+        )
+    return original(result, timeout, *args, **kwargs)
+
+
+def _has_ended(result: Any) -> bool:
+    """Return whether ``get()`` would return or raise now."""
+    parent = result.parent
+    while parent is not None and not parent.failed():
+        parent = parent.parent
+    return parent is not None or bool(result.ready())

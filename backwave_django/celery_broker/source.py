@@ -1,0 +1,128 @@
+"""The registration of ``backwave://`` with Celery, and of Celery's tasks with the registry.
+
+``install`` runs while Django starts, and only names things. Celery's task modules are imported when
+a list of job types is first needed, because they may need all apps to be ready.
+"""
+
+from __future__ import annotations
+
+import threading
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Any, Final
+
+from celery import signals
+from celery.app.backends import BACKEND_ALIASES
+from kombu.transport import TRANSPORT_ALIASES
+
+from backwave_django.celery_broker import beat, ends, worker
+from backwave_django.celery_broker.apps import SCHEME, our_apps
+from backwave_django.celery_broker.job_type import job_type_of
+from backwave_django.celery_broker.messages import PREFIX, wire_name_of
+from backwave_django.celery_broker.tracing import HANDLED
+from backwave_django.conf import get_config, problems
+from backwave_django.core.bounds import MAX_PRIORITY
+from backwave_django.core.errors import UsageError
+from backwave_django.core.jobs.states import REQUEUEABLE
+from backwave_django.jobs import ports
+from backwave_django.jobs.declare.job_type import Declaration, JobType
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.observers import DeclaredObserver, observers
+from backwave_django.jobs.schedules import add_schedule
+from backwave_django.store import celery as tables
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from contextlib import AbstractContextManager
+
+    from backwave_django.core.jobs.observers import OutcomeEvent
+
+_HERE: Final = "backwave_django.celery_broker"
+
+
+def install() -> None:
+    """Let Celery find the transport and the backend, and the registry find Celery's tasks."""
+    TRANSPORT_ALIASES[SCHEME] = f"{_HERE}.transport:Transport"
+    BACKEND_ALIASES[SCHEME] = f"{_HERE}.backend:Backend"
+    signals.beat_init.connect(beat.refuse_second_beat)
+    settle = _own_job_type(ends.settle, "backwave.celery_end")
+    registry.built_in[settle.wire_name] = settle
+    observers.add(DeclaredObserver(REQUEUEABLE, (f"{PREFIX}*",), settle, _is_unseen))
+    registry.source = Tasks()
+
+
+def _own_job_type(function: Callable[..., None], name: str) -> JobType[..., Any]:
+    served = {"default"} if problems() else get_config().queues
+    queue = "default" if "default" in served else min(served)
+    return JobType(function, Declaration(wire_name=name, queue=queue, priority=MAX_PRIORITY))
+
+
+def _is_unseen(event: OutcomeEvent) -> bool:
+    return event.run is None or event.tags.get(HANDLED) != event.run
+
+
+def _purge() -> None:
+    """Delete the results of Celery's tasks that have expired."""
+    tables.purge(now=ports.get_ports().now())
+
+
+class Tasks:
+    """The tasks of the apps that use Backwave. Implements ``jobs.declare.registry.Source``."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self._has_begun = False
+        self._is_loaded = False
+        #: The name and problem of each task or entry of ``beat_schedule`` that could not be taken.
+        self.refused: list[tuple[str, str]] = []
+
+    def load(self) -> None:
+        """Import and declare all tasks and schedules, once. Raises what their modules raise."""
+        if self._is_loaded:
+            return
+        with self._lock:
+            if self._has_begun:
+                return
+            self._has_begun = True  # A module that is imported here may ask for job types.
+            try:
+                for app in our_apps():
+                    worker.import_tasks(app)
+            except BaseException:
+                self._has_begun = False
+                raise
+            for app in our_apps():
+                self._declare(app)
+            if our_apps():
+                purge = _own_job_type(_purge, "backwave.celery_purge")
+                registry.add(purge)
+                add_schedule(purge.wire_name, job=purge.options(priority=0).s(), every="1 hour")
+            self._is_loaded = True
+
+    def _declare(self, app: Any) -> None:
+        for name in tuple(app.tasks):
+            try:
+                job_type_of(name)
+            except (UsageError, ValueError, KeyError) as error:  # Celery's, for a bad rate limit
+                self.refused.append((name, str(error)))
+        if beat.entries_of(app):
+            publisher = _own_job_type(beat.publish_entry, "backwave.celery_beat")
+            registry.add(publisher)
+            self.refused += beat.declare_schedules(app, publisher)
+
+    def find(self, name: str) -> JobType[..., Any] | None:
+        """Return the job type of a task by its wire name, or by its name in Celery."""
+        self.load()
+        names = (each for app in our_apps() for each in tuple(app.tasks))
+        found = next((each for each in names if name in {each, wire_name_of(each)}), None)
+        return None if found is None else job_type_of(found)
+
+    def prepare(self) -> None:
+        """Do what a worker does before it starts its pool."""
+        self.load()
+        for app in our_apps()[:1]:
+            worker.prepare(app)
+
+    def running(self, *, has_pumps: bool) -> AbstractContextManager[None]:
+        """Return the block in which this process runs tasks."""
+        self.load()
+        apps = our_apps()
+        return worker.running(apps[0], has_pumps=has_pumps) if apps else nullcontext()

@@ -1,0 +1,103 @@
+"""The end of a running task: what it publishes last is committed together, and once.
+
+Celery's tracer publishes the next steps, stores the result and counts the chord, one after the
+other. A kill in between would lose a step, and another attempt would double one. So these messages
+are held back, and one transaction writes them with the result and a mark. An attempt or observer
+that finds the mark has nothing left to do.
+
+The messages of ``retry`` and ``replace`` are held too. Celery publishes them and then raises, so a
+task's own ``transaction.atomic()`` would roll them back.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final
+
+from django.db.transaction import TransactionManagementError
+
+from backwave_django import telemetry
+from backwave_django.celery_broker.connections import jobs_connection, reconnecting
+from backwave_django.jobs import ports
+from backwave_django.store import celery as tables
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from uuid import UUID
+
+    from backwave_django.celery_broker.messages import Message
+    from backwave_django.core.jobs.job import NewJob
+    from backwave_django.jobs.runtime.context import JobContext
+
+
+def insert_jobs(jobs: list[NewJob]) -> None:
+    """Insert jobs on this thread's connection."""
+    telemetry.send(jobs, ports.get_ports().intake.enqueue)
+
+
+def end_mark(job_id: UUID) -> str:
+    """Return the name of the mark that a job's task has ended, and its next steps exist."""
+    return f"ended:{job_id}"
+
+
+def has_next_steps(request: Any) -> bool:
+    """Return whether anything waits for the success of this request."""
+    return any(request.request_dict.get(each) for each in ("chain", "chord", "callbacks"))
+
+
+class Step:
+    """One attempt of a task, with the messages that wait for its end."""
+
+    def __init__(self, ctx: JobContext, request: Any) -> None:
+        self.ctx: Final = ctx
+        self.request: Final = request
+        self.has_next_steps: Final = has_next_steps(request)
+        self.has_begun = False
+        self.has_returned = False
+        self.held: list[tuple[NewJob, Message]] = []
+        #: The calls that publish the task's replacement.
+        self.replacements: list[Callable[[], object]] = []
+        self.is_ending = False
+
+    def holds(self, job: NewJob, message: Message) -> bool:
+        """Keep a message until the end if it is a retry or a next step, and return whether."""
+        is_retry = message.headers["id"] == self.request.id
+        is_held = not self.is_ending and (is_retry or (self.has_returned and self.has_next_steps))
+        if is_held:
+            self.held.append((job, message))
+        return is_held
+
+    def end(self, store_result: Callable[[], object] = bool, *, is_final: bool = True) -> None:
+        """Commit the result with the held messages, unless another attempt has done so.
+
+        A failure is not final, because an operator may requeue its job.
+        """
+        calls = [store_result, *self.replacements]
+        jobs = [job for job, _message in self.held]
+
+        def commit() -> None:
+            with tables.transaction():
+                if is_final and not tables.mark(end_mark(self.ctx.job_id)):
+                    return
+                for call in calls:
+                    call()
+                if jobs:
+                    insert_jobs(jobs)
+                if jobs_connection().needs_rollback:  # Django would roll back without a word.
+                    raise TransactionManagementError("a query failed while the task was ending")
+
+        self.held, self.replacements, self.has_returned = [], [], False
+        self.is_ending = True
+        try:
+            reconnecting(commit)
+        finally:
+            self.is_ending = False
+
+
+current_step: Final[ContextVar[Step | None]] = ContextVar("backwave_celery_step", default=None)
+
+
+def step_of(task_id: object) -> Step | None:
+    """Return the attempt that this code runs in, if it is one of this task ID."""
+    step = current_step.get()
+    return step if step is not None and step.request.id == task_id else None

@@ -1,0 +1,177 @@
+"""One attempt of a task: Celery's tracer runs it, and its end becomes the outcome of the job."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from datetime import timedelta
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Final
+
+from celery import signals, states
+from celery._state import pop_current_task, push_current_task
+from celery.app import trace
+from celery.worker.request import Request
+from django.utils import timezone
+
+from backwave_django.celery_broker.apps import main_app
+from backwave_django.celery_broker.connections import in_harness, reconnecting
+from backwave_django.celery_broker.limits import until_terminated, within_soft_limit
+from backwave_django.celery_broker.messages import HOSTNAME, Message, revocation
+from backwave_django.celery_broker.results import adopt
+from backwave_django.celery_broker.steps import Step, current_step, end_mark, step_of
+from backwave_django.celery_broker.worker import Worker
+from backwave_django.core.errors import UsageError
+from backwave_django.core.signals import Cancelled, RetryAfter, Snooze
+from backwave_django.store import celery as tables
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from backwave_django.jobs.runtime.context import JobContext
+
+#: The tag with the run whose failure Celery has seen, so that the observer leaves it alone.
+HANDLED: Final = "celery.handled"
+_building: Final = threading.Lock()
+
+
+class Tracer:
+    """Runs the jobs of one task. Used by all workers."""
+
+    def __init__(self, task: Any) -> None:
+        self._task = task
+        self._run: object = None
+        self._trace: Any = None
+
+    def run(self, message: Message, ctx: JobContext) -> str | None:
+        """Run the task of a message. Returns a note if another job continues it."""
+        task = self._task
+        request = message.request(task, ctx.job_id, **_headers_of_retry(message, ctx))
+        request.delivery_info["redelivered"] = ctx.lease_token > ctx.attempt
+        ended = end_mark(ctx.job_id)
+        names = [ended, revocation(request.id), *message.stamp_marks()]
+        marks = reconnecting(partial(tables.read, names))
+        if ended in marks:
+            return "an earlier attempt has finished the task"
+        if marks:
+            raise Cancelled("revoked")
+        adopt(task.backend)
+        step = Step(ctx, request)
+        token = current_step.set(step)
+        try:
+            return _conclude(step, message, self._run_tracer(request))
+        finally:
+            current_step.reset(token)
+
+    def _run_tracer(self, request: Any) -> Any:
+        """Run the task and call the request's hooks. Return ``None``, or how it did not succeed."""
+        if signals.task_received.receivers:
+            signals.task_received.send(sender=Worker(request.app), request=request)
+        # For Celery's own class, the hooks of a success only count what a worker shows.
+        has_hooks = type(request) is not Request
+        if has_hooks:
+            request.on_accepted(os.getpid(), time.perf_counter())
+        if self._task.run is not self._run:  # at first, and whenever a test has replaced it
+            self._build()
+        value, info, runtime, text = self._trace(
+            request.id, request.args, request.kwargs, request.request_dict
+        )
+        if has_hooks or (info is not None and info.state == states.REJECTED):
+            request.on_success((0, text, runtime) if info is None else (1, value, runtime))
+        return info
+
+    def _build(self) -> None:
+        task = self._task
+        with _building:
+            if task.run is not self._run:
+                trace.setup_worker_optimizations(main_app(), HOSTNAME)
+                task.run = _guarded(task, task.run)
+                if self._trace is None:
+                    task.on_replace = partial(_replace_later, task, task.on_replace)
+                self._trace = trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app)
+                self._run = task.run  # Monitoring libraries wrap it while the tracer is built.
+
+
+def _headers_of_retry(message: Message, ctx: JobContext) -> dict[str, object]:
+    if ctx.attempt == 1:
+        return {}
+    retries = (message.headers.get("retries") or 0) + ctx.attempt - 1
+    return {"retries": retries, "eta": ctx.due_at.isoformat()}
+
+
+def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a task's function, so that only this is interrupted, and its return is noticed."""
+
+    @wraps(run)
+    def guarded(*args: Any, **kwargs: Any) -> Any:
+        step = current_step.get()
+        if step is None or step.has_begun or step.request.task is not task:
+            return run(*args, **kwargs)
+        step.has_begun = True
+        call = partial(run, *args, **kwargs)
+        seconds = step.request.time_limits[1] or task.soft_time_limit
+        if seconds and not in_harness():
+            call = partial(within_soft_limit, call, seconds)
+        try:
+            value = until_terminated(call, step.ctx.signals)
+        except (RetryAfter, Snooze) as error:  # Celery would fail the task, and we would run it.
+            raise UsageError(f"a Celery task cannot raise {error!r}: use self.retry()") from error
+        if step.ctx.signals.timed_out or step.ctx.signals.cancel_reason == "lease_lost":
+            raise Cancelled("the attempt has already ended")
+        step.has_returned = True
+        return value
+
+    return guarded
+
+
+def _replace_later(task: Any, on_replace: Callable[[Any], Any], signature: Any) -> Any:
+    """Let ``replace`` publish at the end of the attempt."""
+    request = task.request
+    step = step_of(request.id)
+    if step is None or request.is_eager:
+        return on_replace(signature)
+
+    def publish() -> None:
+        push_current_task(task)  # The new messages name it as their parent.
+        task.request_stack.push(request)
+        try:
+            signature.apply_async()
+        finally:
+            task.request_stack.pop()
+            pop_current_task()
+
+    signature.delay = partial(step.replacements.append, publish)
+    try:
+        return on_replace(signature)
+    finally:
+        del signature.delay
+
+
+def _conclude(step: Step, message: Message, info: Any) -> str | None:
+    """Publish what was held, and return or raise so that the job ends as its task did."""
+    ctx, state = step.ctx, states.SUCCESS if info is None else info.state
+    if state == states.RETRY and len(step.held) == 1 and ctx.attempt < ctx.max_attempts:
+        _retry_here(message, step.held[0][1], info.retval, app=step.request.app)
+    if state == states.REJECTED and info.retval.requeue:
+        raise Snooze(0) from info.retval
+    has_failed = state in {states.FAILURE, states.REJECTED}
+    note = "replaced by another task" if step.replacements else None
+    if state == states.RETRY and step.held:
+        note = f"retried as job {step.held[0][0].id}"
+    if step.held or step.replacements:
+        step.end(is_final=not has_failed)
+    if state == states.FAILURE:
+        ctx.add_tags({HANDLED: ctx.lease_token})
+    if has_failed:
+        raise info.retval
+    return note
+
+
+def _retry_here(message: Message, retry: Message, reason: Any, *, app: Any) -> None:
+    """Raise ``RetryAfter``, unless the retry differs so much that it needs a job of its own."""
+    if message.is_repeated_by(retry):
+        eta, cause = retry.instant("eta", app), reason.exc
+        delay = timedelta(0) if eta is None else max(eta - timezone.now(), timedelta(0))
+        text = "" if cause is None else f"{type(cause).__name__}: {cause}"
+        raise RetryAfter(delay, text) from (cause if isinstance(cause, BaseException) else None)

@@ -1,0 +1,114 @@
+"""The Kombu transport ``backwave://``. It only publishes, because pumps claim jobs themselves."""
+
+from __future__ import annotations
+
+from collections import deque
+from functools import cached_property, partial
+from queue import Empty
+from typing import Any, Final
+
+from kombu import serialization
+from kombu.transport import virtual
+
+from backwave_django.celery_broker import control
+from backwave_django.celery_broker.apps import SCHEME, BrokerOptions, main_app
+from backwave_django.celery_broker.connections import here
+from backwave_django.celery_broker.messages import Message
+from backwave_django.celery_broker.publishing import publish
+from backwave_django.core.errors import UsageError
+
+_MAILBOX: Final = ".pidbox"
+_PLAIN: Final = (str, int, float, list, dict, type(None))
+#: The replies to remote control by queue. Celery reads them on another channel than it asks on.
+_replies: Final[dict[str, deque[dict[str, Any]]]] = {}
+
+
+class Channel(virtual.Channel):
+    """Turns the messages of tasks into jobs, answers remote control, and refuses all else."""
+
+    @cached_property
+    def _options(self) -> BrokerOptions:
+        return BrokerOptions.read(self.connection.client.transport_options)
+
+    def basic_publish(self, message: Any, exchange: str, routing_key: str, **_: object) -> None:
+        """Take one message."""
+        # Celery passes on each option that it does not know. AMQP drops those that are objects.
+        given = message["properties"].items()
+        properties = {key: each for key, each in given if isinstance(each, _PLAIN)}
+        del properties["delivery_info"]
+        sent = Message(
+            headers=message["headers"],
+            properties=properties,
+            delivery_info={"exchange": exchange, "routing_key": routing_key},
+            content_type=message["content-type"],
+            content_encoding=message["content-encoding"],
+            body=message["body"],
+        )
+        if {"task", "id"} <= sent.headers.keys():
+            for queue in self._queues(exchange, routing_key) if exchange else [routing_key]:
+                publish(sent, queue, self._options)
+        elif exchange.endswith(_MAILBOX):
+            self._answer(sent)
+        elif exchange != main_app().conf.event_exchange:  # A check says that events are dropped.
+            raise UsageError("backwave:// takes only the messages of tasks, in task_protocol 2")
+
+    def _queues(self, exchange: str, routing_key: str) -> list[str]:
+        """Return the queues that are bound to an exchange. No worker has declared them."""
+        for queue in tuple(main_app().amqp.queues.values()):
+            queue(self).declare()
+        if self.typeof(exchange).type == "fanout":
+            raise UsageError(f"backwave:// cannot broadcast a task to all workers: {exchange!r}")
+        found = sorted(self._lookup(exchange, routing_key))
+        if not found:
+            raise UsageError(f"no queue is bound to exchange {exchange!r} by {routing_key!r}")
+        return found
+
+    def _answer(self, sent: Message) -> None:
+        command = sent.delivered([str(sent.content_type)]).payload
+        replies = here(partial(control.answer, command))
+        serializer = serialization.registry.type_to_name[sent.content_type]
+        for reply in replies:
+            content_type, encoding, body = serialization.dumps(reply, serializer)
+            headers = {"ticket": command["ticket"]}
+            message = self.prepare_message(body, None, content_type, encoding, headers)
+            to = command["reply_to"]
+            self._inplace_augment_message(message, to["exchange"], to["routing_key"])
+            _replies.setdefault(f"{to['routing_key']}.{to['exchange']}", deque()).append(message)
+
+    def basic_consume(self, queue: str, *args: Any, **kwargs: Any) -> None:
+        """Listen for replies to remote control. Raises ``UsageError`` for any other queue."""
+        if ".reply." not in queue:
+            raise UsageError("nothing can consume from backwave://: run manage.py runpumps")
+        super().basic_consume(queue, *args, **kwargs)
+
+    def queue_declare(self, queue: str = "", passive: bool = False, **kwargs: Any) -> Any:  # noqa: FBT001, FBT002 - Kombu's
+        """Declare a queue. A passive declaration asks how many tasks are waiting in it."""
+        found = super().queue_declare(queue, passive, **kwargs)
+        if passive:
+            return found._replace(message_count=len(here(partial(control.waiting, queue))))
+        return found
+
+    def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:  # noqa: ARG002 - Kombu's
+        if not _replies.get(queue):
+            raise Empty
+        return _replies[queue].popleft()
+
+    def _purge(self, queue: str) -> int:
+        return here(partial(control.purge, queue))
+
+    def _delete(self, queue: str, *_args: object, **_kwargs: object) -> None:
+        _replies.pop(queue, None)
+
+
+class Transport(virtual.Transport):
+    """The transport. It has no connection of its own."""
+
+    Channel = Channel
+    driver_type = driver_name = SCHEME
+
+    def drain_events(self, connection: Any, timeout: float | None = None) -> None:  # noqa: ARG002 - Kombu's
+        """Deliver one reply. All of them were there when the question returned."""
+        try:
+            self.cycle.get(self._deliver)
+        except Empty:
+            raise TimeoutError from None

@@ -1,0 +1,32 @@
+"""The mill's Celery app, connected to this process for the tests that ask for it."""
+
+import pytest
+
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.observers import observers
+from backwave_django.jobs.schedules import schedules
+
+
+@pytest.fixture
+def app(monkeypatch):
+    """The app, as the start of Django would have connected it."""
+    from celery import _state  # noqa: PLC0415 - Other tests must not find Celery imported.
+
+    from backwave_django.celery_broker import job_type, source  # noqa: PLC0415 - as above
+    from tests.celery.mill import work  # noqa: PLC0415 - as above
+
+    for owner, names in (
+        (registry, ("_by_name", "built_in", "source")),
+        (observers, ("_declared", "_states", "_matching")),
+        (schedules, ("_declared",)),
+        (_state, ("default_app",)),
+    ):
+        for name in names:
+            value = getattr(owner, name)
+            monkeypatch.setattr(owner, name, value.copy() if type(value) in {dict, list} else value)
+    monkeypatch.setattr(job_type, "_by_task", {})
+    monkeypatch.setattr(_state._tls, "current_app", None)
+    work.app.set_default()
+    work.NOTES.clear()
+    source.install()
+    return work.app

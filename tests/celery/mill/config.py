@@ -1,0 +1,17 @@
+"""The mill's configuration of Celery."""
+
+from celery.schedules import crontab
+
+broker_url = result_backend = "backwave://"
+broker_transport_options = {"priorities": "low_first"}
+imports = ["tests.celery.mill.work"]
+task_routes = {"mill.letter": {"queue": "mail"}}
+timezone = "Europe/Zurich"
+beat_schedule = {
+    "friday the 13th": {
+        "task": "mill.note",
+        "schedule": crontab(minute=30, hour=6, day_of_month=13, day_of_week="fri"),
+        "args": ["unlucky"],
+        "options": {"headers": {"shift": "early"}},
+    }
+}

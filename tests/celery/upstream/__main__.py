@@ -1,0 +1,76 @@
+"""``python -m tests.celery.upstream``: download Celery's source, and run its tests against a pump.
+
+The files of the tests stay as they are. They get the version of Celery that is installed, a private
+PostgreSQL, and a private Redis for the notes that their tasks take. Other arguments go to pytest.
+"""
+
+import argparse
+import os
+import subprocess
+import sys
+import tarfile
+import tempfile
+from contextlib import ExitStack
+from importlib.metadata import version
+from pathlib import Path
+
+from testproject.devpostgres import PrivatePostgres
+from tests.broker.brokers import Redis
+
+ROOT = Path(__file__).resolve().parents[3]
+FILES = ("t/integration/test_tasks.py", "t/integration/test_canvas.py")
+SHORT = (
+    "test_basic_task or test_fail or test_task_retried or test_simple_chain or test_complex_chain"
+    " or test_nested_group or test_group_chain or test_chain_to_a_chord_with_large_header"
+    " or test_add_to_chord or test_error_propagates_from_chord or test_parent_ids"
+)
+
+
+def download(place: Path) -> Path:
+    """Return the folder with the tests of the installed version of Celery."""
+    name = f"celery-{version('celery')}"
+    pip = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", "celery"]
+    subprocess.run([*pip, "-d", str(place), name.replace("-", "==")], check=True)
+    with tarfile.open(place / f"{name}.tar.gz") as archive:
+        tests = [each for each in archive if each.name.startswith(f"{name}/t/")]
+        archive.extractall(place, tests, filter="data")
+    return place / name
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.celery.upstream", description=__doc__)
+    parser.add_argument("--short", action="store_true", help="run the part that CI runs")
+    parser.add_argument("--sqlite", action="store_true", help="keep the jobs in SQLite")
+    options, rest = parser.parse_known_args()
+    if not Redis.program:
+        print("SKIPPED Celery's tests: they need the program redis-server")  # noqa: T201
+        return 0
+    with ExitStack() as stack:
+        place = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        source, redis = download(place), Redis(place)
+        stack.callback(redis.close)
+        redis.start()
+        url = f"sqlite:///{place / 'db.sqlite3'}"
+        if not options.sqlite:
+            server = stack.enter_context(PrivatePostgres(settings={"fsync": "off"}))
+            url = server.create_database("celery")
+        environ = {name: value for name, value in os.environ.items() if "CELERY" not in name} | {
+            "DATABASE_URL": url,
+            "DJANGO_SETTINGS_MODULE": "tests.celery.upstream.settings",
+            "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+            "PYTHONPATH": os.pathsep.join([str(ROOT), str(source)]),
+            "REDIS_HOST": "127.0.0.1",
+            "REDIS_PORT": str(redis.port),
+            "SHOP_VAR_DIR": str(place),
+            "TEST_BACKEND": redis.url,
+            "TEST_BROKER": "backwave://",
+        }
+        plugins = ["-p", "pytest_timeout", "-p", "tests.celery.upstream.plugin"]
+        plugins += ["-p", "celery.contrib.pytest", "-o", "python_classes=test_*", "--timeout=300"]
+        chosen = ["-k", SHORT] if options.short else []
+        command = [sys.executable, "-m", "pytest", "-q", "-ra", *plugins, *FILES, *chosen, *rest]
+        return subprocess.run(command, cwd=source, env=environ, check=False).returncode
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,109 @@
+"""The real Celery with real pumps: signals, limits, remote control, and kills inside a canvas."""
+
+import socket
+from collections import Counter
+
+import pytest
+from celery import chord, exceptions
+
+import backwave_django as backwave
+from backwave_django import operations
+from backwave_django.models import Job
+from backwave_django.monitor.database import database_clock
+from tests.celery.conftest import app  # noqa: F401 - a fixture
+from tests.celery.mill import work
+from tests.celery.mill.work import early, grind, late, total
+
+pytestmark = pytest.mark.usefixtures("app")
+PATIENCE = 60
+
+
+class Mill:
+    """Starts pumps of the mill, and reads the notes of its tasks."""
+
+    def __init__(self, field, book):
+        self.field, self._book = field, book
+
+    def start(self):
+        environ = {
+            "DJANGO_SETTINGS_MODULE": "tests.celery.mill.settings",
+            "MILL_BOOK": str(self._book),
+        }
+        pump = self.field.manage("runpumps", environ=environ)
+        pump.was_told = True  # Its tasks may kill it.
+        self._book.with_suffix(".pump").write_text(str(pump.pid))
+        return pump
+
+    @property
+    def notes(self):
+        return self._book.read_text().splitlines()
+
+
+@pytest.fixture
+def mill(field, tmp_path):
+    return Mill(field, tmp_path / "book")
+
+
+def test_a_pump_is_a_worker(mill, database_vendor):
+    pump, gate, until = mill.start(), str(mill.field.gate), mill.field.until
+    # On SQLite, an open transaction keeps the pump from writing.
+    running = grind.delay(gate, atomic=database_vendor != "sqlite")
+    handle = backwave.JobHandle(Job.objects.get(about=running.id).pk)
+    until(lambda: running.state == "PROGRESS" and handle.refresh().progress)
+    assert (running.info, handle.progress[:2]) == ({"current": 3, "total": 10}, (3, 10))
+
+    inspect, name = work.app.control.inspect(), f"celery@{socket.gethostname()}"
+    assert inspect.ping() == {name: {"ok": "pong"}}
+    assert [each["name"] for each in inspect.active_queues()[name]] == ["celery", "mail"]
+    assert [(each["id"], each["args"]) for each in inspect.active()[name]] == [(running.id, [gate])]
+    assert "mill.grind" in inspect.registered()[name]
+
+    soft, hard = (
+        grind.apply_async([gate], **{each: 1}) for each in ("soft_time_limit", "time_limit")
+    )
+    apart = work.apart.apply_async(soft_time_limit=0.1)
+    running.revoke(terminate=True)
+    assert (soft.get(PATIENCE), apart.get(PATIENCE) != pump.pid) == ("too slow", True)
+    with pytest.raises(exceptions.TimeLimitExceeded):
+        hard.get(PATIENCE)
+    with pytest.raises(exceptions.TaskRevokedError, match="terminated"):
+        running.get(PATIENCE)
+
+    pump.terminate()
+    assert pump.wait() == 0
+    assert mill.notes[:4] == ["worker_init", "boot step", "worker_process_init", "worker_ready"]
+    assert mill.notes[-3:] == ["worker_shutting_down", "worker_process_shutdown", "worker_shutdown"]
+    assert (mill.notes.count("worker_ready"), work.app.control.ping()) == (1, [])
+
+
+def steps(mill):
+    return Counter(note for note in mill.notes if not note.startswith(("worker", "boot")))
+
+
+def test_with_acks_late_a_canvas_ends_and_only_a_killed_step_repeats(mill):
+    result = (
+        late.s(0, name="a", dies="after")
+        | late.s(name="b", dies="during")
+        | chord([late.s(name="c", dies="after")], total.s())
+    ).delay()
+    for _ in range(3):
+        assert mill.start().wait() < 0
+    mill.start()
+    assert result.get(PATIENCE) == 3
+    mill.field.until(lambda: not Job.objects.filter(terminal_at=None).exists())
+    assert (steps(mill)["a"], steps(mill)["c"]) == (1, 1)
+    assert Job.objects.filter(wire_name__startswith="celery:").count() == 4
+
+
+def test_without_acks_late_a_killed_step_fails_its_canvas_until_it_is_requeued(mill):
+    members = [early.s(name="c", dies="during")]
+    result = (early.s(0, name="a") | chord(members, total.s())).delay()
+    assert mill.start().wait() < 0
+    mill.start()
+    with pytest.raises((exceptions.WorkerLostError, exceptions.ChordError)):
+        result.get(PATIENCE)
+    mill.field.until(result.failed)
+    lost = Job.objects.filter(cause="interrupted").values_list("id", flat=True)
+    operations.requeue(lost, actor=backwave.Actor(name="maria"), now=database_clock())
+    mill.field.until(lambda: result.backend.get_state(result.id) == "SUCCESS")
+    assert steps(mill) == {"a": 1, "c": 2, "total [2]": 1}
