@@ -51,6 +51,8 @@ class Body:
     transaction: "Transaction | None" = None
     #: It has a process of its own.
     apart: bool = False
+    #: When it begins in virtual time, if it is held back.
+    held_until: float | None = None
 
     @property
     def is_over(self) -> bool:

@@ -174,10 +174,28 @@ DRIVER = (
     ),
     Mutation(
         "time-outs are not looked at",
-        "driver.slots:Slots._start_timeout",
+        "driver.slots:Slots._watch_timeouts",
         "attempt.timeout_at = now + timeout",
         "attempt.timeout_at = None",
         first=12,
+    ),
+    Mutation(
+        "the time-out of a held-back job runs from its claim",
+        "driver.slots:Slots._watch_timeouts",
+        "job.lease_id in held_back",
+        "False",
+    ),
+    Mutation(
+        "a job that was lost before is held back",
+        "driver.batching:Batching.hold_back",
+        "job.at_most_once or job.lost or job.deadline",
+        "False",
+    ),
+    Mutation(
+        "outcomes are gathered without end",
+        "driver.batching:Batching.hold_back",
+        "GATHER_SHORT if threads == 1 else GATHER",
+        "100 * GATHER",
     ),
     Mutation(
         "slots are not replaced",

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 TOLERANCE = 1.0
 #: So many turns of the loop at one instant are a loop that never rests.
 MOST_TURNS = 400
+#: How long a held-back job waits for a thread. Each fourth seed has such jobs.
+HELD_BACK = 0.04
 
 RETRIES = RetryTable(
     default=Retry(max_attempts=3, initial=timedelta(seconds=1), multiplier=2.0),
@@ -109,6 +111,9 @@ class Node:
         self.info = self._made_info()
         world.store.register(self.info, now=self.now())
         self.driver = Driver(self._config(), now=self.now())
+        if world.plan.seed % 4 == 3:
+            threads = {name: 1 + (name == "twice") for name in self.group.knows}
+            self._inbox.append(e.JobTypesMeasured(threads))
         if crashed and self.plan.tells_of_the_dead:
             self._inbox.append(e.DeadPumpsFound(pumps=(before,)))
         self.turn()
@@ -301,9 +306,9 @@ class Node:
 
     def _obey(self, command: c.Command) -> None:
         match command:
-            case c.Execute(jobs=jobs, own_process=apart):
+            case c.Execute(jobs=jobs):
                 for job in jobs:
-                    self._execute(job, apart=job.lease_id in apart)
+                    self._execute(job, command)
             case c.SignalStopping():
                 for body in self.bodies.values():
                     self._ask(body, None)
@@ -319,6 +324,7 @@ class Node:
     def _signal(self, body: Body, command: c.SignalCancel | c.Abandon | c.ReplaceSlot) -> None:
         match command:
             case c.SignalCancel(reason=reason):
+                self.world.watch.vigil.signalled(self, body, reason)
                 self._ask(body, reason)
             case c.Abandon():
                 self.world.reached("attempt abandoned")
@@ -353,18 +359,35 @@ class Node:
 
     # Bodies
 
-    def _execute(self, job: LeasedJob, *, apart: bool) -> None:
-        world = self.world
+    def _execute(self, job: LeasedJob, command: c.Execute) -> None:
+        world, apart = self.world, job.lease_id in command.own_process
         story, extra = world.work.story_of(job)
         kind, span, heeds = behaviour(story, job.run, knows=self.group.knows, extra=extra)
         body = Body(job, kind, heeds, self.now(), world.time + span, apart=apart)
         if apart:
             self._inbox.append(e.AttemptBegan(lease_id=job.lease_id))
+        if job.lease_id in command.held_back:
+            span += self._hold_back(body, is_timed=job.lease_id in command.timed)
         self.bodies[job.lease_id] = body
         span = begin(world, self, body, span)
         checkpoints.begin(world, self, body, span)
         world.watch.executed(self, body)
         self._ends_in(body, span)
+
+    def _hold_back(self, body: Body, *, is_timed: bool) -> float:
+        """Let a body begin later. The driver hears of that only when something else wakes it."""
+        job, life = body.job, self.life
+        self.world.reached("job held back")
+        self.world.watch.vigil.held_back(self, job)
+        body.held_until = self.world.time + HELD_BACK
+
+        def began() -> None:
+            if life == self.life:
+                self._inbox.append(e.AttemptBegan(lease_id=job.lease_id, at=self.now()))
+
+        if is_timed:
+            self.world.after(HELD_BACK, began)
+        return HELD_BACK
 
     def ends_now(self, body: Body, kind: str) -> None:
         """Let a body end in this way, and no other."""

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 NAMED = (
     "stale outcome fenced",
     "busy outcome kept",
+    "job held back",
     "lease migrated",
     "lease lapsed",
     "lapse dead-lettered",

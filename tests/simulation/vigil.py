@@ -9,6 +9,7 @@ from uuid import UUID
 from backwave_django.core.bounds import EXIT_GRACE, SLOT_GRACE
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
+from backwave_django.core.driver.batching import GATHER
 from backwave_django.core.jobs.leases import LeaseHealth
 from backwave_django.core.jobs.outcomes import Verdict
 from backwave_django.core.jobs.states import JobState
@@ -101,6 +102,19 @@ class Vigil:
                 return
         node.notes.hasty = 0
 
+    def held_back(self, node: "Node", job: Any) -> None:
+        """A job waits for a thread: a crash meanwhile must neither end it nor make it wait."""
+        safe = not (job.at_most_once or job.lost)
+        self._require("held-back-loses-nothing", safe, f"{node}: job {job.job_id.int}")
+
+    def signalled(self, node: "Node", body: "Body", reason: c.CancelReason) -> None:
+        """A body is asked to stop."""
+        steady = node.odd_at < 0 and self._watch.clock_stepped_at < 0
+        if reason is c.CancelReason.TIMEOUT and body.held_until is not None and steady:
+            ran = self._world.time - body.held_until
+            whole = ran > node.timeouts[body.job.wire_name].total_seconds() - 0.01
+            self._require("time-out-from-start", whole, f"{node}: job {body.job.job_id.int}")
+
     # A node at rest
 
     def resting(self, node: "Node") -> None:
@@ -109,6 +123,14 @@ class Vigil:
         assert driver is not None
         kept = driver._held.buffered
         excused = driver._contact.retry_at is not None or driver._has_released
+        if kept and driver.awaited_ends and not excused:
+            soon = driver.wake_at <= node.now() + GATHER + timedelta(milliseconds=10)
+            once = self._world.plan.at_most_once
+            jobs = self._world.store.tables.jobs
+            at_stake = any(
+                jobs[o.job_id].new.wire_name in once for o in kept.values() if o.job_id in jobs
+            )
+            excused = soon and not at_stake
         self._require("flushed-when-idle", not kept or excused, f"{node} sits on {len(kept)}")
         self._news_heeded(node)
         since = world.time - 2 * world.plan.lease - 2 * self._long(node)

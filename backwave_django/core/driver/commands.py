@@ -15,6 +15,7 @@ from msgspec import Struct
 from backwave_django.core.signals import CancelReason as CancelReason  # noqa: PLC0414 - part of the commands
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
     from datetime import timedelta
     from uuid import UUID
 
@@ -103,10 +104,16 @@ class Execute(Struct, frozen=True, kw_only=True):
 
     The leases in ``own_process`` get a process each, whose start ``AttemptBegan`` reports. A shell
     that has no processes to give runs them like the others.
+
+    The leases in ``held_back`` may wait until fewer threads run such jobs than it says for each.
+    Those in ``timed`` have a timeout, so ``AttemptBegan`` reports their start, at the latest before
+    the next ``Ticked``.
     """
 
     jobs: tuple[LeasedJob, ...]
     own_process: frozenset[UUID] = frozenset()
+    held_back: Mapping[UUID, int] = {}
+    timed: tuple[UUID, ...] = ()
 
 
 class SignalStopping(Struct, frozen=True, kw_only=True):

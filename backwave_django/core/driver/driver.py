@@ -96,6 +96,11 @@ class Driver:
         return self._slots.look_at
 
     @property
+    def awaited_ends(self) -> int:
+        """How many attempts must end before the driver has a use for their ends, or ``wake_at``."""
+        return 0 if self.draining else self._slots.batching.awaited()
+
+    @property
     def wake_at(self) -> datetime | None:
         """When to send ``Ticked`` if nothing else happens before; ``None`` for never."""
         return None if self._over else min(self._deadlines(), default=None)
@@ -114,7 +119,7 @@ class Driver:
 
     # Reactions
 
-    def _react(self, event: e.Event) -> tuple[c.Command, ...]:  # noqa: C901, PLR0912 - one dispatch
+    def _react(self, event: e.Event) -> tuple[c.Command, ...]:  # noqa: C901, PLR0912, PLR0915 - one dispatch
         match event:
             case e.AttemptsEnded(ends=ends):
                 self._on_attempts_ended(*ends)
@@ -138,8 +143,10 @@ class Driver:
                 self._on_runs_enqueued(event.answer)
             case e.StoreFaulted():
                 return self._on_store_faulted(event)
-            case e.AttemptBegan(lease_id=lease_id):
-                self._slots.start_timeout_of(lease_id, now=self._now)
+            case e.AttemptBegan(lease_id=lease_id, at=at):
+                self._slots.start_timeout_of(lease_id, at=min(at or self._now, self._now))
+            case e.JobTypesMeasured(threads=threads):
+                self._slots.batching.threads = threads
             case e.ProgressSaved(lease_id=lease_id, setbacks=setbacks):
                 self._slots.recount(lease_id, setbacks=setbacks)
             case e.DeadPumpsFound(pumps=pumps):
@@ -292,6 +299,7 @@ class Driver:
         if self._over:
             return ()
         self._upkeep.tick(now=self._now)
+        self._slots.batching.update(self._held.running, now=self._now)
         if not self._in_flight.reserved:
             self._pacing.echo(now=self._now, free=self._can_claim())
         commands = self._slots.overdue(now=self._now)
@@ -325,6 +333,8 @@ class Driver:
     def _deadlines(self) -> Iterator[datetime]:
         if self._slots.look_at is not None:
             yield self._slots.look_at
+        if self._slots.batching.until is not None:
+            yield self._slots.batching.until
         if self._drain_ends_at is not None:
             yield from self._drain_deadlines(self._drain_ends_at)
         if self._in_flight or self._has_released:
@@ -389,7 +399,7 @@ class Driver:
         """Return whether the buffered outcomes go now, or wait for others."""
         buffered = len(self._held.buffered)
         return buffered > 0 and (
-            isinstance(event, e.InboxEmpty)
+            (isinstance(event, e.InboxEmpty) and not self.awaited_ends)
             or buffered >= self._config.max_outcome_batch
             or (self._pacing.poll_at <= self._now and self._can_claim())
             or not self._held.running

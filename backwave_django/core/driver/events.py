@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from msgspec import Struct
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
     from datetime import datetime, timedelta
     from uuid import UUID
 
@@ -166,9 +166,17 @@ class AttemptLost(Struct, frozen=True, kw_only=True):
 
 
 class AttemptBegan(Struct, frozen=True, kw_only=True):
-    """The attempt's own process has started. Its timeout runs from now on."""
+    """An attempt's own process, or a held-back job, has started. Its timeout runs from then on."""
 
     lease_id: UUID
+    #: ``None`` means now.
+    at: datetime | None = None
+
+
+class JobTypesMeasured(Struct, frozen=True):
+    """The job types that mostly compute, each with how many threads of them keep a core busy."""
+
+    threads: Mapping[str, int]
 
 
 class AttemptCommitted(Struct, frozen=True, kw_only=True):
@@ -278,7 +286,13 @@ AttemptReported: TypeAlias = (
 AttemptEnded: TypeAlias = AttemptReported | AttemptCommitted
 #: Events other than store answers and the ends of attempts.
 Notification: TypeAlias = (
-    AttemptBegan | ProgressSaved | DueHinted | LanesHinted | CancelHinted | DeadPumpsFound
+    AttemptBegan
+    | JobTypesMeasured
+    | ProgressSaved
+    | DueHinted
+    | LanesHinted
+    | CancelHinted
+    | DeadPumpsFound
 )
 
 StoreAnswer: TypeAlias = (

@@ -11,11 +11,12 @@ from msgspec import Struct
 from backwave_django.core.bounds import SLOT_GRACE
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import verdicts
+from backwave_django.core.driver.batching import Batching
 from backwave_django.core.jobs.crashes import SuspectTracker
 from backwave_django.core.jobs.outcomes import OutcomeKind
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
     from datetime import datetime
     from uuid import UUID
 
@@ -40,6 +41,8 @@ class RunningAttempt(Struct):
     signalled: CancelReason | None = None
     void: bool = False
     replace_at: datetime | None = None
+    #: The timeout of a held-back job, until its start is known.
+    unstarted_timeout: timedelta | None = None
 
 
 class HeldLeases:
@@ -112,6 +115,7 @@ class Slots:
         self._suspicion = SuspectTracker(config.own_process, on_loop=config.on_loop)
         self.look_at: datetime | None = None
         self.news_at: datetime | None = None
+        self.batching = Batching()
 
     def configure(self, config: DriverConfig) -> None:
         """Use the job types of ``config`` from now on."""
@@ -124,24 +128,42 @@ class Slots:
             return ()
         if self.news_at is None and self._config.news_interval is not None:
             self.news_at = now + self._config.news_interval
-        apart = []
+        apart: list[UUID] = []
+        together: list[LeasedJob] = []
         for job in jobs:
-            attempt = self._held.running[job.lease_id] = RunningAttempt(job, now)
+            self._held.running[job.lease_id] = RunningAttempt(job, now)
             if self._suspicion.is_suspect(job, now=now):
                 apart.append(job.lease_id)
             else:
-                self._start_timeout(attempt, now=now)
-        return (c.Execute(jobs=jobs, own_process=frozenset(apart)),)
+                together.append(job)
+        held_back = self.batching.hold_back(together, now=now)
+        timed = self._watch_timeouts(together, held_back=held_back, now=now)
+        return (
+            c.Execute(jobs=jobs, own_process=frozenset(apart), held_back=held_back, timed=timed),
+        )
 
-    def start_timeout_of(self, lease_id: UUID, *, now: datetime) -> None:
-        """Let the timeout of a job function run from now on."""
-        if attempt := self._held.running.get(lease_id):
-            self._start_timeout(attempt, now=now)
+    def _watch_timeouts(
+        self, jobs: list[LeasedJob], *, held_back: Mapping[UUID, int], now: datetime
+    ) -> tuple[UUID, ...]:
+        """Start the timeouts of ``jobs``. Return the leases whose timeouts wait for their start."""
+        waiting = []
+        for job in jobs:
+            if (timeout := self._config.timeout_of(job)) is None:
+                continue
+            attempt = self._held.running[job.lease_id]
+            if job.lease_id in held_back:
+                attempt.unstarted_timeout = timeout
+                waiting.append(job.lease_id)
+            else:
+                attempt.timeout_at = now + timeout
+            self._look_by(now + timeout)
+        return tuple(waiting)
 
-    def _start_timeout(self, attempt: RunningAttempt, *, now: datetime) -> None:
-        timeout = self._config.timeout_of(attempt.job)
-        if timeout is not None:
-            attempt.timeout_at = now + timeout
+    def start_timeout_of(self, lease_id: UUID, *, at: datetime) -> None:
+        """Let the timeout of a job function run from ``at`` on."""
+        attempt = self._held.running.get(lease_id)
+        if attempt is not None and (timeout := self._config.timeout_of(attempt.job)) is not None:
+            attempt.unstarted_timeout, attempt.timeout_at = None, at + timeout
             self._look_by(attempt.timeout_at)
 
     def record_outcome(
@@ -222,6 +244,8 @@ class Slots:
                 commands += self._time_out(attempt, now=now)
             self._look_by(attempt.timeout_at)
             self._look_by(attempt.replace_at)
+            if attempt.unstarted_timeout is not None:
+                self._look_by(now + attempt.unstarted_timeout)
         return tuple(commands)
 
     def news(self, *, now: datetime) -> tuple[c.Heartbeat, ...]:
@@ -245,6 +269,7 @@ class Slots:
         """Shift the stored times after the clock was set back."""
         self.look_at = self.look_at and self.look_at + delta
         self.news_at = self.news_at and self.news_at + delta
+        self.batching.until = None
         for attempt in self._held.running.values():
             attempt.timeout_at = attempt.timeout_at and attempt.timeout_at + delta
             attempt.replace_at = attempt.replace_at and attempt.replace_at + delta

@@ -49,17 +49,22 @@ class Inbox:
 
         The list may be empty after the timeout.
         """
-        # Set this before checking the length, so that any later event wakes the pump.
-        self._wanted = at_least
-        if len(self._events) < at_least:
-            self._wait_for_wakeup(seconds)
-        self._wanted = _NEVER
+        self.sleep(seconds=seconds, at_least=at_least)
         return self.take()
 
-    def _wait_for_wakeup(self, seconds: float) -> None:
+    def sleep(self, *, seconds: float, at_least: int) -> bool:
+        """Wait like ``wait``, but leave the events. Return false after the timeout."""
+        # Set this before checking the length, so that any later event wakes the pump.
+        self._wanted = at_least
+        is_woken = len(self._events) >= at_least or self._wait_for_wakeup(seconds)
+        self._wanted = _NEVER
+        return is_woken
+
+    def _wait_for_wakeup(self, seconds: float) -> bool:
         try:
             self._wakeups.get(timeout=seconds)
-            while True:
-                self._wakeups.get_nowait()
         except Empty:
-            return
+            return False
+        while not self._wakeups.empty():
+            self._wakeups.get()
+        return True

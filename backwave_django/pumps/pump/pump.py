@@ -278,27 +278,23 @@ class _Loop:
     def run(self) -> None:
         """Run until ``Exit`` or ``Halt``."""
         while self._is_running():
-            for event in e.merge_events(self._inbox.take() or self._wait_for_events()):
+            events = e.merge_events(self._inbox.take() or self._wait_for_events())
+            for event in (*self._workers.observations(), *events):
                 self._handle(event)
                 if not self._is_running():
                     return
 
     def _wait_for_events(self) -> list[e.Event]:
-        """Report the empty inbox to the driver, and wait for the next event or deadline.
-
-        The inbox does not count as empty while short jobs are about to end.
-        """
-        ending, seconds = self._workers.settling()
-        if seconds > 0:
-            events = self._inbox.wait(seconds=seconds, at_least=ending)
-            if events:
-                return events
-        self._workers.spread()
-        self._handle(e.InboxEmpty())
-        if not self._is_running() or self._workers.settling()[1] > 0:
-            return []  # over, or new short jobs are about to end
-        self._workers.spread()
-        return self._inbox.wait(seconds=self._seconds(self._driver.wake_at)) or [e.Ticked()]
+        """Report the empty inbox to the driver, and wait for the next event or deadline."""
+        if not self._driver.awaited_ends:
+            self._handle(e.InboxEmpty())
+        while self._is_running():
+            seconds, look_in = self._seconds(self._driver.wake_at), self._workers.watch()
+            is_last = look_in is None or look_in >= seconds
+            wait = seconds if look_in is None else min(seconds, look_in)
+            if self._inbox.sleep(seconds=wait, at_least=self._driver.awaited_ends or 1) or is_last:
+                return self._inbox.take() or [e.Ticked()]
+        return []
 
     def _is_running(self) -> bool:
         return not self._driver.over
@@ -321,7 +317,7 @@ class _Loop:
             self._pending.extendleft(reversed(merge_turns(commands)))
 
     def _execute(self, command: _Step) -> None:
-        self._workers.spread()
+        self._workers.watch()
         # A job may hold the lock that the store waits for, and only its timeout would end that.
         timeout_at = self._driver.timeout_at
         self._client.limit_lock_wait(None if timeout_at is None else self._seconds(timeout_at))
@@ -335,9 +331,7 @@ class _Loop:
             case e.Claimed() | e.StoreFaulted():
                 self._on_answer(command)
             case c.Execute():
-                self._workers.execute(
-                    command.jobs, own_process=command.own_process, config=self._driver.config
-                )
+                self._workers.execute(command, config=self._driver.config)
             case c.Halt() | c.Exit():
                 self._pending.clear()
                 self._pump.end(command, client=self._client)

@@ -1,12 +1,4 @@
-"""The slots of a pump: threads that run plain job functions, and tasks for async ones.
-
-Each thread that takes a piece of work wakes the next one if there is more. So jobs that end in a
-moment run one after the other on few threads, and a job that waits or computes does not block them.
-Waking a thread for each job took half of a short job's processor time.
-
-Jobs that are known to be short wake no other thread at first. Otherwise, each of their system calls
-would cause a thread switch.
-"""
+"""The slots of a pump: threads that run plain job functions, and tasks for async ones."""
 
 from __future__ import annotations
 
@@ -14,74 +6,32 @@ import threading
 import time
 from collections import deque
 from functools import partial
-from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from queue import Empty
+from typing import TYPE_CHECKING, Final
 
 from django.db import connections
 
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.driver.events import AttemptBegan
+from backwave_django.core.driver.events import AttemptBegan, JobTypesMeasured
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.event_loop.task_groups import AttemptTasks
+from backwave_django.pumps.pump.load import LoadMeter
+from backwave_django.pumps.pump.work_queue import WorkQueue
 from backwave_django.pumps.sessions.connections import interrupt_statements
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.driver.events import AttemptEnded
+    from backwave_django.core.driver.commands import Execute
+    from backwave_django.core.driver.events import AttemptEnded, Event
     from backwave_django.core.groups import DriverConfig
     from backwave_django.core.jobs.job import LeasedJob
     from backwave_django.pumps.attempts.runner import AttemptRunner
     from backwave_django.pumps.event_loop.loops import EventLoops
     from backwave_django.pumps.pump.inbox import Inbox
-
-T = TypeVar("T")
-
-
-class WorkQueue(Generic[T]):
-    """Pieces of work in their order. One thread puts them, many take them."""
-
-    def __init__(self) -> None:
-        self._waiting: deque[T] = deque()
-        self._wakeups: SimpleQueue[None] = SimpleQueue()
-        #: A thread was woken. It resets this flag, and then checks the queue.
-        self._wakeup_pending = False
-        self._in_a_row = False
-
-    def put(self, pieces: Iterable[T], *, in_a_row: bool = False) -> None:
-        """Add ``pieces``. With ``in_a_row``, one thread takes them all, until ``spread``."""
-        self._in_a_row = in_a_row
-        self._waiting.extend(pieces)
-        self._wake_one()
-
-    def spread(self) -> None:
-        """Let all threads take the remaining pieces."""
-        if self._in_a_row:
-            self._in_a_row = False
-            if self._waiting:
-                self._wake_one()
-
-    def take(self, *, seconds: float | None = None) -> T:
-        """Wait for the next one. Raises ``queue.Empty`` when ``seconds`` are over."""
-        while True:
-            try:
-                piece = self._waiting.popleft()
-            except IndexError:
-                self._wakeups.get(timeout=seconds)
-                self._wakeup_pending = False
-                continue
-            if self._waiting and not self._in_a_row:
-                self._wake_one()
-            return piece
-
-    def _wake_one(self) -> None:
-        if not self._wakeup_pending:
-            self._wakeup_pending = True
-            self._wakeups.put(None)
-
 
 logger = SafeLogger("backwave.pump")
 
@@ -91,12 +41,6 @@ _JOIN_SECONDS: Final = 2.0
 _IDLE_SECONDS: Final = 5.0
 #: How many ended jobs are remembered per slot: more than the outcomes that can wait for the store.
 _REMEMBERED: Final = 8
-#: The pump does not wait for jobs that take longer on average, because slots would stay idle.
-_SHORT_JOB_SECONDS: Final = 0.000_3
-_WAIT_SECONDS: Final = 0.000_5
-_MAX_WAIT_SECONDS: Final = 0.005
-#: The weight of the latest job in the moving average.
-_WEIGHT: Final = 0.05
 
 
 class Workers:
@@ -105,8 +49,8 @@ class Workers:
     Async jobs hold a slot, but no thread: they are tasks on one of ``loops``.
 
     All methods are for the pump's thread. The driver hands out no more jobs than there are slots,
-    so that a job never waits behind another. Threads are daemons because a job function that never
-    ends must not keep the process.
+    so that only held-back jobs wait behind others. Threads are daemons because a job function that
+    never ends must not keep the process.
     """
 
     def __init__(
@@ -131,9 +75,9 @@ class Workers:
         self._running: dict[UUID, Assignment] = {}
         self._replaced: dict[UUID, Assignment] = {}
         self._ended: deque[LeasedJob] = deque(maxlen=_REMEMBERED * size)
-        self._latest: tuple[UUID, ...] = ()
-        self._settled_at = 0.0
-        self._mean_seconds = _SHORT_JOB_SECONDS
+        self._load = LoadMeter()
+        #: Held-back jobs with a timeout whose start the driver has not heard of.
+        self._timed: list[UUID] = []
         # Held for a moment when a job function ends and when its slot is given away: either the
         # thread sees that it was replaced, or the pump sees that the job function has ended.
         self._ending = threading.Lock()
@@ -149,17 +93,12 @@ class Workers:
         void = sum(1 for each in tuple(self._running.values()) if each.void)
         return void + len(self._replaced)
 
-    def execute(
-        self, jobs: Sequence[LeasedJob], *, own_process: Collection[UUID], config: DriverConfig
-    ) -> None:
-        """Give each job to a worker; each is answered by one event in the inbox.
-
-        The leases in ``own_process`` are to have a process each, whose start is an event too.
-        ``config`` is the one by which the jobs were claimed.
-        """
+    def execute(self, command: Execute, *, config: DriverConfig) -> None:
+        """Give each job to a worker. ``config`` is the one by which the jobs were claimed."""
+        own_process = command.own_process
         tasks: list[Assignment] = []
         others: list[Assignment] = []
-        for job in jobs:
+        for job in command.jobs:
             assignment = Assignment(
                 job, pump_id=self._pump_id, tell=self._inbox.put_quietly, config=config
             )
@@ -170,28 +109,27 @@ class Workers:
             self._running[job.lease_id] = assignment
             (tasks if assignment.is_task else others).append(assignment)
         self._begin_tasks(tasks)
-        self._begin_on_threads(others)
+        self._begin_on_threads(others, held_back=command.held_back)
+        self._timed += command.timed
 
-    def settling(self) -> tuple[int, float]:
-        """Return how many jobs are about to end, and how many seconds to wait for them.
+    def observations(self) -> list[Event]:
+        """Return what the driver must know, and is not woken for: starts, and measurements."""
+        found: list[Event] = []
+        if self._timed:
+            timed = [each for each in map(self._running.get, self._timed) if each is not None]
+            self._timed = []
+            for each in timed:
+                if each.began_at is None:
+                    self._timed.append(each.job.lease_id)
+                else:
+                    found.append(AttemptBegan(lease_id=each.job.lease_id, at=each.began_at))
+        if (threads := self._load.read()) is not None:
+            found.append(JobTypesMeasured(threads))
+        return found
 
-        Outcomes are cheaper to report in batches. Short jobs that started together end within a
-        moment, so the first outcome waits for the others. The wait is brief, and there is none for
-        slower jobs. The pump also waits a moment for a lone job, so that its worker gets the GIL
-        immediately.
-        """
-        if self._mean_seconds > _SHORT_JOB_SECONDS and len(self._running) > 1:
-            return 0, 0.0
-        running = self._running
-        left = sum(lease_id in running for lease_id in self._latest)
-        return left, (self._settled_at - time.perf_counter()) if left else 0.0
-
-    def spread(self) -> None:
-        """Wake more workers, because a job that should have been short may hold up the others.
-
-        Call this before the pump waits for anything but ``settling``.
-        """
-        self._work_queue.spread()
+    def watch(self) -> float | None:
+        """Let held-back jobs begin if they are stuck. Return when to look again, if ever."""
+        return self._work_queue.watch()
 
     def job_of(self, lease_id: UUID) -> LeasedJob | None:
         """Return the job that runs under a lease, or ``None`` if it has ended."""
@@ -210,6 +148,7 @@ class Workers:
         """Signal the shutdown to all running jobs, which are cancelled after ``max_wait``."""
         for assignment in self._all():
             assignment.signals.stop(max_wait)
+        self._work_queue.release()
 
     def cancel(self, lease_id: UUID, reason: CancelReason) -> None:
         """Ask one job function to stop."""
@@ -260,6 +199,7 @@ class Workers:
     def close(self) -> None:
         """Let all threads end, and wait for those that run no job function."""
         busy = {assignment.thread for assignment in self._all()}
+        self._work_queue.release()
         self._work_queue.put([None] * len(self._threads))
         for thread in self._threads:
             if thread not in busy:
@@ -279,12 +219,12 @@ class Workers:
                 ]
             )
 
-    def _begin_on_threads(self, assignments: Sequence[Assignment]) -> None:
-        self._latest = tuple(each.job.lease_id for each in assignments)
-        are_short = self._mean_seconds <= _SHORT_JOB_SECONDS
-        max_wait = _WAIT_SECONDS + (2 * self._mean_seconds * len(assignments) if are_short else 0)
-        self._settled_at = time.perf_counter() + min(max_wait, _MAX_WAIT_SECONDS)
-        self._work_queue.put(assignments, in_a_row=are_short)
+    def _begin_on_threads(
+        self, assignments: Sequence[Assignment], *, held_back: Mapping[UUID, int]
+    ) -> None:
+        threads = [(each, held_back.get(each.job.lease_id, 0)) for each in assignments]
+        free = [each for each, count in threads if not count]
+        self._work_queue.put(free, [pair for pair in threads if pair[1]])
         while self._lacks_threads() and self._start():
             continue
 
@@ -331,14 +271,14 @@ class Workers:
 
     def _work(self) -> None:
         thread = threading.current_thread()
-        run, clock = self._attempts.run, time.perf_counter
+        run, clock, cpu_clock = self._attempts.run, time.perf_counter, time.thread_time
         try:
             self._attempts.warm()
             while (assignment := self._next()) is not None:
                 assignment.thread = thread
-                began = clock()
+                began, used = clock(), cpu_clock()
                 event = run(assignment)
-                self._mean_seconds += (clock() - began - self._mean_seconds) * _WEIGHT
+                self._load.note(assignment.job.wire_name, clock() - began, cpu_clock() - used)
                 self._end(assignment, event)
                 if assignment.replaced:
                     return

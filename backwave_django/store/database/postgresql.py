@@ -10,6 +10,7 @@ from uuid import UUID
 
 import psycopg
 from django.db import connections
+from msgspec import json
 from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
@@ -290,6 +291,10 @@ def array(items: list[Any]) -> str:
 
     psycopg asks a dumper for each item, which is a quarter of the pump's own time.
     """
+    with suppress(TypeError, UnicodeError):
+        # Without an escape in it, only the brackets differ from JSON.
+        if "\\" not in (text := json.encode(items).decode()):
+            return "{" + text[1:-1] + "}"
     written = [
         "NULL"
         if item is None

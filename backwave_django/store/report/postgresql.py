@@ -148,13 +148,13 @@ def apply(
 
 def report_query(outcomes: Sequence[Outcome], *, fence: Fence, now: datetime) -> Query:
     """Return the statement with the columns of a batch, one array each."""
-    failures = zip(*(outcome.failure or _NO_FAILURE for outcome in outcomes), strict=True)
+    failures = zip(*[outcome.failure or _NO_FAILURE for outcome in outcomes], strict=True)
     classes, messages, tracebacks, fingerprints = map(_column, failures)
     return REPORT, {
         "lease_ids": [outcome.lease_id for outcome in outcomes],
-        "kinds": [outcome.kind.value for outcome in outcomes],
-        "states": [outcome.state.value for outcome in outcomes],
-        "causes": _column([outcome.cause and outcome.cause.value for outcome in outcomes]),
+        "kinds": [outcome.kind for outcome in outcomes],
+        "states": [outcome.state for outcome in outcomes],
+        "causes": _column([outcome.cause for outcome in outcomes]),
         "due": _column([outcome.due_at for outcome in outcomes]),
         "outputs": _column([outcome.output for outcome in outcomes]),
         "tags": _column([outcome.tags for outcome in outcomes]),

@@ -9,6 +9,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.recorder import MAX_CHARS, MAX_STEPS, Recorder
 from tests.core.drivers import OOPS, T0, at, claimed, job, raised, rested, returned
 from tests.simulation.recordings import replay, restored
+from tests.values import replace
 
 CARD = '{"card": "4111"}'
 
@@ -16,7 +17,7 @@ CARD = '{"card": "4111"}'
 def test_halt_is_replayed_without_the_data_of_jobs():
     secret = dict.fromkeys(("payload", "tags", "limit_key"), CARD)
     recorder = Recorder(rested(job(1, **secret), job(2, **secret)))
-    ends = (returned(1)._replace(output=CARD, log=CARD), raised(2))
+    ends = (replace(returned(1), output=CARD, log=CARD), raised(2))
     asked = recorder.step(e.AttemptsEnded(ends), now=T0)
     problem = f"no table\nDETAIL: Failing row contains ({CARD})"
     recorder.step(e.StoreFaulted(commands=asked, problem=problem, fatal=True), now=T0)

@@ -9,7 +9,7 @@ import backwave_django as backwave
 from backwave_django.core.groups import StopRule
 from backwave_django.models import Job, Lease, Outcome, Pump
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED
-from backwave_django.pumps.pump import workers
+from backwave_django.pumps.pump import load
 from tests.pumps.attempting import body_of
 from tests.pumps.marks import BEGUN, GO
 from tests.pumps.marks import SEEN as RAN
@@ -96,10 +96,17 @@ def test_healthy_pump_that_renews_leases_between_reports_warns_of_nothing(caplog
     assert [r.getMessage() for r in caplog.records if r.levelname != "INFO"] == []
 
 
+@pytest.fixture
+def _all_short(monkeypatch):
+    """Each job type counts as short from its first attempt on, however slow this machine is."""
+    monkeypatch.setattr(load, "_SHORT_SECONDS", 600.0)
+    monkeypatch.setattr(load, "_WINDOW_SECONDS", 0.0)
+
+
+@pytest.mark.usefixtures("_all_short")
 @pytest.mark.parametrize("before", [0, 60])
-def test_jobs_claimed_with_a_blocking_job_run_meanwhile(before, monkeypatch):
+def test_jobs_claimed_with_a_blocking_job_run_meanwhile(before):
     """The ends of brisk bodies are waited for, and nothing tells that the next one is brisk."""
-    monkeypatch.setattr(workers, "_SHORT_JOB_SECONDS", 10.0)  # however slow this machine is today
     note.enqueue_many([(number,) for number in range(before)])
     with RunningNode(POLL_INTERVAL=30):
         until(lambda: len(RAN) == before)
@@ -285,10 +292,20 @@ def test_a_halted_pump_starts_again_and_works_once_its_database_is_right(tmp_pat
     assert "Halt(" in str(steps[-1].decision)
 
 
-def test_short_jobs_that_suddenly_wait_for_each_other_all_get_a_worker(monkeypatch):
-    monkeypatch.setattr(
-        "backwave_django.pumps.pump.workers._SHORT_JOB_SECONDS", 60.0
-    )  # all count as short
+@pytest.mark.usefixtures("_all_short")
+def test_held_back_job_is_timed_out():
+    hangs = []
+    with body_of(lambda: hangs and GO.wait(60)) as job, RunningNode():
+        assert job.enqueue().wait(60).state == "succeeded"
+        hangs.append(True)
+        handle = job.options(max_attempts=1, timeout=0.2).enqueue().wait(60)
+        hangs.clear()
+        GO.set()
+    assert [each.kind for each in handle.history().attempts] == ["timed_out"]
+
+
+@pytest.mark.usefixtures("_all_short")
+def test_short_jobs_that_suddenly_wait_for_each_other_all_get_a_worker():
     together = threading.Barrier(4)
     with body_of(lambda: together.wait(30)) as job, RunningNode(POLL_INTERVAL=5):
         for _ in range(3):  # from the second round on, the workers are asleep

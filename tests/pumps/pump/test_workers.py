@@ -1,11 +1,13 @@
 """Every assignment finds a worker, although one worker is woken at a time."""
 
 import threading
+import time
 from queue import Empty
 
 import pytest
 
-from backwave_django.pumps.pump.workers import WorkQueue
+from backwave_django.pumps.pump.load import LoadMeter
+from backwave_django.pumps.pump.work_queue import STALL_SECONDS, WorkQueue
 from tests.pumps.waiting import until
 
 
@@ -49,3 +51,53 @@ def test_busy_worker_does_not_block_others():
 def test_waiting_ends():
     with pytest.raises(Empty):
         WorkQueue().take(seconds=0.001)
+
+
+def test_held_back_pieces_take_turns_and_all_begin_when_they_are_stuck():
+    queue, busy, over = WorkQueue(), [], threading.Event()
+
+    def work():
+        while (piece := queue.take()) is not None:
+            busy.append(piece)
+            over.wait()
+
+    queue.put([], [(name, 1) for name in "abc"])
+    workers = [threading.Thread(target=work) for _ in range(4)]
+    workers[0].start()
+    until(lambda: busy == ["a"])
+    for worker in workers[1:]:
+        worker.start()
+    queue.put(["free"])
+    until(lambda: "free" in busy)
+    over.wait(2 * STALL_SECONDS)
+    assert busy == ["a", "free"]
+
+    assert queue.watch() is None
+    until(lambda: sorted(busy) == ["a", "b", "c", "free"])
+    over.set()
+    queue.put([None] * 4)
+    for worker in workers:
+        worker.join()
+
+
+@pytest.mark.parametrize(
+    ("load", "threads"),
+    [(0.9, {"empty": 1, "near": 2, "distant": 5}), (0.2, {"empty": 1})],
+)
+def test_job_types_are_measured_by_their_best_attempt(monkeypatch, load, threads):
+    meter = LoadMeter()
+    now, used = time.perf_counter(), time.process_time()
+    for name, seconds, cpu_seconds in [
+        ("empty", 0.0001, 0.0001),
+        ("near", 0.03, 0.002),
+        ("near", 0.003, 0.002),
+        ("distant", 0.009, 0.002),
+        ("waits", 0.015, 0.002),
+        ("long", 0.5, 0.5),
+    ]:
+        meter.note(name, seconds, cpu_seconds)
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "perf_counter", lambda: now + 100)
+        patch.setattr(time, "process_time", lambda: used + 100 * load)
+        found = meter.read()
+    assert found == threads

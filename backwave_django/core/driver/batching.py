@@ -1,0 +1,79 @@
+"""Which jobs take turns on few threads, and how long outcomes wait for each other.
+
+Threads that all want the GIL pass it on at each call into a database driver. So small jobs that
+mostly compute are *held back* until one of a few threads is free. Meanwhile a claim would only add
+to those that wait, so outcomes are gathered, and each round trip carries a fuller batch.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final
+
+from backwave_django.core.limits.keys import NO_LIMIT
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import datetime
+    from uuid import UUID
+
+    from backwave_django.core.jobs.job import LeasedJob
+
+#: How long outcomes wait after a claim. A batch for one thread has the shorter time.
+GATHER: Final = timedelta(milliseconds=50)
+GATHER_SHORT: Final = timedelta(milliseconds=15)
+#: So many jobs for each thread keep it busy during a round trip.
+RESERVE: Final = 3
+
+
+class Batching:
+    """The held-back jobs of one pump. ``threads`` says how many keep a core busy, by job type."""
+
+    def __init__(self) -> None:
+        self.threads: Mapping[str, int] = {}
+        #: The end of the wait for outcomes; ``None`` while there is none.
+        self.until: datetime | None = None
+        self._held_back: set[UUID] = set()
+        self._at_most_once: set[UUID] = set()
+        self._reserve = 0
+
+    def hold_back(self, jobs: list[LeasedJob], *, now: datetime) -> dict[UUID, int]:
+        """Return the leases of those jobs that can wait, with the threads of each.
+
+        A crash must cost such a job nothing, so it is not ``at_most_once``, and was not lost
+        before. Nor does a wait suit a job with a deadline, or one under a limit.
+        """
+        known = self.threads
+        self._at_most_once.update([job.lease_id for job in jobs if job.at_most_once])
+        held = {
+            job.lease_id: known[job.wire_name]
+            for job in jobs
+            if job.wire_name in known
+            and not (job.at_most_once or job.lost or job.deadline)
+            and job.limit_key in {None, NO_LIMIT}
+        }
+        if held:
+            self._held_back.update(held)
+            threads = max(held.values())
+            # One thread is done with its short jobs sooner than the database with a round trip.
+            self._reserve = 0 if threads == 1 else RESERVE * threads
+            self.until = self.until or now + (GATHER_SHORT if threads == 1 else GATHER)
+        return held
+
+    def awaited(self) -> int:
+        """Return how many more attempts should end before a report."""
+        return len(self._held_back) - self._reserve if self.until else 0
+
+    def update(self, running: Mapping[UUID, object], *, now: datetime) -> None:
+        """Forget the attempts that have ended, and end the wait if it is over.
+
+        No outcome waits beside an ``at_most_once`` job, because a crash would dead-letter that job
+        although it has finished.
+        """
+        if self._at_most_once:
+            self.until = None
+            self._at_most_once.intersection_update(running)
+        if self._held_back:
+            self._held_back.intersection_update(running)
+        if self.until and (now >= self.until or self.awaited() <= 0):
+            self.until = None

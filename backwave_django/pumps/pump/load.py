@@ -1,0 +1,67 @@
+"""Measures which job types mostly compute. ``core.driver.batching`` decides what follows."""
+
+from __future__ import annotations
+
+import math
+import sys
+import time
+from typing import Final
+
+from msgspec import Struct
+
+_WINDOW_SECONDS: Final = 0.1
+#: Jobs that take no longer on average run best on one thread.
+_SHORT_SECONDS: Final = 0.000_5
+#: A small job computes if it takes at most so many times its processor time.
+_SMALL_SECONDS: Final = 0.02
+_MOST_WAITING: Final = 6
+#: A process that uses less of a core gains from more threads.
+_BUSY: Final = 0.5
+_HAS_GIL: Final = getattr(sys, "_is_gil_enabled", lambda: True)()
+
+
+class _Attempts(Struct):
+    count: int = 0
+    seconds: float = 0.0
+    #: Waiting for the GIL looks like any other wait, so the best attempt counts.
+    least_waiting: float = math.inf
+
+
+class LoadMeter:
+    """Workers note their attempts, and the pump reads the result. A race loses one sample."""
+
+    def __init__(self) -> None:
+        self._window: dict[str, _Attempts] = {}
+        self._began_at, self._used = time.perf_counter(), time.process_time()
+        self._threads: dict[str, int] = {}
+
+    def note(self, wire_name: str, seconds: float, cpu_seconds: float) -> None:
+        """Note how long an attempt took, and how much processor time it used."""
+        seen = self._window.get(wire_name) or self._window.setdefault(wire_name, _Attempts())
+        seen.seconds += seconds
+        seen.count += 1
+        if seconds < _SMALL_SECONDS and seconds < seen.least_waiting * cpu_seconds:
+            seen.least_waiting = seconds / cpu_seconds
+
+    def read(self) -> dict[str, int] | None:
+        """Return how many threads of each job type keep a core busy, if that has changed."""
+        now = time.perf_counter()
+        if not self._window or now - self._began_at < _WINDOW_SECONDS:
+            return None
+        used = time.process_time()
+        is_busy = _HAS_GIL and used - self._used >= _BUSY * (now - self._began_at)
+        window, self._window, self._began_at, self._used = self._window, {}, now, used
+        threads = {
+            name: count
+            for name, count in self._threads.items()
+            if name not in window and (is_busy or count == 1)
+        }
+        for name, seen in tuple(window.items()):
+            if seen.seconds < _SHORT_SECONDS * seen.count:
+                threads[name] = 1
+            elif is_busy and seen.least_waiting < _MOST_WAITING:
+                threads[name] = max(2, math.ceil(seen.least_waiting))
+        if threads == self._threads:
+            return None
+        self._threads = threads
+        return threads

@@ -1,0 +1,94 @@
+"""Small jobs that compute take turns on few threads, and their outcomes are gathered."""
+
+from datetime import timedelta
+
+import pytest
+
+from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
+from tests.core.drivers import DRAIN, T0, at, claimed, job, lease, rested
+
+TYPE = job(1).wire_name
+SECOND = timedelta(seconds=1)
+
+
+def begun(*jobs, threads=2, **settings):
+    """Return a driver that knows that jobs of TYPE compute, and its command to run ``jobs``."""
+    driver = rested(pool_size=len(jobs), **settings)
+    driver.step(e.JobTypesMeasured({TYPE: threads}), now=T0)
+    driver.step(e.DueHinted(queue="default", priority=0), now=T0)
+    execute, *_ = driver.step(claimed(*jobs), now=T0)
+    return driver, execute
+
+
+def end(driver, *numbers, now=T0):
+    ends = tuple(e.AttemptSucceeded(lease(number), T0, now) for number in numbers)
+    commands = driver.step(e.AttemptsEnded(ends), now=now) + driver.step(e.InboxEmpty(), now=now)
+    return [len(each.outcomes) for each in commands if isinstance(each, c.Report)]
+
+
+def many(count):
+    return [job(number) for number in range(1, count + 1)]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"at_most_once": True},
+        {"lost": 1},
+        {"deadline": at(60)},
+        {"limit_key": "gateway"},
+        {"wire_name": "other"},
+    ],
+)
+def test_jobs_that_a_wait_could_harm_are_not_held_back(change):
+    _, execute = begun(job(1), job(2)._replace(**change))
+    assert execute.held_back == {lease(1): 2}
+
+
+def test_outcomes_wait_until_only_a_reserve_of_jobs_is_left():
+    driver, _ = begun(*many(10))
+    assert driver.awaited_ends == 4
+    assert end(driver, 1, 2, 3) == []
+    assert end(driver, 4) == [4]
+
+
+def test_short_jobs_are_reported_all_together():
+    driver, _ = begun(*many(3), threads=1)
+    assert end(driver, 1, 2) == []
+    assert end(driver, 3) == [3]
+
+
+@pytest.mark.parametrize(("threads", "seconds"), [(1, 0.015), (2, 0.05)])
+def test_outcomes_wait_only_briefly_for_a_slow_job(threads, seconds):
+    driver, _ = begun(*many(10), threads=threads)
+    assert end(driver, 1) == []
+    assert driver.wake_at == at(seconds)
+    assert end(driver, 2, now=at(seconds)) == [2]
+
+
+def test_no_outcome_waits_beside_a_job_that_must_not_run_twice():
+    driver, _ = begun(*many(10), job(11)._replace(at_most_once=True))
+    assert end(driver, 11) == [1]
+
+
+def test_no_outcome_waits_in_a_shutdown():
+    driver, _ = begun(*many(10))
+    driver.step(DRAIN, now=T0)
+    assert driver.awaited_ends == 0
+    assert end(driver, 1) == [1]
+
+
+def signals(driver, seconds):
+    commands = driver.step(e.Ticked(), now=at(seconds))
+    return [each.lease_id for each in commands if isinstance(each, c.SignalCancel)]
+
+
+def test_timeout_runs_from_the_start_of_the_attempt():
+    driver, execute = begun(job(1), timeout=SECOND)
+    assert execute.timed == (lease(1),)
+    assert signals(driver, 1) == []
+    assert driver.timeout_at == at(2)
+    driver.step(e.AttemptBegan(lease_id=lease(1), at=at(1.5)), now=at(2))
+    assert signals(driver, 2.4) == []
+    assert signals(driver, 2.5) == [lease(1)]
