@@ -31,10 +31,17 @@ WORKLOADS = (
     "recovery",
 )
 #: What no peer has; large states of our own tables are not among ``all``: each takes minutes.
-OURS = ("limited", "shares")
+OURS = ("limited", "shares", "ordered", "gather")
 #: What queues have that run async functions on an event loop.
 ASYNC = ("await",)
-FLAT = ("flat-backlog", "flat-future", "flat-finished", "flat-snapshot", "flat-stale")
+FLAT = (
+    "flat-backlog",
+    "flat-future",
+    "flat-sleeping",
+    "flat-finished",
+    "flat-snapshot",
+    "flat-stale",
+)
 
 
 def main() -> None:

@@ -16,6 +16,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.driver.events import AttemptSucceeded
 from backwave_django.core.driver.verdicts import judge
+from backwave_django.core.jobs.checkpoints import WAITING, WaitKind
 from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.core.jobs.outcomes import Outcome
 from backwave_django.core.jobs.retries import Retry, RetryTable
@@ -78,6 +79,23 @@ def _future(bench: Bench, rows: int) -> None:
     _copies(bench, rows, priority="-100", due_at=_LATER[connection.vendor])
 
 
+def _sleeping(bench: Bench, rows: int) -> None:
+    """Jobs as ``ctx.snooze`` leaves them, in the lane of the measured ones."""
+    _copies(bench, rows, due_at=_LATER[connection.vendor], run="1")
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "INSERT INTO backwave_outcome (job_id, run, attempt, kind, state, finished_at)"
+            " SELECT id, 1, 1, 'snoozed', state, created_at FROM backwave_job WHERE run = 1"
+        )
+        for name in (WaitKind.SNOOZE.key("trial"), WAITING):
+            cursor.execute(
+                "INSERT INTO backwave_checkpoint"
+                " (job_id, name, value, version, run, saves, saved_at)"
+                " SELECT id, %s, '1', 1, 1, 1, created_at FROM backwave_job WHERE run = 1",
+                [name],
+            )
+
+
 def _finished(bench: Bench, rows: int) -> None:
     rows = 4 * rows if connection.vendor == "postgresql" else rows * 23 // 100
     _copies(bench, rows, state="'succeeded'", cause="'succeeded'", terminal_at="t.due_at", run="1")
@@ -105,6 +123,7 @@ def _never_analysed(bench: Bench, rows: int) -> None:
 STATES: Final[dict[str, Callable[[Bench, int], None]]] = {
     "backlog": _backlog,
     "future": _future,
+    "sleeping": _sleeping,
     "finished": _finished,
     "snapshot": _nothing,
     "stale": _never_analysed,

@@ -28,9 +28,11 @@ __all__ = [
     "await_answers",
     "drain",
     "enqueue",
+    "gather",
     "idle",
     "latency",
     "limited",
+    "ordered",
     "recovery",
     "setup",
     "shares",
@@ -343,6 +345,37 @@ def shares(bench: Bench) -> dict[str, Any]:
         last = {tenant_of(job): at - starts[0][0] for at, job in starts}
         found |= {f"{tenant}_{suffix}": last[tenant] for tenant in TENANTS}
     return found
+
+
+def ordered(bench: Bench) -> dict[str, Any]:
+    """Time for each job of one ordered key, with all jobs and with a tenth of them."""
+    return _proportion(bench, lambda count: bench.fill("ordered", count))
+
+
+def gather(bench: Bench) -> dict[str, Any]:
+    """Time for each job of one fan-out, with all jobs and with a tenth of them."""
+    from testproject.bench.ours import jobs
+
+    return _proportion(bench, lambda count: jobs.gather.enqueue(count).wait(5 * bench.seconds))
+
+
+def _proportion(bench: Bench, begin: Callable[[int], object]) -> dict[str, Any]:
+    """Measure from the first enqueue until no job is unfinished."""
+    each = []
+    bench.contestant.clear()
+    bench.ledger.clear()
+    with bench.workers(bench.processes) as workers:
+        _warm(bench, workers)
+        for count in (max(bench.jobs // 10, 1), bench.jobs):
+            bench.ledger.clear()
+            began = time.perf_counter()
+            begin(count)
+            wait_until(bench.drained(count), seconds=5 * bench.seconds, what="last end")
+            wait_until(lambda: bench.contestant.unfinished() == 0, seconds=60, what="last commit")
+            each.append(1000 * (time.perf_counter() - began) / count)
+    few, many = each
+    found = {"jobs": bench.jobs, "ms_per_job": many, "ms_per_job_of_tenth": few}
+    return {**found, "growth": many / few, "ran_once": _ran_once(bench)}
 
 
 def _limited(bench: Bench) -> float:

@@ -10,7 +10,7 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from testproject.shop.gateway import CardDeclined, PaymentGateway
-from testproject.shop.models import Order, Payment
+from testproject.shop.models import Order, OrderLine, Payment
 
 SOON = backwave.Retry(
     max_attempts=5, initial=timedelta(seconds=1), multiplier=2, maximum=timedelta(seconds=5)
@@ -58,6 +58,28 @@ def send_receipt(order_id: int) -> None:
         to=[order.customer.email],
     ).send()
     Order.objects.filter(pk=order.pk).update(receipt_sent_at=timezone.now())
+
+
+@backwave.job("shop.approve_and_ship", retry=SOON, about=about_order)
+def approve_and_ship(order_id: int, ctx: backwave.JobContext = backwave.context()) -> int:
+    """Wait for the approval of a large order, then ship its lines. Return how many were shipped."""
+    order = order_of(order_id)
+    question = EmailMessage(f"Approve order {order.number}?", to=["approvals@example.com"])
+    ctx.remember("ask", question.send)
+    try:
+        approved = ctx.wait_for("approval", timeout=timedelta(days=3))
+    except backwave.WaitTimeout:
+        approved = False
+    if approved is not True:
+        return 0
+    parts = ctx.gather("shipments", (ship.s(line.pk) for line in order.lines.all()))
+    return sum(part.state == "succeeded" for part in parts)
+
+
+@backwave.job("shop.ship", retry=SOON)
+def ship(line_id: int) -> None:
+    """Note that a line has left the warehouse."""
+    OrderLine.objects.filter(pk=line_id, shipped_at=None).update(shipped_at=timezone.now())
 
 
 @backwave.job("shop.export_orders", queue="default")

@@ -53,6 +53,7 @@ class OrderLine(models.Model):
     product = models.ForeignKey(Product, on_delete=models.PROTECT, related_name="+")
     quantity = models.PositiveIntegerField()
     unit_price = models.DecimalField(max_digits=10, decimal_places=2)
+    shipped_at = models.DateTimeField(null=True, blank=True)
 
     class Meta:
         constraints = [

@@ -1,13 +1,16 @@
 """Taking in orders: the rows and the jobs of an order commit together, or not at all."""
 
+from typing import Any
+
 from django.db import transaction
 
-from testproject.shop.jobs import charge, send_receipt
+from testproject.shop.jobs import approve_and_ship, charge, send_receipt
 from testproject.shop.models import Customer, Order, OrderLine, Product
 from testproject.shop.order_file import Line
 from testproject.shop.tasks import write_invoice
 
-JOBS_PER_ORDER = 3
+#: A larger order waits for an approval. The demo's orders are all smaller.
+APPROVAL_ABOVE = 3_000
 
 
 def take_in(lines: list[Line]) -> Order | None:
@@ -31,9 +34,15 @@ def take_in(lines: list[Line]) -> Order | None:
             )
             for line in lines
         )
-        for job in (charge, write_invoice, send_receipt):
+        for job in jobs_for(lines):
             job.enqueue(order.pk)
     return order
+
+
+def jobs_for(lines: list[Line]) -> list[Any]:
+    """Return the job types that an order sets off."""
+    is_large = sum(line.quantity * line.unit_price for line in lines) > APPROVAL_ABOVE
+    return [charge, write_invoice, send_receipt, *([approve_and_ship] if is_large else [])]
 
 
 def _product(line: Line) -> Product:

@@ -28,7 +28,7 @@ def run_cells(run):
                 job_type.enqueue(f"{name}.{number}")
     run()
     done = set(Group.objects.values_list("name", flat=True))
-    failures = Outcome.objects.exclude(kind="succeeded")
+    failures = Outcome.objects.exclude(kind__in=["succeeded", "snoozed"])
     errors = {Job.objects.get(pk=each.job_id).wire_name: each.error_class for each in failures}
     cells = {
         name: errors.get(name, "works" if {f"{name}.{n}" for n in ROUNDS} <= done else "no result")
@@ -62,7 +62,7 @@ def main():
 class InHarness(TestCase):
     def test(self):
         with Harness(raises=False) as harness:
-            run_cells(harness.run_until_idle)
+            run_cells(lambda: harness.advance(seconds=1))
 
 
 @override_settings(**MAIL_SETTINGS)

@@ -30,6 +30,11 @@ def follow_up(cell):
     orm(cell)
 
 
+@backwave.job("combinations.answer", retry=ONCE)
+def answer(job_id, cell):
+    backwave.JobHandle(job_id).send("answer", cell)
+
+
 def orm(cell):
     with transaction.atomic():
         Group.objects.create(name=cell)
@@ -96,6 +101,20 @@ def chunks(cell):
     orm("".join(letters))
 
 
+def waits(cell):
+    ctx = backwave.current()
+    ctx.snooze("pause", 0)
+    ctx.gather("parts", [answer.s(ctx.job_id, cell)])
+    orm(ctx.wait_for("answer", timeout=60))
+
+
+async def async_waits(cell):
+    ctx = backwave.current()
+    await ctx.asnooze("pause", 0)
+    await ctx.agather("parts", [answer.s(ctx.job_id, cell)])
+    await Group.objects.acreate(name=await ctx.await_for("answer", timeout=60))
+
+
 def carried(cell):
     orm(cell if get_language() == "de" else "another language")
 
@@ -122,10 +141,10 @@ def secrets(cell):
 
 
 BODIES = (orm, on_commit, threads, subprocesses, shared_client, signals, caching, chunks)
-BODIES += (carried, mails, operates, secrets)
+BODIES += (carried, mails, operates, secrets, waits)
 OPTIONS = {secrets: {"secret": ["cell"]}}
 #: Bodies that async jobs write in another way. They call the others with ``sync_to_async``.
-ASYNC_BODIES = {shared_client: async_shared_client}
+ASYNC_BODIES = {shared_client: async_shared_client, waits: async_waits}
 
 
 def as_function(name, body, **options):
@@ -162,6 +181,10 @@ KINDS = {
     "atomic": partial(as_function, atomic=True),
     "own_process": partial(as_function, own_process=True),
     "task": as_task,
+    "in_line": lambda name, body, **options: as_function(
+        name, body, unique=name, if_duplicate="wait", **options
+    ),
+    "debounced": partial(as_function, unique=lambda cell: cell, debounce=0.001),
 }
 
 JOB_TYPES = {

@@ -16,7 +16,9 @@ HOSTS = {
     "call_command": ["test", "--keepdb", "tests.combinations.hosts.ByCallCommand"],
 }
 #: Refused before the first row. All other cells work.
-REFUSED = {"atomic.chunks": "backwave_django.core.errors.InsideTransaction"}
+REFUSED = dict.fromkeys(
+    ("atomic.chunks", "atomic.waits"), "backwave_django.core.errors.InsideTransaction"
+)
 
 
 class Echo(socketserver.StreamRequestHandler):

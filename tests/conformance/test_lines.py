@@ -4,13 +4,11 @@ from datetime import timedelta
 
 import pytest
 
-from backwave_django.core.jobs.job import Debounce, IfDuplicate
+from backwave_django.core.jobs.job import IfDuplicate
 from tests.builders import (
     ACTOR,
-    DAY,
     HOUR,
     T0,
-    claim_request,
     failed,
     gave_up,
     new_job,
@@ -18,31 +16,8 @@ from tests.builders import (
     succeeded,
     uid,
 )
-from tests.conformance.facts import column, made, met, numbers, states
-
-LATER = T0 + DAY
-
-
-def in_line(number, key="account", **options):
-    values = {"unique_key": key, "if_duplicate": IfDuplicate.WAIT, "payload": f"[{number}]"}
-    return new_job(number, **values | options)
-
-
-def debounced(number, quiet=HOUR, max_wait=None, **options):
-    return in_line(number, debounce=Debounce(quiet, max_wait), due_at=None, **options)
-
-
-def claim(store):
-    return store.claim(claim_request("default", "mail"), now=LATER).jobs
-
-
-def work_off(store):
-    """Return the batches in which the jobs can be claimed."""
-    batches = []
-    while jobs := claim(store):
-        batches.append(numbers(jobs))
-        store.report([succeeded(job) for job in jobs], now=T0)
-    return batches
+from tests.conformance.facts import column, made, met, states
+from tests.conformance.lining import LATER, claim, debounced, in_line, work_off
 
 
 def cancel(store, *which):

@@ -36,7 +36,8 @@ class LostConnectionError(Exception):
 
 
 def begin(world: "World", node: "Node", body: "Body", span: float) -> None:
-    """Let a body save as it runs, if its job type does."""
+    """Let a body save as it runs, if its job type does, or if it waits."""
+    world.waiting.run(node, body)
     if body.job.wire_name in world.plan.saving and body.began and body.transaction is None:
         Saver(world, node, body).begin(span)
 

@@ -52,6 +52,8 @@ for _kind in ("Report", "Release", "Recover", "ExpireLeases", "Dispose"):
     MOVES[_kind] = ENDS | SETTLING
 for _kind in ("cancel", "Settle"):
     MOVES[_kind] |= SETTLING
+MOVES["Report"] |= {(JobState.LEASED, JobState.AWAITING)}
+MOVES["Release"] |= MOVES["Report"]
 MOVES["Commit"] = SETTLING | {(JobState.LEASED, JobState.SUCCEEDED)}
 MOVES["cancel workflow"] = MOVES["cancel"]
 MOVES["retry workflow"] = {
@@ -263,7 +265,9 @@ def who_waits_waits_for_somebody(step: "Step") -> Iterator[str]:
             yield f"job {job.id.int} counts {job.pending_parents} of {len(open_edges)} parents"
         if (job.state is JobState.AWAITING) and not open_edges:
             yield f"job {job.id.int} waits for nobody"
-        if job.state in {JobState.SCHEDULED, JobState.LEASED} and open_edges:
+        if job.state in {JobState.SCHEDULED, JobState.LEASED} and any(
+            edge.kind != "gather" for edge in open_edges
+        ):
             yield f"job {job.id.int} is {job.state} before its parents"
 
 
@@ -343,7 +347,7 @@ def keys_have_one_live_holder(step: "Step") -> Iterator[str]:
     live = Counter(
         job.new.unique_key
         for job in step.tables.jobs.values()
-        if job.new.unique_key is not None and job.state not in TERMINAL
+        if job.new.unique_key is not None and job.state not in TERMINAL and not job.is_followed
     )
     yield from (f"{key!r} is held {count} times" for key, count in live.items() if count > 1)
 

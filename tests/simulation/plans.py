@@ -133,6 +133,8 @@ class Plan:
     saving: list[str] = field(default_factory=list)
     #: The job types whose jobs have shares.
     sharing: list[str] = field(default_factory=list)
+    #: How often clients enqueue a job in line, a debounced job or one that waits, or cancel one.
+    waiting: int = 0
     #: What a failing run broke, for the reader.
     broke: str = ""
 

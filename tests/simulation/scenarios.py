@@ -123,6 +123,8 @@ def draw(seed: int, *, level: str | None = None) -> Plan:
     plan = with_atomic(Random(f"atomic bodies of {seed}"), plan)  # noqa: S311 - as above
     plan = with_deaths(Random(f"deaths of {seed}"), plan)  # noqa: S311 - as above
     plan = with_checkpoints(Random(f"checkpoints of {seed}"), plan)  # noqa: S311 - as above
+    if plan.share("waiting") < 0.3:
+        plan = replace(plan, waiting=18)
     return with_shares(Random(f"shares of {seed}"), plan)  # noqa: S311 - as above
 
 

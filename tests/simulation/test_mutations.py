@@ -8,6 +8,7 @@ from tests.simulation.mutations import DRIVER, mutated
 from tests.simulation.reaction_mutations import REACTIONS
 from tests.simulation.scenarios import draw
 from tests.simulation.store_mutations import SHARES, STORE
+from tests.simulation.waiting_mutations import WAITING
 from tests.simulation.world import run
 from tests.values import replace
 
@@ -20,11 +21,12 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize(
     "mutation",
-    [*DRIVER, *STORE, *REACTIONS, *ATOMIC, *CHECKPOINTS, *SHARES],
+    [*DRIVER, *STORE, *REACTIONS, *ATOMIC, *CHECKPOINTS, *SHARES, *WAITING],
     ids=lambda mutation: mutation.name,
 )
 def test_mutation_is_caught(mutation, record_property):
     plans = map(draw, range(mutation.first, mutation.first + SEEDS))
+    plans = map(partial(replace, waiting=18 if mutation in WAITING else 0), plans)
     if mutation not in {*CHECKPOINTS, *SHARES}:
         # The first seeds were chosen by runs in which no body saves anything, and none has a share.
         plans = map(partial(replace, saving=[], sharing=[]), plans)

@@ -74,6 +74,7 @@ class Watch:
         self._seen: dict[UUID, Any] = {}
         self._edges: dict[tuple[UUID, UUID], bool] = {}
         self._actions = 0
+        self.waiting = world.waiting
         self.vigil = Vigil(self, world)
         self.given: set[UUID] = set()
         #: The ticks that got a job.

@@ -124,6 +124,10 @@ class Work:
         jobs, number = self._world.plan.jobs, job.job_id.int - 1
         if number < len(jobs):
             return jobs[number], self._world.weather.slowed(number, job.run)
+        if job.job_id in self._world.waiting.waiters:  # It fails, unless its function gets to run.
+            return JobPlan(
+                at=0.0, wire_name=job.wire_name, bodies=[("raise", 1.0, True)] * job.run
+            ), 0.0
         # The job of a tick, of which some overlap with the next one; of an observer; of a workflow
         # that was made anew.
         address = ("tick", job.schedule, str(job.scheduled_for))

@@ -18,6 +18,7 @@ from tests.simulation.oracles import Violated
 from tests.simulation.plans import Fault, Plan
 from tests.simulation.reactions import Audience
 from tests.simulation.sessions import LOCK_TRIED_EVERY, Sessions
+from tests.simulation.waiting import Waiting
 from tests.simulation.watch import Watch
 from tests.simulation.weather import Weather
 from tests.simulation.work import Work
@@ -65,6 +66,7 @@ class World:
                 observers=Audience(plan.observed, self.draw_id),
             ),
         )
+        self.waiting = Waiting(self)
         self.watch = Watch(self)
         self.sessions = Sessions(self)
         groups = {group.name: group for group in plan.groups}
@@ -129,6 +131,7 @@ class World:
             self.after(node.plan.start, node.start)
         self.work.begin()
         self.operators.begin()
+        self.waiting.begin()
         for fault in self.weather.timed:
             self.after(fault.at, partial(self._strike, fault))
         for outage in self.weather.outages if self.plan.atomic else ():
@@ -157,6 +160,7 @@ class World:
         """Whether no work is left, and nobody will bring any: then faults harm nothing."""
         tables = self.store.tables
         waiting = self.work.waiting or tables.settle_queue or self.time < self.operators.last_at
+        waiting = waiting or self.waiting.left
         return not waiting and all(is_over(job.state) for job in tables.jobs.values())
 
     def _close(self) -> None:

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
-from tests.torture import graphs, histories, logs, promises, reactions
+from tests.torture import graphs, histories, logs, promises, reactions, waiting
 from tests.torture.evidence import Evidence
 
 Check = Callable[[Evidence], Iterator[tuple[str, str]]]
@@ -18,6 +18,7 @@ CHECKS: tuple[Check, ...] = (
     *graphs.CHECKS,
     *promises.CHECKS,
     *reactions.CHECKS,
+    *waiting.CHECKS,
     *logs.CHECKS,
 )
 

@@ -1,5 +1,6 @@
 """Clients that enqueue, one process each: single jobs, bulks, graphs, and what is rolled back."""
 
+import os
 import uuid
 from collections.abc import Callable, Sequence
 from datetime import timedelta
@@ -25,7 +26,7 @@ POLICIES = {
     "replace": IfDuplicate.REPLACE,
 }
 ACTS = dict(
-    zip(jobs.ACTS, (30, 14, 8, 6, 8, 3, 3, 4, 3, 8, 4, 4, 8), strict=True),
+    zip(jobs.ACTS, (30, 14, 8, 6, 8, 3, 3, 4, 3, 8, 4, 4, 8, 4), strict=True),
     refuse=2,
 )
 QUEUES = ("plain", "plain", "capped", "swing", "lazy")
@@ -59,6 +60,8 @@ class Enqueuer:
         self._journal = Journal.current()
         self._number = 0
         self._known: list[uuid.UUID] = []
+        self._waiting: list[uuid.UUID] = []
+        self._waits: set[str] = set()
         self._ways: dict[Callable[[], None], float] = {
             self.single: 35,
             self.bulk: 15,
@@ -69,6 +72,9 @@ class Enqueuer:
             self.late_child: 6,
             self.workflow: 3,
             self.raw: 1.5,
+            self.in_line: 6,
+            self.change: 8,
+            self.send: 6,
             **({self.fatal: 0.5} if deadly else {}),
         }
 
@@ -106,6 +112,8 @@ class Enqueuer:
         self._asked.remove(label)
         self._journal.write("enqueue.committed", label=label, job=handle.id, created=handle.created)
         self._known = [*self._known[-50:], handle.id]
+        if label in self._waits:
+            self._waiting = [*self._waiting[-8:], handle.id]
 
     def _options(self, *, keyed: bool = True) -> dict[str, Any]:
         """Options of one job; a tenth has a unique key."""
@@ -130,6 +138,8 @@ class Enqueuer:
         if kind in {jobs.work, jobs.once}:
             options["queue"] = rng.choice(QUEUES)
         label = self._label(act=act, unique=options.get("unique"))
+        if act == "wait":
+            self._waits.add(label)
         seconds = round(rng.uniform(0.01, 0.25), 3)
         return label, kind.options(tags={"label": label}, **options), (act, seconds)
 
@@ -221,6 +231,27 @@ class Enqueuer:
         for label, handle in made:
             self._asked.remove(label)
             self._journal.write("enqueue.committed", label=label, job=handle.id, created=True)
+
+    def in_line(self) -> None:
+        """One that waits its turn under a key that all clients use."""
+        key = f"line-{self._rng.randrange(6)}"
+        ((label, handle),) = self._insert(unique=key, if_duplicate=IfDuplicate.WAIT, delay=0)
+        self._committed(label, handle)
+
+    def change(self) -> None:
+        """A change under a debounced key of this process. The next one may take its label."""
+        label, key = self._label(act="change"), f"change-{os.getpid()}"
+        handle = jobs.reindex.options(tags={"label": label}).enqueue(key, self._number)
+        self._asked.remove(label)
+        self._journal.write("change.committed", key=key, number=self._number, job=handle.id)
+
+    def send(self) -> None:
+        """An event for a job that waits for it, has waited, or will."""
+        if self._waiting:
+            job_id, self._number = self._rng.choice(self._waiting), self._number + 1
+            value = f"{self._name}-{self._number}"
+            result = backwave.JobHandle(job_id).send("go", value).result
+            self._journal.write("event.sent", job=job_id, value=value, result=result)
 
     def fatal(self) -> None:
         """One that nobody survives who runs it."""

@@ -34,6 +34,8 @@ def cascades(evidence: Evidence) -> Found:
     for child, edges in evidence.parents.items():
         job, ran = evidence.jobs.get(child), _first_run(evidence, child)
         for edge in edges if job is not None else ():
+            if edge.get("kind") == "gather":  # The child has run to make this edge.
+                continue
             parent = edge["parent_id"]
             # A success never comes back, so what the parent is now is what it was then.
             failed = parent not in evidence.jobs or evidence.jobs[parent]["state"] != "succeeded"

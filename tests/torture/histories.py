@@ -76,7 +76,9 @@ def runs(evidence: Evidence) -> Found:
 
 def spending(evidence: Evidence) -> Found:
     """``spent`` counts what spends since the last comeback or progress, and nothing else."""
-    saving = {told["job"] for told in evidence.told("charge.asked")}
+    saving = {
+        told["job"] for told in (*evidence.told("charge.asked"), *evidence.told("wait.began"))
+    }
     for job_id, job in evidence.jobs.items():
         spent = 0
         over = False

@@ -12,6 +12,7 @@ from django.contrib.auth.models import Group
 from django.db import transaction
 
 import backwave_django as backwave
+from backwave_django.pumps.clock import SystemClock
 from tests.torture.journal import Journal
 from tests.torture.sessions import dirty
 
@@ -27,6 +28,7 @@ CAPPED_LIMIT = 3
 #: Bodies that ignore whatever is asked of them wait for this: nobody sets it.
 _NEVER = threading.Event()
 _CONTEXT = backwave.context()
+_clock = SystemClock()
 
 
 def _return(_seconds: float, _ctx: backwave.JobContext) -> None:
@@ -101,6 +103,25 @@ def _save(_seconds: float, ctx: backwave.JobContext) -> None:
                 work.options(tags={"label": label}).enqueue("return", 0.0)
 
 
+def _wait(seconds: float, ctx: backwave.JobContext) -> None:
+    """Sleep, gather two jobs, and wait for an event that a client may send."""
+    journal, job = Journal.current(), ctx.job_id
+    journal.write("wait.began", job=job)
+    began = ctx.remember("began", lambda: _clock.now().timestamp())
+    ctx.snooze("pause", 1 + seconds)
+    journal.write("wait.slept", job=job, early=began + 1 + seconds - _clock.now().timestamp())
+    labels = [f"{job}#{act}" for act in ("flaky", "give_up")]
+    for label in labels:
+        journal.write("enqueue.asked", label=label, act="return")
+    calls = (work.options(tags={"label": each}).s(each.partition("#")[2], 0.0) for each in labels)
+    journal.write("wait.gathered", job=job, states=[p.state for p in ctx.gather("parts", calls)])
+    try:
+        value = ctx.wait_for("go", timeout=2)
+    except backwave.WaitTimeout:
+        value = None
+    journal.write("wait.answered", job=job, value=value)
+
+
 ACTS: dict[str, Callable[[float, backwave.JobContext], None]] = {
     "return": _return,
     "sleep": _sleep,
@@ -115,6 +136,7 @@ ACTS: dict[str, Callable[[float, backwave.JobContext], None]] = {
     "follow": _follow,
     "save": _save,
     "dirty": _dirty,
+    "wait": _wait,
 }
 
 
@@ -213,6 +235,15 @@ def fatal(ctx: backwave.JobContext = _CONTEXT) -> None:
     told = {"job": ctx.job_id, "run": ctx.lease_token, "queue": ctx.queue, "act": "die"}
     Journal.current().write("body.started", **told)
     os.kill(os.getpid(), signal.SIGKILL)
+
+
+@backwave.job(
+    "torture.reindex", queue="plain", unique=lambda key: key, debounce=0.2, max_wait=1, retry=QUICK
+)
+def reindex(key: str, number: int, ctx: backwave.JobContext = _CONTEXT) -> Any:
+    """Work on the last of a burst of changes."""
+    Journal.current().write("change.ran", key=key, number=number)
+    return _perform("sleep", 0.2, ctx)
 
 
 @backwave.job("torture.tick", queue="plain", retry=QUICK)

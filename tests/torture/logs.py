@@ -14,7 +14,9 @@ _HARMLESS = re.compile(
     r"|cached plan must not change result type"
 )
 #: A key that was taken between the look and the write: the savepoint around it is the answer.
-_EXPECTED = re.compile(r'duplicate key value violates unique constraint ".*unique_live')
+_EXPECTED = re.compile(
+    r'duplicate key value violates unique constraint ".*(unique_live|checkpoint)'
+)
 #: The errors of two statements with which job functions dirty their sessions.
 _ON_PURPOSE = re.compile(
     r"ERROR: .*\n(.* CONTEXT: .*\n)?.* STATEMENT:  (SELECT 1 / 0|COPY copied FROM STDIN)\n"

@@ -14,6 +14,37 @@ def _succeeded_out_of_nothing(scene):
     scene.end("late", "succeeded", None, "succeeded", "succeeded")
 
 
+def _line_overlaps(scene):
+    scene.job("first", ("failed", 1, "scheduled"), unique_key="line-1")
+    scene.job("second", ("succeeded", 1, "succeeded", "succeeded"), unique_key="line-1")
+    scene.end("first", "succeeded", 2, "succeeded", "succeeded")
+
+
+def _line_out_of_order(scene):
+    for name in ("first", "second"):
+        scene.job(name, unique_key="line-1")
+    for name in ("second", "first"):
+        scene.end(name, "succeeded", 1, "succeeded", "succeeded")
+
+
+def _change_dropped(scene):
+    scene.say("change.ran", key="k", number=1)
+    scene.say("change.committed", key="k", number=2, job="parent")
+
+
+def _event_lost(scene):
+    scene.say("event.sent", job="parent", value="yes", result="done")
+    scene.say("wait.answered", job="parent", value=None)
+
+
+def _woke_early(scene):
+    scene.say("wait.slept", job="parent", early=1)
+
+
+def _gathered_a_running_job(scene):
+    scene.say("wait.gathered", job="parent", states=["succeeded", "leased"])
+
+
 def _expired_after_success(scene):
     scene.end("parent", "expired", None, "expired", "expired")
 
@@ -341,6 +372,11 @@ SPOILT = {
         _row_with_another_result,
         _sum_with_another_result,
     ),
+    "line-in-order": (_line_overlaps, _line_out_of_order),
+    "last-change-runs": (_change_dropped,),
+    "event-one-result": (_event_lost,),
+    "sleep-never-short": (_woke_early,),
+    "gather-waits-for-all": (_gathered_a_running_job,),
     "paused-never-claimed": (_claimed_while_paused,),
     "nobody-waits-for-ever": (_answered_after_a_minute,),
     "observer-exactly-once": (

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.core.jobs.checkpoints import WaitKind, event_key
 from backwave_django.core.jobs.states import CANCELLABLE, Cause, JobState
-from backwave_django.store.checkpoints import read_waits
+from backwave_django.store.checkpoints import load_checkpoint, read_waits
 from backwave_django.store.database.faults import database_errors, is_duplicate
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.hints import announce, announce_cancel
@@ -246,14 +246,17 @@ def _deliver(
 ) -> tuple[ActionResult, str]:
     if job.state is JobState.SUCCEEDED:
         return answer_refused(job.state, "sent an event")
-    try:
+    conflict = ActionResult.CONFLICT, "the event was sent before, or the wait has timed out"
+    if load_checkpoint(session, job_id=job.id, name=event_key(name)) is not None:
+        return conflict
+    try:  # The timeout is saved without the job's lock, so the unique index decides.
         with session.executor.transaction():
             event = {"job": job.id, "name": event_key(name), "value": value, "now": now}
             session.executor.execute(_SAVE_EVENT, event)
     except database_errors() as error:
         if not is_duplicate(error):
             raise
-        return ActionResult.CONFLICT, "the event was sent before, or the wait has timed out"
+        return conflict
     wait = read_waits(session, [job.id]).get(job.id) if job.state is JobState.SCHEDULED else None
     if wait is not None and (wait.kind, wait.name) == (WaitKind.EVENT, name):
         session.executor.execute(_MAKE_DUE, {"job": job.id, "due": min(job.due_at, now)})

@@ -7,7 +7,7 @@ from django.db import connection
 
 from testproject.bench.ours.jobs import TYPES
 
-TABLES = ("outcome", "lease", "dependency", "settlequeue", "job", "pump")
+TABLES = ("outcome", "lease", "dependency", "settlequeue", "checkpoint", "workflow", "job", "pump")
 
 
 class Contestant:

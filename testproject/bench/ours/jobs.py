@@ -32,6 +32,17 @@ def tenant_of(number: int) -> str:
 NOOP_IN_TURNS = backwave.job("bench.noop_in_turns", queue="bench", share=tenant_of)(bodies.noop)
 SLEEP_IN_TURNS = backwave.job("bench.sleep_in_turns", queue="bench", share=tenant_of)(bodies.sleep)
 
+ORDERED = backwave.job("bench.ordered", queue="bench", unique="bench", if_duplicate="wait")(
+    bodies.noop
+)
+
+
+@backwave.job("bench.gather", queue="bench")
+def gather(count: int, ctx: backwave.JobContext = backwave.context()) -> int:
+    """Fan out to ``count`` jobs, and continue."""
+    return len(ctx.gather("parts", (NOOP.s(number) for number in range(count))))
+
+
 TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "noop": NOOP,
     "noop_in_turns": NOOP_IN_TURNS,
@@ -42,4 +53,5 @@ TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "mail": MAIL,
     "nap": NAP,
     "limited": LIMITED,
+    "ordered": ORDERED,
 }

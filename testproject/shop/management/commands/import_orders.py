@@ -9,7 +9,7 @@ from django.template.defaultfilters import pluralize
 
 from testproject.shop.generate_orders import CSV_PATH
 from testproject.shop.order_file import read_orders
-from testproject.shop.orders import JOBS_PER_ORDER, take_in
+from testproject.shop.orders import jobs_for, take_in
 
 
 class Command(BaseCommand):
@@ -36,10 +36,11 @@ class Command(BaseCommand):
             raise CommandError(f"{path} cannot be read: {error.strerror}") from error
         except ValueError as error:
             raise CommandError(f"{path}: {error}. Nothing was imported.") from error
-        new = sum(take_in(lines) is not None for lines in orders)
+        jobs = [len(jobs_for(lines)) for lines in orders if take_in(lines) is not None]
+        new = len(jobs)
         known = len(orders) - new
         self.stdout.write(
-            f"Imported {new} order{pluralize(new)} with {new * JOBS_PER_ORDER} jobs"
+            f"Imported {new} order{pluralize(new)} with {sum(jobs)} jobs"
             f" in {perf_counter() - began:.1f} s"
             + (f"; {known} imported earlier." if known else ".")
         )
