@@ -158,7 +158,7 @@ def _enable_info_in_jobs() -> None:
         return log is not None and log.wants_info_of(logger)
 
     def is_enabled_or_wanted(self: logging.Logger, level: int) -> bool:
-        return is_enabled(self, level) or is_wanted(self, level)
+        return is_enabled(self, level) or (level >= logging.INFO and is_wanted(self, level))
 
     def handle_unless_only_wanted(self: logging.Logger, record: logging.LogRecord) -> None:
         if not (record.levelno and is_wanted(self, record.levelno)):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from contextlib import ExitStack, suppress
 from contextvars import copy_context
-from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -116,8 +115,7 @@ class _VirtualSignals(Signals):
         return self.wait(max(0.0, until - self._waited))
 
 
-@dataclass(slots=True, eq=False, kw_only=True)
-class _Assignment(Assignment):
+class _Assignment(Assignment, kw_only=True):
     """An attempt whose shutdown begins after ``saves_left`` saved positions and results."""
 
     saves_left: int | None

@@ -2,15 +2,16 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Self
 
 from django.conf import settings
 from django.db import connection
-from django.db.models import Count, Sum
+from django.db.models import Count, Max, Sum
 
 from backwave_django import JobHandle
 from backwave_django.core.jobs.states import TERMINAL, JobState
-from backwave_django.models import Job
+from backwave_django.models import Job, Outcome
 from testproject.shop.models import Invoice, Order
 
 
@@ -59,6 +60,15 @@ class Tally:
 def _row(name: str, cells: Sequence[int], states: Sequence[str]) -> str:
     numbers = (f"{cell:>{len(state)},}" for cell, state in zip(cells, states, strict=True))
     return "  ".join([name, *numbers])
+
+
+def busy_rate(*, since: datetime) -> float | None:
+    """Attempts a second from ``since`` until the last first attempt ended; ``None`` without any."""
+    ended = Outcome.objects.filter(finished_at__gt=since)
+    until: datetime | None = ended.filter(run=1).aggregate(last=Max("finished_at"))["last"]
+    if until is None:
+        return None
+    return ended.filter(finished_at__lte=until).count() / (until - since).total_seconds()
 
 
 def database_name() -> str:

@@ -77,9 +77,9 @@ class Recorder:
 
 def _chars_in(event: e.Event) -> int:
     if isinstance(event, e.Claimed):
-        return sum(len(str(job.payload)) for job in event.answer.jobs)
+        return sum([len(str(job.payload)) for job in event.answer.jobs])
     if isinstance(event, e.AttemptsEnded):
-        return sum(len(getattr(end, "output", None) or "") for end in event.ends)
+        return sum([len(getattr(end, "output", None) or "") for end in event.ends])
     return 0
 
 

@@ -128,7 +128,8 @@ class Registry:
 
     def declared(self, wire_name: str) -> AnyJobType | None:
         """Return the job type that was declared under this wire name or alias, or ``None``."""
-        self._name_all()
+        if self._unnamed:
+            self._name_all()
         if self.source is not None and wire_name.startswith("celery:"):
             self.load()
         return self._by_name.get(wire_name)

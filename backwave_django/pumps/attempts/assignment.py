@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
+
+from msgspec import Struct, field
 
 from backwave_django.core.driver import events as e
 from backwave_django.jobs.runtime.cancellation import Signals
@@ -24,8 +25,7 @@ def _ignore_event(_event: e.ProgressSaved) -> None:
     """Ignore the event. This is the default for a pump that does not count attempts."""
 
 
-@dataclass(slots=True, eq=False)
-class Assignment:
+class Assignment(Struct, eq=False):
     """A job that a worker runs, with the state that its pump shares with the job function.
 
     ``void`` means that the lease is lost. ``thread`` is the worker's thread, set when the attempt

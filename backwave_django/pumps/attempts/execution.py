@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from asgiref.sync import sync_to_async
+from msgspec import Struct
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.durations import as_wait
@@ -42,8 +42,7 @@ Middleware: TypeAlias = "Callable[[Handler], Handler]"
 _invocation: ContextVar[Handler] = ContextVar("backwave_invocation")
 
 
-@dataclass(slots=True, kw_only=True, eq=False)
-class Execution:
+class Execution(Struct, kw_only=True, eq=False):
     """The call of one job function, inside the middleware ``handler``. No method raises."""
 
     assignment: Assignment
@@ -55,7 +54,7 @@ class Execution:
     started_at: datetime
     log: JobLog
     activity: AttemptLogger
-    _value: Any = field(default=None, init=False)
+    _value: Any = None
 
     def run(self) -> e.AttemptReported:
         """Run the job function and return how it ended."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import decimal
 import os
+import sys
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
@@ -110,6 +111,8 @@ class Scopes:
 
         ``call`` raises nothing.
         """
+        if "sentry_sdk" not in sys.modules:
+            return copy_context().run(self._inside, call)
         with sentry.apart():
             return copy_context().run(self._inside, call)
 

@@ -11,7 +11,9 @@ import logging
 import threading
 import time
 from traceback import clear_frames
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
+
+from msgspec import Struct
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
@@ -54,7 +56,7 @@ _LEVELS: Final = {
 }
 
 
-class AttemptEnd(NamedTuple):
+class AttemptEnd(Struct, frozen=True):
     """One attempt that has ended. ``event`` is ``None`` if its timeout ended it.
 
     ``is_last``: its timeout has also ended the job.

@@ -28,7 +28,7 @@ class AttemptCounter:
 
     def ended(self, end: AttemptEnd) -> None:
         """Count one attempt."""
-        job, kind, started_at, finished_at, *_ = end
+        job, kind = end.job, end.kind
         name = UNKNOWN_TYPE if kind is OutcomeKind.UNROUTABLE else job.wire_name
         with self._lock:
             self._counts.add(
@@ -36,8 +36,8 @@ class AttemptCounter:
                 job.queue,
                 kind,
                 due_at=job.due_at,
-                started_at=started_at,
-                finished_at=finished_at,
+                started_at=end.started_at,
+                finished_at=end.finished_at,
             )
 
     def discarded(self, job: LeasedJob) -> None:

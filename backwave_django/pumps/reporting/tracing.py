@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from functools import wraps
-from typing import TYPE_CHECKING, Final, TypeVar
+import sys
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
 
 from backwave_django.core.jobs.outcomes import OutcomeKind
 from backwave_django.logs import SafeLogger
 from backwave_django.telemetry import attributes, context_of, get_tracer, mark_failed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Iterator
     from uuid import UUID
 
     from opentelemetry.trace import Span, Tracer
@@ -18,7 +19,6 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs.job import LeasedJob
     from backwave_django.pumps.reporting.attempt_log import AttemptEnd
 
-T = TypeVar("T")
 
 logger = SafeLogger("backwave.job")
 
@@ -30,17 +30,13 @@ _GOOD: Final = {
 }
 
 
-def _log_errors(method: Callable[[Tracing, T], None]) -> Callable[[Tracing, T], None]:
+@contextmanager
+def _logging_errors() -> Iterator[None]:
     """Log what a project's sampler raises, because jobs must not fail then."""
-
-    @wraps(method)
-    def call(tracing: Tracing, subject: T) -> None:
-        try:
-            method(tracing, subject)
-        except Exception:
-            logger.exception("could not trace an attempt")
-
-    return call
+    try:
+        yield
+    except Exception:
+        logger.exception("could not trace an attempt")
 
 
 class Tracing:
@@ -50,9 +46,28 @@ class Tracing:
         self._group = group
         self._spans: dict[UUID, Span] = {}
 
-    @_log_errors
     def began(self, job: LeasedJob) -> None:
         """Begin a span, and make it the current one of the job function."""
+        if "opentelemetry.trace" in sys.modules:
+            self._attach(job)
+
+    def ended(self, end: AttemptEnd) -> None:
+        """End the span of an attempt, and record how it ended."""
+        if self._spans and (span := self._spans.pop(end.job.lease_id, None)) is not None:
+            with _logging_errors():
+                _describe(span, end)
+                span.end()
+
+    @_logging_errors()
+    def discarded(self, job: LeasedJob) -> None:
+        """End the span of an attempt that lost its lease."""
+        span = self._spans.pop(job.lease_id, None)
+        if span is not None:
+            mark_failed(span, "lease_lost")
+            span.end()
+
+    @_logging_errors()
+    def _attach(self, job: LeasedJob) -> None:
         tracer = get_tracer()
         if tracer is None:
             return
@@ -61,22 +76,6 @@ class Tracing:
         # An attempt that could not get a process of its own begins again on a thread.
         span = self._spans[job.lease_id] = self._spans.get(job.lease_id) or self._begin(tracer, job)
         context.attach(trace.set_span_in_context(span))
-
-    @_log_errors
-    def ended(self, end: AttemptEnd) -> None:
-        """End the span of an attempt, and record how it ended."""
-        span = self._spans.pop(end.job.lease_id, None)
-        if span is not None:
-            _describe(span, end)
-            span.end()
-
-    @_log_errors
-    def discarded(self, job: LeasedJob) -> None:
-        """End the span of an attempt that lost its lease."""
-        span = self._spans.pop(job.lease_id, None)
-        if span is not None:
-            mark_failed(span, "lease_lost")
-            span.end()
 
     def _begin(self, tracer: Tracer, job: LeasedJob) -> Span:
         from opentelemetry import trace  # noqa: PLC0415 - optional

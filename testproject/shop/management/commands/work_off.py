@@ -8,10 +8,11 @@ from typing import Any
 from django.conf import settings
 from django.core.management import call_command
 from django.core.management.base import BaseCommand, CommandError, CommandParser
+from django.utils import timezone
 
 from backwave_django.models import Job
 from testproject.shop.children import ask_to_stop, interrupt_on_signals, start_command
-from testproject.shop.tally import Tally, database_name, dead_letters, effects
+from testproject.shop.tally import Tally, busy_rate, database_name, dead_letters, effects
 
 LOOK_EVERY_SECONDS = 0.5
 LINE_EVERY_SECONDS = 5.0
@@ -48,11 +49,12 @@ class Command(BaseCommand):
             pumps = start_command(*command, stdout=output, stderr=output)
             try:
                 self._import(options["orders"], pumps, until=began + options["within"])
+                imported_at = timezone.now()
                 self._watch(pumps, began=began, within=options["within"])
             finally:
                 seconds = perf_counter() - began
                 code = _stop(pumps)
-        left = self._tell(seconds=seconds, log=log)
+        left = self._tell(seconds=seconds, rate=busy_rate(since=imported_at), log=log)
         if code or left:
             last_lines = "\n".join(log.read_text(errors="replace").splitlines()[-LOG_LINES:])
             raise CommandError(
@@ -100,14 +102,16 @@ class Command(BaseCommand):
             self.stdout.write(line)
         self.stdout.flush()
 
-    def _tell(self, *, seconds: float, log: Path) -> int:
+    def _tell(self, *, seconds: float, rate: float | None, log: Path) -> int:
         """Print the summary; return how many jobs have not ended."""
         tally = Tally.take()
         self.stdout.write(f"\n{database_name()}")
-        self.stdout.write(
-            f"{tally.ended:,} jobs in {seconds:.1f} s, {tally.ended / seconds:.0f} jobs/s,"
-            f" start-up and waits before retries included; {tally.runs:,} attempts\n\n"
-        )
+        self.stdout.write(f"{tally.ended:,} jobs in {seconds:.1f} s; {tally.runs:,} attempts")
+        if rate is not None:
+            self.stdout.write(
+                f"{rate:.0f} attempts a second, without the import and the last retries"
+            )
+        self.stdout.write("")
         for line in [*tally.table(), "", *effects(), f"log       {log}", *dead_letters()]:
             self.stdout.write(line)
         return tally.total - tally.ended
