@@ -25,6 +25,7 @@ from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.groups import StopRule
 from backwave_django.core.settings.validators import whole
 from backwave_django.core.texts import same_word, trim
+from backwave_django.management import preload  # noqa: F401 - see there
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.node.node import Node
