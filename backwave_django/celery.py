@@ -1,4 +1,4 @@
-"""A bridge for modules that were written for Celery.
+"""A bridge for modules that were written for Celery. New projects use ``backwave://`` instead.
 
 Import ``shared_task`` from here, and tasks are jobs, under Celery's task names. A task still runs
 once, unless it asks for more: by ``autoretry_for``, ``max_retries``, ``acks_late`` or
@@ -12,18 +12,20 @@ import inspect
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from django.conf import settings
 from django.db import transaction
 
 import backwave_django as backwave
-from backwave_django.core.durations import MAX_DURATION
+from backwave_django.core.durations import MAX_DURATION, as_delay
 from backwave_django.core.jobs.retries import MAX_ATTEMPTS
+from backwave_django.jobs import ports
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.runtime.injection import parameters_of
+from backwave_django.jobs.validators import validate_instant
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
@@ -55,6 +57,7 @@ _STATES: Final = {
     "leased": "STARTED",
     "succeeded": "SUCCESS",
     "cancelled": "REVOKED",
+    "expired": "REVOKED",
 }
 
 
@@ -246,12 +249,19 @@ class Task(_NotSupported):
         _refuse_unknown(options, CALL_OPTIONS)
         if getattr(settings, "CELERY_TASK_ALWAYS_EAGER", False):
             return self.apply(args, kwargs)
+        delay, due_at = options.get("countdown"), options.get("eta")
         deadline = options.get("expires", self._options.get("expires"))
-        if isinstance(deadline, int | float):  # counted from the call, not from the due time
-            deadline -= options.get("countdown") or 0
+        if deadline is not None:
+            now = ports.get_ports().now()
+            if not isinstance(deadline, datetime):  # counted from the call, not from the due time
+                deadline = now + as_delay(deadline, option="expires")
+            deadline = validate_instant("expires", deadline)
+            due = due_at or now + as_delay(delay or 0, option="countdown")
+            if deadline <= validate_instant("eta", due):  # Celery revokes such a task.
+                delay, due_at, deadline = None, None, now - timedelta(seconds=1)
         bound = self.job.options(
-            delay=options.get("countdown"),
-            due_at=options.get("eta"),
+            delay=delay,
+            due_at=due_at,
             deadline=deadline,
             queue=options.get("queue"),
             priority=_priority(options.get("priority")),

@@ -67,7 +67,7 @@ def declare_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[tuple[
                 cron,
                 job=publisher.options(queue=queue).s(name),
                 every=None if cron else rule.run_every,
-                timezone=str(app.timezone) if app.conf.timezone else None,
+                timezone=str(app.timezone) if app.conf.timezone or app.conf.enable_utc else None,
                 catch_up="coalesce",
             )
         except KeyError as error:

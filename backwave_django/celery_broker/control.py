@@ -12,6 +12,7 @@ from kombu.utils.functional import maybe_list
 
 from backwave_django.celery_broker.apps import main_app, queue_name
 from backwave_django.celery_broker.messages import (
+    ANY_REVOCATION,
     PREFIX,
     Message,
     revocation,
@@ -83,6 +84,7 @@ def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:
 def _revoke(task_id: Any, *, terminate: bool = False, **_: object) -> str:
     """Cancel the jobs of task IDs. The mark also stops a job that is published later."""
     backend, task_ids = main_app().backend, maybe_list(task_id) or []
+    tables.write(ANY_REVOCATION, b"", is_final=False, keep_for=tables.REMEMBERED_FOR)
     for each in task_ids:
         tables.mark(revocation(each))
         jobs = tables.unfinished(PREFIX, shorten(each))

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 PREFIX: Final = "celery:"
 HOSTNAME: Final = f"celery@{socket.gethostname()}"
+#: The mark that some task ID has been revoked lately.
+ANY_REVOCATION: Final = "revocations"
 #: The headers that each retry changes, and that the next attempt of the same job can do without.
 _OF_ONE_TRY: Final = {"retries", "eta", "origin", "parent_id", "argsrepr", "kwargsrepr"}
 

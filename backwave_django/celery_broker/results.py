@@ -86,7 +86,7 @@ def _wait(
             raise exceptions.TimeoutError("The operation timed out.")
     elif advance is None and _has_published() and not _has_ended(result):
         raise InsideTransaction(
-            f"cannot wait for task {result.id} in the transaction that published tasks: pumps see "
+            "cannot wait for a task in the transaction that published tasks: pumps see "
             "them only after the commit; wait after it, or use transaction.non_atomic_requests"
         )
     return original(result, timeout, *args, **kwargs)

@@ -18,7 +18,7 @@ from django.utils import timezone
 from backwave_django.celery_broker.apps import main_app
 from backwave_django.celery_broker.connections import in_harness, reconnecting
 from backwave_django.celery_broker.limits import until_terminated, within_soft_limit
-from backwave_django.celery_broker.messages import HOSTNAME, Message, revocation
+from backwave_django.celery_broker.messages import ANY_REVOCATION, HOSTNAME, Message, revocation
 from backwave_django.celery_broker.results import adopt
 from backwave_django.celery_broker.steps import Step, current_step, end_mark, step_of
 from backwave_django.celery_broker.worker import Worker
@@ -28,6 +28,7 @@ from backwave_django.store import celery as tables
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from datetime import datetime
 
     from backwave_django.jobs.runtime.context import JobContext
 
@@ -43,16 +44,16 @@ class Tracer:
         self._task = task
         self._run: object = None
         self._trace: Any = None
+        #: When the database last had no revoked task IDs.
+        self._unrevoked_at: datetime | None = None
 
     def run(self, message: Message, ctx: JobContext) -> str | None:
         """Run the task of a message. Returns a note if another job continues it."""
         task = self._task
         request = message.request(task, ctx.job_id, **_headers_of_retry(message, ctx))
         request.delivery_info["redelivered"] = ctx.lease_token > ctx.attempt
-        ended = end_mark(ctx.job_id)
-        names = [ended, revocation(request.id), *message.stamp_marks()]
-        marks = reconnecting(partial(tables.read, names))
-        if ended in marks:
+        marks = self._marks(message, request.id, ctx)
+        if end_mark(ctx.job_id) in marks:
             return "an earlier attempt has finished the task"
         if marks:
             raise Cancelled("revoked")
@@ -63,6 +64,21 @@ class Tracer:
             return _conclude(step, message, self._run_tracer(request))
         finally:
             current_step.reset(token)
+
+    def _marks(self, message: Message, task_id: str, ctx: JobContext) -> set[str]:
+        """Return the marks that keep the task from running.
+
+        Most jobs of a backlog need no query, because a revocation cancels the jobs that it finds.
+        """
+        job, stamps = ctx.leased, message.stamp_marks()
+        is_older = self._unrevoked_at is not None and job.created_at < self._unrevoked_at
+        if is_older and job.run == 1 and not stamps:
+            return set()
+        now = job.expires_at - ctx.lease_left  # by the database's clock, or a little earlier
+        names = [ANY_REVOCATION, end_mark(ctx.job_id), revocation(task_id), *stamps]
+        found = set(reconnecting(partial(tables.read, names)))
+        self._unrevoked_at = None if ANY_REVOCATION in found else now
+        return found - {ANY_REVOCATION}
 
     def _run_tracer(self, request: Any) -> Any:
         """Run the task and call the request's hooks. Return ``None``, or how it did not succeed."""

@@ -105,6 +105,7 @@ class Transport(virtual.Transport):
 
     Channel = Channel
     driver_type = driver_name = SCHEME
+    default_connection_params: dict[str, object] = {}  # Kombu would warn of a missing host.
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:  # noqa: ARG002 - Kombu's
         """Deliver one reply. All of them were there when the question returned."""

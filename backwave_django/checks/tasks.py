@@ -46,14 +46,16 @@ def check_celery(**_kwargs: object) -> list[checks.CheckMessage]:
 @checks.register(TAG)
 def check_celery_bridge(**_kwargs: object) -> list[checks.CheckMessage]:
     """Name the settings and tasks of Celery that ``backwave_django.celery`` does not take over."""
-    if "backwave_django.celery" not in sys.modules or registry.source is not None:
+    if "backwave_django.celery" not in sys.modules:
         return []
     read = ("BROKER_URL", "TASK_ALWAYS_EAGER", "TASK_EAGER_PROPAGATES")
     names = [name for name in dir(settings) if name.startswith("CELERY")]
     left = [name for name in names if name.removeprefix("CELERY_") not in read]
     if "celery" in sys.modules:
-        tasks = sys.modules["celery"].current_app.tasks
-        left += sorted(f"task {name}" for name in tasks if not name.startswith("celery."))
+        app = sys.modules["celery"].current_app
+        if str(app.conf.broker_url).startswith("backwave:"):
+            return []
+        left += sorted(f"task {name}" for name in app.tasks if not name.startswith("celery."))
     if not left:
         return []
     return [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from django.db import connections
 from django.db.models import F
@@ -59,7 +59,12 @@ def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None
     """Store a value. Return false, and change nothing, if the name has a final value."""
     connection = connections[get_config().database]
     expires_at = None if keep_for is None else timezone.now() + keep_for
-    parameters = [name, value, is_final, connection.ops.adapt_datetimefield_value(expires_at)]
+    parameters: list[Any] = [
+        name,
+        value,
+        is_final,
+        connection.ops.adapt_datetimefield_value(expires_at),
+    ]
     with connection.cursor() as cursor:
         cursor.execute(_WRITE, parameters)
         return bool(cursor.rowcount)

@@ -1,20 +1,18 @@
 """The mill's Celery app, connected to this process for the tests that ask for it."""
 
 import pytest
+from celery import _state
 
+from backwave_django.celery_broker import job_type, source
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import observers
 from backwave_django.jobs.schedules import schedules
+from tests.celery.mill import work
 
 
 @pytest.fixture
 def app(monkeypatch):
     """The app, as the start of Django would have connected it."""
-    from celery import _state  # noqa: PLC0415 - Other tests must not find Celery imported.
-
-    from backwave_django.celery_broker import job_type, source  # noqa: PLC0415 - as above
-    from tests.celery.mill import work  # noqa: PLC0415 - as above
-
     for owner, names in (
         (registry, ("_by_name", "built_in", "source")),
         (observers, ("_declared", "_states", "_matching")),

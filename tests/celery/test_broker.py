@@ -2,9 +2,11 @@
 
 import asyncio
 import pickle
+import re
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from fnmatch import fnmatchcase
+from pathlib import Path
 
 import pytest
 from celery import chord, exceptions, group, signals
@@ -32,6 +34,7 @@ from tests.celery.mill import work
 from tests.celery.mill.work import NOTES, Jam, add, echo, jam, total
 
 pytestmark = pytest.mark.usefixtures("app")
+GUIDE = Path(__file__).parents[2] / "docs" / "how-to" / "come-from-celery.md"
 ACTOR = backwave.Actor(name="maria")
 
 
@@ -201,6 +204,25 @@ def test_revoking_stops_a_task_that_waits_or_is_not_yet_published(app, harness):
         ("REVOKED", "succeeded")  # the observer's job
     ] * 2
     assert (NOTES, Job.objects.filter(state="cancelled").count()) == ([], 2)
+
+
+def test_an_id_that_is_revoked_before_its_message_never_runs(app, harness):
+    add.delay(1, 1).get()
+    harness.advance(seconds=1)
+    app.control.revoke("chosen")
+    result = add.apply_async((1, 1), task_id="chosen")
+    harness.run_until_idle()
+    assert (result.state, Job.objects.filter(state="cancelled").count()) == ("REVOKED", 1)
+
+
+def test_the_settings_of_the_guide_pass_the_checks(conf, db, settings):
+    names = {"INSTALLED_APPS": []}
+    for block in re.findall(r"```python\n(.*?)```", GUIDE.read_text(), flags=re.DOTALL):
+        exec(block, names)  # noqa: S102 - our own documentation
+    conf.update({key[7:].lower(): names[key] for key in names if key.startswith("CELERY_")})
+    settings.BACKWAVE = settings.BACKWAVE | names["BACKWAVE"]
+    found = [code for code in problems() if fnmatchcase(code, "?0[457]?")]
+    assert found == (["E072"] if connection.vendor == "sqlite" else [])
 
 
 def test_an_operators_cancellation_reaches_celery_and_can_be_undone(app, harness):

@@ -93,6 +93,26 @@ def test_options_of_a_call_become_those_of_the_job(harness, settings):
     assert (job.due_at, job.deadline) == (harness.now + MINUTE, harness.now + 1.5 * MINUTE)
 
 
+@pytest.mark.parametrize("is_instant", [False, True])
+def test_a_task_that_expires_before_it_is_due_is_revoked(harness, is_instant):
+    expires = harness.now + MINUTE if is_instant else 60
+    result = tasks.add.apply_async([1, 2], eta=harness.now + 2 * MINUTE, expires=expires)
+    harness.advance(3 * MINUTE)
+    assert result.state == "REVOKED"
+
+
+def test_a_check_names_the_settings_and_tasks_that_stay_with_celery(child_environ):
+    code = (
+        "import celery, django; django.setup(); from django.conf import settings;"
+        "settings.CELERY_TASK_TIME_LIMIT = 5; celery.shared_task(name='left.behind')(django.setup);"
+        "from django.core.management import call_command; call_command('check')"
+    )
+    environ = {**child_environ, "DJANGO_SETTINGS_MODULE": "tests.celery.club.settings"}
+    command = [sys.executable, "-c", code]
+    shown = subprocess.run(command, env=environ, capture_output=True, text=True, check=True).stderr
+    assert "ignores CELERY_TASK_TIME_LIMIT, task left.behind." in shown
+
+
 def test_a_priority_is_refused_where_its_direction_is_unknown(harness):
     with pytest.raises(backwave.InvalidOption, match="CELERY_BROKER_URL"):
         tasks.add.apply_async([1], priority=7)

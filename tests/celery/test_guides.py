@@ -12,7 +12,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.testing import Harness
 
-GUIDES = Path(__file__).parents[2] / "docs" / "how-to"
+GUIDES = Path(__file__).parents[2] / "docs"
 
 
 def send_receipt(order_id):
@@ -44,8 +44,10 @@ def names(monkeypatch, transactional_db):
         }
 
 
-@pytest.mark.parametrize("guide", ["come-from-celery", "come-from-other-queues"])
-def test_the_code_of_the_guide_works(guide, names):
+@pytest.mark.parametrize(
+    ("guide", "lines"), [("reference/celery-bridge", 7), ("how-to/come-from-other-queues", 11)]
+)
+def test_the_code_of_the_guide_works(guide, lines, names):
     page = (GUIDES / f"{guide}.md").read_text()
     for block in re.findall(r"```python\n(.*?)```", page, flags=re.DOTALL):
         exec(block, names)  # noqa: S102 - our own documentation
@@ -58,6 +60,6 @@ def test_the_code_of_the_guide_works(guide, names):
         names["result"] = names["fetch_rates"].delay("monday")
     names["ctx"] = backwave.JobContext
     codes = list(right_sides(page))
-    assert len(codes) > 10
+    assert len(codes) >= lines
     for code in codes:
         eval(code, names)  # noqa: S307 - our own documentation

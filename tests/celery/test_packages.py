@@ -1,0 +1,107 @@
+"""Other people's code on ``backwave://``: published packages, and older versions of Celery."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.projects.projects import ROOT, run
+
+pytestmark = pytest.mark.slow
+
+# Without dependencies, because django-celery-beat would install a Django of its own choice.
+PACKAGES = (
+    *("django-post-office==3.13.0", "django-celery-results==2.6.0", "django-celery-beat==2.9.0"),
+    *("nh3", "django-timezone-field", "python-crontab", "cron-descriptor<2"),
+)
+
+SETTINGS = """
+from testproject.settings import DATABASES, SECRET_KEY, TEMPLATES, USE_TZ
+from celery import Celery
+
+INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "backwave_django",
+                  "post_office", "django_celery_results", "django_celery_beat"]
+EMAIL_BACKEND = "post_office.EmailBackend"
+EMAIL_FILE_PATH = "mails"
+POST_OFFICE = {"CELERY_ENABLED": True,
+               "BACKENDS": {"default": "django.core.mail.backends.filebased.EmailBackend"}}
+CELERY_BROKER_URL = "backwave://"
+CELERY_RESULT_BACKEND = "django-db"
+CELERY_BEAT_SCHEDULER = "django_celery_beat.schedulers:DatabaseScheduler"
+
+app = Celery("site")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+app.autodiscover_tasks()
+
+@app.task(name="total")
+def total(numbers):
+    return sum(numbers)
+"""
+
+USE = """
+import subprocess, sys
+from celery import chord
+from django_celery_beat.models import IntervalSchedule, PeriodicTask
+from django_celery_results.models import TaskResult
+from post_office import mail
+from post_office.models import STATUS, Email
+from site_settings import total
+from tests.pumps.waiting import until
+
+mail.send("ada@example.com", "shop@example.com", subject="Your receipt", message="Thanks")
+every = IntervalSchedule.objects.create(every=1, period="seconds")
+PeriodicTask.objects.create(name="sum", task="total", args="[[40, 2]]", interval=every)
+result = chord([total.s([1, 2]), total.s([3, 4])], total.s()).delay()
+commands = (["django", "runpumps"], ["celery", "-A", "site_settings", "beat"])
+processes = [subprocess.Popen([sys.executable, "-m", *each]) for each in commands]
+try:
+    until(lambda: Email.objects.get().status == STATUS.sent, what="the mail")
+    until(TaskResult.objects.filter(result="42").exists, what="a run of beat")
+    print("chord:", result.get(timeout=60))
+finally:
+    for each in processes:
+        each.kill()
+"""
+
+
+def install(place, *arguments):
+    run(sys.executable, "-m", "pip", "install", "-q", "--target", place, *arguments, cwd=ROOT)
+
+
+def python(*arguments, cwd, environ):
+    done = subprocess.run(
+        [sys.executable, *arguments], cwd=cwd, env=environ, text=True, check=False, **OUTPUT
+    )
+    assert done.returncode == 0, done.stdout[-6000:]
+    return done.stdout
+
+
+OUTPUT = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+
+
+@pytest.mark.vendor("postgresql")
+def test_post_office_results_and_beat_run_unedited(tmp_path, postgres_server):
+    install(tmp_path / "packages", "--no-deps", *PACKAGES)
+    (tmp_path / "site_settings.py").write_text(SETTINGS)
+    environ = os.environ | {
+        "DATABASE_URL": postgres_server.create_database("celery_packages"),
+        "DJANGO_SETTINGS_MODULE": "site_settings",
+        "PYTHONPATH": os.pathsep.join(map(str, (tmp_path, tmp_path / "packages", ROOT))),
+        "SHOP_VAR_DIR": str(tmp_path),
+    }
+    python("-m", "django", "migrate", cwd=tmp_path, environ=environ)
+    assert "chord: 10" in python("-m", "django", "shell", "-c", USE, cwd=tmp_path, environ=environ)
+    (sent,) = (tmp_path / "mails").iterdir()
+    assert "Subject: Your receipt" in sent.read_text()
+
+
+@pytest.mark.vendor("sqlite")
+@pytest.mark.parametrize("version", ["5.5", "5.6"])
+def test_each_older_version_of_celery_passes(tmp_path, version):
+    install(tmp_path, f"celery=={version}.*")
+    environ = {name: value for name, value in os.environ.items() if not name.startswith("TESTS_")}
+    environ["PYTHONPATH"] = str(tmp_path)
+    shown = python("-m", "celery", "--version", cwd=ROOT, environ=environ)
+    assert shown.startswith(version)
+    python("-m", "pytest", "-q", "tests/celery/test_broker.py", cwd=ROOT, environ=environ)
