@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
-from typing import TYPE_CHECKING, TypeVar
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from django.db import Error as DatabaseError
 from django.db import connections
 
 from backwave_django.conf import get_config
 from backwave_django.jobs import ports
+from backwave_django.jobs.runtime.context import current
 from backwave_django.store.database.faults import is_transient
 from backwave_django.store.databases import database_of
 
@@ -21,6 +23,8 @@ if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
 
 T = TypeVar("T")
+
+_RETRY_SECONDS: Final = 0.5
 
 
 def jobs_connection() -> BaseDatabaseWrapper:
@@ -45,14 +49,25 @@ def here(call: Callable[[], T]) -> T:
 
 
 def reconnecting(call: Callable[[], T]) -> T:
-    """``here`` for a call that may be repeated, because a long task may outlive its connection."""
-    try:
-        return here(call)
-    except DatabaseError as error:
-        if jobs_connection().in_atomic_block or not is_transient(error):
-            raise
-    here(lambda: jobs_connection().close())
-    return here(call)
+    """``here`` for a call that may be repeated, because a task may outlive its connection.
+
+    A job keeps trying for as long as its lease lasts, so that a restart of the database fails no
+    task.
+    """
+    has_tried = False
+    while True:
+        try:
+            return here(call)
+        except DatabaseError as error:
+            ctx = current()
+            may_wait = ctx is not None and timedelta(0) < ctx.lease_left < timedelta.max
+            is_hopeless = jobs_connection().in_atomic_block or not is_transient(error)
+            if is_hopeless or (has_tried and not may_wait):
+                raise
+        here(lambda: jobs_connection().close())
+        if has_tried and ctx is not None:
+            ctx.wait(_RETRY_SECONDS)
+        has_tried = True
 
 
 def outside_transaction(call: Callable[[], T]) -> T:

@@ -24,14 +24,14 @@ class Mill:
     def __init__(self, field, book):
         self.field, self._book = field, book
 
-    def start(self):
+    def start(self, *, slots=1):
         environ = {
             "DJANGO_SETTINGS_MODULE": "tests.celery.mill.settings",
             "MILL_BOOK": str(self._book),
+            "MILL_SLOTS": str(slots),
         }
         pump = self.field.manage("runpumps", environ=environ)
         pump.was_told = True  # Its tasks may kill it.
-        self._book.with_suffix(".pump").write_text(str(pump.pid))
         return pump
 
     @property
@@ -45,7 +45,7 @@ def mill(field, tmp_path):
 
 
 def test_a_pump_is_a_worker(mill, database_vendor):
-    pump, gate, until = mill.start(), str(mill.field.gate), mill.field.until
+    pump, gate, until = mill.start(slots=8), str(mill.field.gate), mill.field.until
     # On SQLite, an open transaction keeps the pump from writing.
     running = grind.delay(gate, atomic=database_vendor != "sqlite")
     handle = backwave.JobHandle(Job.objects.get(about=running.id).pk)
@@ -91,7 +91,7 @@ def test_with_acks_late_a_canvas_ends_and_only_a_killed_step_repeats(mill):
     mill.start()
     assert result.get(PATIENCE) == 3
     mill.field.until(lambda: not Job.objects.filter(terminal_at=None).exists())
-    assert (steps(mill)["a"], steps(mill)["c"]) == (1, 1)
+    assert [steps(mill)[name] for name in "abc"] == [1, 2, 1]
     assert Job.objects.filter(wire_name__startswith="celery:").count() == 4
 
 
@@ -107,3 +107,28 @@ def test_without_acks_late_a_killed_step_fails_its_canvas_until_it_is_requeued(m
     operations.requeue(lost, actor=backwave.Actor(name="maria"), now=database_clock())
     mill.field.until(lambda: result.backend.get_state(result.id) == "SUCCESS")
     assert steps(mill) == {"a": 1, "c": 2, "total [2]": 1}
+
+
+def test_a_task_stores_its_result_after_a_restart_of_the_database(mill, postgres_server):
+    environ = {
+        "DATABASE_URL": postgres_server.create_database("celery_restart"),
+        "DJANGO_SETTINGS_MODULE": "tests.celery.mill.settings",
+    }
+
+    def shell(code):
+        code = f"from tests.celery.mill.work import grind; {code}"
+        process = mill.field.manage("shell", "-v0", "-c", code, environ=environ)
+        assert process.wait() == 0, process.log
+        return process.log
+
+    assert mill.field.manage("migrate", environ=environ).wait() == 0
+    mill.field.manage("runpumps", environ=environ)
+    shell(
+        "from tests.pumps.waiting import until;"
+        f"result = grind.apply_async([{str(mill.field.gate)!r}], task_id='t');"
+        "until(lambda: result.state == 'PROGRESS')"
+    )
+    postgres_server.stop()
+    mill.field.open_gate()
+    postgres_server.start()
+    assert "flour" in shell("print(grind.AsyncResult('t').get(50))")

@@ -1,5 +1,7 @@
 """Settings of the mill, for real processes."""
 
+import os
+
 from testproject.settings import DATABASES, SECRET_KEY, USE_TZ  # noqa: F401 - settings
 from tests.celery.mill.celery import app
 
@@ -7,6 +9,12 @@ app.set_default()
 
 INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "backwave_django"]
 BACKWAVE = {
-    "GROUPS": {"default": {"QUEUES": ["default", "mail"], "POLL_INTERVAL": 0.1}},
+    "GROUPS": {
+        "default": {
+            "QUEUES": ["default", "mail"],
+            "POLL_INTERVAL": 0.1,
+            "POOL_SIZE": int(os.environ.get("MILL_SLOTS", "8")),
+        }
+    },
     "JOB_OPTIONS": {"celery:mill.apart": {"own_process": True}},
 }

@@ -32,7 +32,7 @@ def add(x, y):
     return x + y
 
 
-@task("total")
+@task("total", acks_late=True)
 def total(numbers):
     write(f"total {numbers}")
     return sum(numbers)
@@ -167,6 +167,8 @@ app.steps["worker"].add(Step)
 
 def announce(signal, **_):
     write(signal.name)
+    if signal.name == "worker_ready" and "MILL_BOOK" in os.environ:
+        Path(f"{os.environ['MILL_BOOK']}.pump").write_text(str(os.getpid()))
 
 
 for name in ("init", "process_init", "ready", "shutting_down", "process_shutdown", "shutdown"):
