@@ -41,6 +41,7 @@ directly: Final = ContextVar("backwave_mail_directly", default=False)
 _PART_CHARS: Final = 128 * 1024
 #: The reply to a client that has not logged in. The settings are wrong then, not the message.
 _LOG_IN_FIRST: Final = 530
+_TEMPORARY: Final = 400
 _PERMANENT: Final = 500
 
 
@@ -89,7 +90,7 @@ class EmailBackend(BaseEmailBackend):
     def _send_now(self, messages: Sequence[mail.EmailMessage]) -> int:
         try:
             return sender(self.using).send_messages(messages)
-        except OSError:
+        except Exception:  # API backends raise their own classes, and logging must not raise.
             if not self.fail_silently:
                 raise
             return 0
@@ -155,10 +156,10 @@ def send_mail(using: str | None, message: dict[str, Any] | int) -> None:
             raise GiveUp("the stored parts of this mail were deleted")
         fields = decode("".join(decrypt(decode(part)) for part in parts))
     backend = sender(using)
+    is_smtp = isinstance(backend, smtp.EmailBackend)
+    built = message_of(fields, with_id=is_smtp)
     try:
-        sent = backend.send_messages(
-            [message_of(fields, with_id=isinstance(backend, smtp.EmailBackend))]
-        )
+        sent = _send_by_smtp(backend, built) if is_smtp else backend.send_messages([built])
     except (SMTPDataError, SMTPRecipientsRefused) as error:
         if isinstance(error, SMTPDataError):
             codes = {error.smtp_code}
@@ -169,3 +170,36 @@ def send_mail(using: str | None, message: dict[str, Any] | int) -> None:
         raise GiveUp(f"the server refused this mail with code {max(codes)}") from error
     if sent == 0:
         raise OSError(f"{type(backend).__module__} did not send the mail")
+
+
+def _send_by_smtp(backend: Any, message: mail.EmailMessage) -> int:
+    """Send a message. Django alone would not notice that some of its recipients were refused.
+
+    After a temporary refusal nobody gets it, so that a retry doubles nothing. The last attempt
+    sends it to the others, and then fails.
+    """
+    ctx = current()
+    is_last = ctx is None or ctx.attempt >= ctx.max_attempts
+    refused: dict[str, tuple[int, bytes]] = {}
+
+    def temporary() -> dict[str, tuple[int, bytes]]:
+        return {address: reply for address, reply in refused.items() if reply[0] < _PERMANENT}
+
+    def checked(address: str, *options: Any) -> tuple[int, bytes]:
+        reply: tuple[int, bytes] = offer(address, *options)
+        if reply[0] >= _TEMPORARY:
+            refused[address] = reply
+        if temporary() and not is_last:
+            raise SMTPRecipientsRefused(refused)
+        return reply
+
+    with backend:
+        connection = backend.connection
+        if connection is not None:
+            offer, connection.rcpt = connection.rcpt, checked
+        sent: int = backend.send_messages([message])
+    if temporary():
+        raise SMTPRecipientsRefused(refused)
+    if refused:
+        logger.warning("the mail server refused %d recipients permanently", len(refused))
+    return sent

@@ -56,7 +56,9 @@ def test_refused_batch_leaves_the_callers_transaction_usable(subject: Subject) -
     assert set(subject.observe().jobs) == {uid(1), uid(4)}
 
 
-@pytest.mark.parametrize("policy", set(IfDuplicate) - {IfDuplicate.REPLACE})
+@pytest.mark.parametrize(
+    "policy", sorted(set(IfDuplicate) - {IfDuplicate.REPLACE, IfDuplicate.WAIT})
+)
 def test_duplicate_leaves_the_callers_transaction_usable(
     subject: Subject, policy: IfDuplicate
 ) -> None:

@@ -142,6 +142,21 @@ def test_only_a_permanent_refusal_ends_the_job(smtp, harness, to, replies, state
     assert Job.objects.values_list("state", "run").get() == (state, 1)
 
 
+def test_recipient_who_is_refused_for_now_is_not_forgotten(smtp, harness):
+    mail.send_mail("Hello", "", "shop@example.com", ["ada@example.com", "grey@example.com"])
+    harness.run_until_idle()
+    assert (Job.objects.get().state, smtp.recipients) == ("scheduled", [])
+    harness.advance(days=1)
+    assert (Job.objects.get().state, smtp.recipients) == ("dead_lettered", [["ada@example.com"]])
+
+
+def test_unknown_recipient_does_not_keep_the_mail_from_others(smtp, harness, caplog):
+    mail.send_mail("Hello", "", "shop@example.com", ["unknown@example.com", "ada@example.com"])
+    harness.run_until_idle()
+    assert (Job.objects.get().state, smtp.recipients) == ("succeeded", [["ada@example.com"]])
+    assert "refused 1 recipients permanently" in caplog.text
+
+
 class Silent(BaseEmailBackend):
     def send_messages(self, _messages):
         return 0

@@ -56,7 +56,7 @@ def test_each_loop_gets_all_its_rows_wherever_the_job_stops(harness, stop_after)
 
     seen, last = run(harness, loops, stop_after=stop_after)
     assert (seen, last.kind, last.run) == (TEN * 3, "succeeded", 2)
-    assert saved_values(last.job_id).answers == ()
+    assert saved_values(last.job).answers == ()
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.core.actions import Actor
 from backwave_django.core.errors import InsideTransaction, InvalidOption, JobGone, UsageError
-from backwave_django.models import Job, Lease, Workflow
+from backwave_django.models import Job, Lease, Outcome, Workflow
 from backwave_django.testing import Harness
 from tests.pumps.attempting import body_of
 from tests.testing.test_resuming import SLOW, kinds
@@ -282,3 +282,20 @@ def test_value_of_an_event_follows_the_rules_for_outputs(harness):
     with pytest.raises(backwave.PayloadTooLarge):
         handle.send("approval", "x" * 2**21)
     assert handle.send("approval").result == "done"
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("is_async", [False, True])
+def test_function_that_swallows_a_wait_does_not_succeed(is_async):
+    def swallow():
+        with suppress(BaseException):
+            ctx().wait_for("approval", timeout=DAY)
+
+    async def aswallow():
+        await asyncio.gather(ctx().await_for("approval", timeout=DAY), return_exceptions=True)
+
+    with Harness(raises=False) as harness, body_of(aswallow if is_async else swallow) as job:
+        handle = job.enqueue()
+        harness.run_until_idle()
+        assert handle.refresh().state == "dead_lettered"
+        assert "'approval' was still waiting" in Outcome.objects.get().message

@@ -37,6 +37,10 @@ class Batching:
         self._at_most_once: set[UUID] = set()
         self._reserve = 0
 
+    def note_started(self, jobs: tuple[LeasedJob, ...]) -> None:
+        """Note the ``at_most_once`` jobs, including those in a process of their own."""
+        self._at_most_once.update([job.lease_id for job in jobs if job.at_most_once])
+
     def hold_back(self, jobs: list[LeasedJob], *, now: datetime) -> dict[UUID, int]:
         """Return the leases of those jobs that can wait, with the threads of each.
 
@@ -44,7 +48,6 @@ class Batching:
         before. Nor does a wait suit a job with a deadline, or one under a limit.
         """
         known = self.threads
-        self._at_most_once.update([job.lease_id for job in jobs if job.at_most_once])
         held = {
             job.lease_id: known[job.wire_name]
             for job in jobs

@@ -136,6 +136,7 @@ class Slots:
                 apart.append(job.lease_id)
             else:
                 together.append(job)
+        self.batching.note_started(jobs)
         held_back = self.batching.hold_back(together, now=now)
         timed = self._watch_timeouts(together, held_back=held_back, now=now)
         return (

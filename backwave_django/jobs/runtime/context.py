@@ -7,7 +7,6 @@ import json
 from collections.abc import Sized
 from contextvars import ContextVar
 from datetime import timedelta
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast, overload
 
 from asgiref.sync import sync_to_async
@@ -75,6 +74,8 @@ class JobContext:
         self._output: object = None
         #: ``output`` as it is stored.
         self.stored_output: str | None = None
+        #: The attempt's waits, once it has begun one.
+        self.begun_waits: Waits | None = None
         self.max_attempts: Final = max_attempts
         #: The pump that runs the attempt; ``None`` in a function that is called as plain Python.
         self.pump_id: Final = pump_id
@@ -332,11 +333,12 @@ class JobContext:
         """``gather`` for async job functions."""
         return await self._signals.shield(sync_to_async(self.gather)(name, calls))
 
-    @cached_property
+    @property
     def _waits(self) -> Waits:
         from backwave_django.jobs.runtime.waits import Waits  # noqa: PLC0415
 
-        return Waits(self._checkpoints, wire_name=self.wire_name)
+        self.begun_waits = self.begun_waits or Waits(self._checkpoints, wire_name=self.wire_name)
+        return self.begun_waits
 
     @property
     def _checkpoints(self) -> Checkpoints:

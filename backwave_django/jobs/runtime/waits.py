@@ -31,7 +31,7 @@ from backwave_django.core.jobs.checkpoints import (
 )
 from backwave_django.core.jobs.states import TERMINAL
 from backwave_django.core.jobs.workflows import NewWorkflow
-from backwave_django.core.signals import Released, Suspended
+from backwave_django.core.signals import GiveUp, Released, Suspended
 from backwave_django.jobs import ports
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
@@ -84,6 +84,14 @@ class Waits:
         self._wire_name = wire_name
         #: The wait that ends this attempt. Waits in other tasks of an async job do not replace it.
         self._ending: Wait | None = None
+
+    def refuse_return(self) -> None:
+        """Raise ``GiveUp`` for a function that returns although a wait has ended its attempt."""
+        if self._ending is not None:
+            raise GiveUp(
+                f"the function continued although {self._ending.name!r} was still waiting: do not "
+                "put a wait into except BaseException or gather(return_exceptions=True)"
+            )
 
     def snooze(self, name: str, until: object) -> None:
         """See ``JobContext.snooze``."""

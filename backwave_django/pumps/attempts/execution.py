@@ -63,6 +63,8 @@ class Execution(Struct, kw_only=True, eq=False):
             if listener is not None:
                 listener.began(self.context, at=self.started_at)
             self._value = self._call()
+            if self.context.begun_waits is not None:
+                self.context.begun_waits.refuse_return()
         except BaseException as error:  # every exception is an outcome
             return self.on_error(error)
         return self._on_return()
@@ -77,6 +79,8 @@ class Execution(Struct, kw_only=True, eq=False):
             if listener is not None:
                 await sync_to_async(listener.began)(self.context, at=self.started_at)
             self._value = await self._acall()
+            if self.context.begun_waits is not None:
+                self.context.begun_waits.refuse_return()
         except BaseException as error:  # as above
             if listener is None and self.job_type.retry_delay is None:
                 return self.on_error(error)

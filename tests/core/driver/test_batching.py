@@ -67,8 +67,10 @@ def test_outcomes_wait_only_briefly_for_a_slow_job(threads, seconds):
     assert end(driver, 2, now=at(seconds)) == [2]
 
 
-def test_no_outcome_waits_beside_a_job_that_must_not_run_twice():
-    driver, _ = begun(*many(10), job(11)._replace(at_most_once=True))
+@pytest.mark.parametrize("own_process", [frozenset(), frozenset({"once"})])
+def test_no_outcome_waits_beside_a_job_that_must_not_run_twice(own_process):
+    once = job(11)._replace(wire_name="once", at_most_once=True)
+    driver, _ = begun(*many(10), once, own_process=own_process)
     assert end(driver, 11) == [1]
 
 
