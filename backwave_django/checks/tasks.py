@@ -46,7 +46,7 @@ def check_celery(**_kwargs: object) -> list[checks.CheckMessage]:
 @checks.register(TAG)
 def check_celery_bridge(**_kwargs: object) -> list[checks.CheckMessage]:
     """Name the settings and tasks of Celery that ``backwave_django.celery`` does not take over."""
-    if "backwave_django.celery" not in sys.modules:
+    if "backwave_django.celery" not in sys.modules or conf.problems():
         return []
     read = ("BROKER_URL", "TASK_ALWAYS_EAGER", "TASK_EAGER_PROPAGATES")
     names = [name for name in dir(settings) if name.startswith("CELERY")]
