@@ -11,11 +11,13 @@ from urllib.parse import quote
 
 import pytest
 from django.conf import settings
+from django.core.checks.registry import registry as check_registry
 from django.db import connection
 from django.test import TransactionTestCase, override_settings
 from hypothesis import HealthCheck
 from hypothesis import settings as hypothesis_settings
 
+from backwave_django.checks.tasks import check_celery_bridge
 from testproject.devpostgres import PrivatePostgres
 from tests.__main__ import SHARES, is_for
 from tests.flushing import empty_databases
@@ -142,3 +144,9 @@ def need_program() -> Callable[[str], str]:
         return path
 
     return find
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _without_check_of_the_celery_bridge():
+    """Tests import both the bridge and Celery. The check is tested in a process of its own."""
+    check_registry.registered_checks.discard(check_celery_bridge)

@@ -55,6 +55,7 @@ def test_locked_job_is_passed_over(claimed: Claim) -> None:
 
 def test_pause_holds_until_it_ends(store: PumpStore, claimed: Claim) -> None:
     for until, expected in ((None, []), (T0 + MINUTE, []), (T0, [1, 2])):
+        store.resume("default", actor=ACTOR, now=T0 - MINUTE)
         store.pause("default", until=until, actor=ACTOR, now=T0 - MINUTE)
         assert claimed() == expected
 

@@ -75,7 +75,7 @@ def _describe(key: str, is_timeout: bool) -> str:  # noqa: FBT001 - a column
 
 def last_wait(job: Job) -> Wait | None:
     """Return the wait that the job's last run has ended with, if it has."""
-    if not job.run:
+    if not (job.run and getattr(job, "has_saved", True)):  # The job's page has read that.
         return None
     saved = Checkpoint.objects.using(get_config().database).filter(job_id=job.pk, run=job.run)
     text = saved.filter(name=WAITING).values_list("value", flat=True).first()
