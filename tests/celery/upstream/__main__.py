@@ -22,7 +22,7 @@ FILES = ("t/integration/test_tasks.py", "t/integration/test_canvas.py")
 SHORT = (
     "test_basic_task or test_fail or test_task_retried or test_simple_chain or test_complex_chain"
     " or test_nested_group or test_group_chain or test_chain_to_a_chord_with_large_header"
-    " or test_add_to_chord or test_error_propagates_from_chord or test_parent_ids"
+    " or test_add_to_chord or test_error_propagates_from_chord2 or test_parent_ids"
 )
 
 
