@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from msgspec import Struct, structs
 
 from backwave_django.core.driver import events as e
+from backwave_django.core.limits.keys import NO_LIMIT
 
 if TYPE_CHECKING:
     from backwave_django.core.driver.commands import Command
@@ -113,7 +114,8 @@ def _public(name: str, part: object) -> object:
     """Replace a private text by one that passes for JSON, because a schedule's tags must."""
     if name.lstrip("_") in {"problem", "reason"} and type(part) is str:
         return without_rows(part)
-    return "{}" if name.lstrip("_") in _PRIVATE and part else part
+    # The driver tells jobs without a limit from others.
+    return "{}" if name.lstrip("_") in _PRIVATE and part and part != NO_LIMIT else part
 
 
 def _copy_mutable(value: Any) -> Any:
