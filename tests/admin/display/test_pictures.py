@@ -85,11 +85,14 @@ def test_workflow_shows_its_failure_above_its_steps(person):
 @pytest.mark.django_db
 def test_schedule_that_fails_every_time_is_not_green(person):
     now = timezone.now()
+    hour = 4 if now.hour in {1, 2} else 2  # A run that has just passed is not on the chart.
     for name, states in {
         "broken": ["leased", "dead_lettered", "dead_lettered", "expired", "succeeded"],
         "shaky": ["dead_lettered", "succeeded", "dead_lettered"],
     }.items():
-        ScheduleFactory.create(name=name, cursor=now, next_at=now + 60 * MINUTE)
+        ScheduleFactory.create(
+            name=name, cron=f"0 {hour} * * *", cursor=now, next_at=now + 60 * MINUTE
+        )
         for number, state in enumerate(states):
             JobFactory.create(schedule=name, scheduled_for=now - number * MINUTE, state=state)
     views = monitor.schedule_views(clock=now)
@@ -101,7 +104,7 @@ def test_schedule_that_fails_every_time_is_not_green(person):
         person(*VIEW, "view_schedule").get(reverse("admin:backwave_schedule_changelist"))
     )
     assert "The last runs failed." in text
-    assert "The busiest time is 2 a.m.: 2 runs begin within 15 minutes." in text
+    assert f"The busiest time is {hour} a.m.: 2 runs begin within 15 minutes." in text
 
 
 @pytest.mark.django_db
