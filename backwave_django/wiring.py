@@ -68,6 +68,7 @@ def wire(app: AppConfig) -> None:
     if _stores_tasks():
         registry.resolver = task_at
     import_job_modules(besides=app)
+    post_migrate.connect(_fit_tables, sender=app)
     post_migrate.connect(_sync_schedules, sender=app)
     _wire_settings()
     setting_changed.connect(_wire_settings)
@@ -75,6 +76,16 @@ def wire(app: AppConfig) -> None:
         from backwave_django.celery_broker.source import install  # noqa: PLC0415 - It needs Celery.
 
         install()
+
+
+def _fit_tables(*, using: str, **_: object) -> None:
+    """Do the work of migration 0031 for tables that were made without migrations, as in tests."""
+    from django.db.migrations.loader import MigrationLoader  # noqa: PLC0415 - Few need it.
+
+    if MigrationLoader.migrations_module("backwave")[0] is None:
+        from backwave_django.migrations._mysql import fit_unmigrated  # noqa: PLC0415 - as above
+
+        fit_unmigrated(connections[using])
 
 
 def _may_serve_celery() -> bool:

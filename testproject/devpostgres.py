@@ -251,7 +251,7 @@ class PrivatePostgres:
     def _initialise(self) -> None:
         arguments = ("-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync")
         self._run("initdb", "-D", str(self.data_dir), *arguments)
-        self.port = _free_port()
+        self.port = free_port()
         lines = {
             "unix_socket_directories": str(self.base_dir / "s"),
             "port": str(self.port),
@@ -303,7 +303,7 @@ def _wheel_root() -> Path:
     return Path(spec.origin).resolve().parent.parent
 
 
-def _free_port() -> int:
+def free_port() -> int:
     """A port that the system gives to no outgoing connection, so that it is ours over restarts."""
     for _ in range(_TRIES_FOR_A_PORT):
         port = _FIRST_PORT + secrets.randbelow(_first_outgoing_port() - _FIRST_PORT)

@@ -34,7 +34,7 @@ hypothesis_settings.load_profile("any machine")
 def pytest_configure(config: pytest.Config) -> None:
     """Declare the markers of this suite."""
     config.addinivalue_line(
-        "markers", "vendor(name): the test is about this database; runs on others leave it out"
+        "markers", "vendor(*names): the test is about these databases; runs on others leave it out"
     )
     config.addinivalue_line("markers", "slow: takes long; runs with `-m slow` only")
 
@@ -48,7 +48,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _belongs_here(item: pytest.Item) -> bool:
-    vendors = {mark.args[0] for mark in item.iter_markers("vendor")}
+    vendors = {name for mark in item.iter_markers("vendor") for name in mark.args}
     if POSTGRES_ONLY_FIXTURES & set(getattr(item, "fixturenames", ())):
         vendors.add("postgresql")
     if vendors or SHARES not in os.environ:
@@ -99,7 +99,8 @@ def database_url(transactional_db: None) -> str:
     if connection.vendor == "sqlite":
         return f"sqlite:///{values['NAME']}"
     user, password = quote(values["USER"], safe=""), quote(values["PASSWORD"], safe="")
-    return f"postgres://{user}:{password}@{values['HOST']}:{values['PORT']}/{values['NAME']}"
+    scheme = "mysql" if connection.vendor == "mysql" else "postgres"
+    return f"{scheme}://{user}:{password}@{values['HOST']}:{values['PORT']}/{values['NAME']}"
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ Only tables that have rows are emptied. What migrations made, content types and 
 ``flush`` deletes it, and makes it again. ``tests/projects`` runs Django's own ``flush``.
 """
 
+from contextlib import ExitStack
 from functools import cache
 
 from django.db import connections, transaction
@@ -25,10 +26,16 @@ def empty(connection: BaseDatabaseWrapper) -> None:
     if not filled:
         return
     names = [connection.ops.quote_name(name) for name in filled]
-    with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
+    with (
+        transaction.atomic(using=connection.alias),
+        connection.cursor() as cursor,
+        ExitStack() as stack,
+    ):
         if connection.vendor == "postgresql":
             cursor.execute(f"TRUNCATE {', '.join(names)} CASCADE")
         else:
+            if connection.vendor == "mysql":  # It checks foreign keys row by row.
+                stack.enter_context(connection.constraint_checks_disabled())
             for name in names:
                 cursor.execute(f"DELETE FROM {name}")  # noqa: S608 - our own tables
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
 
-VENDORS: Final = ("postgresql", "sqlite")
+VENDORS: Final = ("postgresql", "mysql", "sqlite")
 #: The first SQLite with RETURNING, and the default size of psycopg_pool.
 OLDEST_SQLITE = (3, 35)
 DEFAULT_POOL_SIZE = 4
@@ -38,12 +38,17 @@ def check_databases(**_kwargs: object) -> list[checks.CheckMessage]:
             checks.Error(
                 f'DATABASES["{config.database}"] is a {connection.display_name} database. '
                 "Backwave does not support it.",
-                hint='Set BACKWAVE["DATABASE"] to an alias for PostgreSQL or SQLite.',
+                hint='Set BACKWAVE["DATABASE"] to an alias for PostgreSQL, MySQL, MariaDB or '
+                "SQLite.",
                 id="backwave.E031",
             )
         )
     elif connection.vendor == "sqlite":
         found += _sqlite_warnings(config.database, connection.settings_dict)
+    elif connection.vendor == "mysql":
+        from backwave_django.checks.mysql import settings_errors  # noqa: PLC0415 - Few need it.
+
+        found += settings_errors(connection)
     else:
         found += _driver_errors(config.database, connection)
         found += _pooler_warnings(config, connection.settings_dict)
@@ -58,11 +63,15 @@ def check_server(
     databases: Sequence[str] | None = None,
     **_kwargs: object,
 ) -> list[checks.CheckMessage]:
-    """Report a database server that is too old. Runs with ``check --database``."""
+    """Report a database server that does not suit jobs. Runs with ``check --database``."""
     if conf.problems():
         return []
     alias = conf.get_config().database
     connection = connections[alias]
+    if alias in (databases or ()) and connection.vendor == "mysql":
+        from backwave_django.checks.mysql import server_errors  # noqa: PLC0415 - Few need it.
+
+        return list(server_errors(connection))
     if alias not in (databases or ()) or connection.vendor != "sqlite":
         return []  # Django refuses a PostgreSQL that is too old for us
     version = connection.get_database_version()

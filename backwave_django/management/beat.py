@@ -103,7 +103,7 @@ class BeatSchedule(Struct, frozen=True):
 
 
 def _make_aware(at: datetime | None) -> datetime | None:
-    """Make a time aware. On SQLite, Django stores UTC, or local time without ``USE_TZ``."""
+    """Make a time aware. Without a zone, Django stores UTC, or local time without ``USE_TZ``."""
     if at is None or timezone.is_aware(at):
         return at
     return timezone.make_aware(at, UTC if settings.USE_TZ else None)

@@ -1,6 +1,8 @@
 from django.db import migrations, models
 from django.db.models import Q
 
+from backwave_django.migrations._mysql import drop_twin
+
 
 class Migration(migrations.Migration):
     """Unique indexes that list only the jobs that have such a key; the wider ones go after."""
@@ -8,6 +10,9 @@ class Migration(migrations.Migration):
     dependencies = [("backwave", "0004_workflows")]
 
     operations = [
+        migrations.RunPython(
+            drop_twin, migrations.RunPython.noop, atomic=False, hints={"model_name": "job"}
+        ),
         migrations.AddConstraint(
             model_name="job",
             constraint=models.UniqueConstraint(

@@ -6,8 +6,11 @@ again. Django's concurrent operations cannot do that, and do not work on SQLite.
 
 from django.db import migrations
 
-_IS_VALID = "SELECT indisvalid FROM pg_index WHERE indrelid = to_regclass(%s) AND indexrelid = to_regclass(%s)"
-_EXISTS = "SELECT 1 FROM sqlite_master WHERE tbl_name = %s AND name = %s"
+_IS_VALID = {
+    "postgresql": "SELECT indisvalid FROM pg_index WHERE indrelid = to_regclass(%s) AND indexrelid = to_regclass(%s)",
+    "sqlite": "SELECT 1 FROM sqlite_master WHERE tbl_name = %s AND name = %s",
+    "mysql": "SELECT 1 FROM information_schema.statistics WHERE table_schema = DATABASE() AND table_name = %s AND index_name = %s",
+}
 
 
 class _Editor:
@@ -17,7 +20,6 @@ class _Editor:
         self._editor = editor
         self.connection = editor.connection
         is_postgresql = self.connection.vendor == "postgresql"
-        self._question = _IS_VALID if is_postgresql else _EXISTS
         # Some tools run all migrations inside one transaction.
         is_free = is_postgresql and not self.connection.in_atomic_block
         self._options = {"concurrently": True} if is_free else {}
@@ -36,7 +38,7 @@ class _Editor:
     def _is_valid(self, model, index):
         """Return ``None`` if the table has no such index."""
         with self.connection.cursor() as cursor:
-            cursor.execute(self._question, [model._meta.db_table, index.name])
+            cursor.execute(_IS_VALID[self.connection.vendor], [model._meta.db_table, index.name])
             row = cursor.fetchone()
         return None if row is None else bool(row[0])
 

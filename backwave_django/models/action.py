@@ -10,6 +10,7 @@ from django.db import models
 from django.db.models.fields.related_descriptors import ForwardManyToOneDescriptor
 from django.utils.translation import gettext_lazy as _
 
+from backwave_django.models.base import PartlyIndexed
 from backwave_django.models.shapes import ObjectField
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ class _UserKey(models.ForeignKey):
         return name, "django.db.models.ForeignKey", args, kwargs
 
 
-class OperatorAction(models.Model):
+class OperatorAction(PartlyIndexed):
     """One operator action, written in the transaction that carried it out. Append-only.
 
     An action on many jobs has one entry of the kind ``jobs``, whose ``after`` counts the results

@@ -5,10 +5,11 @@ from __future__ import annotations
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
+from backwave_django.models.base import PartlyIndexed
 from backwave_django.models.shapes import ObjectField
 
 
-class Dependency(models.Model):
+class Dependency(PartlyIndexed):
     """``child`` waits until ``parent`` is terminal; a settled edge waits no more.
 
     The edges of a deleted parent stay, so that the next sweep finds the children that wait for it.

@@ -6,6 +6,7 @@ from django.db import models
 from django.db.models import F, Q
 from django.utils.translation import gettext_lazy as _
 
+from backwave_django.models.base import PartlyIndexed
 from backwave_django.models.choices import (
     FAILING_STATES,
     STATE_CHOICES,
@@ -15,12 +16,12 @@ from backwave_django.models.choices import (
 from backwave_django.models.shapes import ObjectField
 
 
-class Job(models.Model):
+class Job(PartlyIndexed):
     """One piece of work and its state.
 
     ``priority`` is stored inverted (-100 is most urgent), so that one ascending index serves the
     claim order. ``unique_live`` repeats ``unique_key`` while the job is not terminal, and is the
-    last in its line: a nullable unique column keeps live keys unique on every database.
+    last in its line: a unique index keeps those keys unique, or a lock on MySQL.
 
     ``payload`` and ``output`` are JSON texts of the payload codec. ``fingerprint`` and
     ``failed_at`` say how and when the last attempt failed; NULL: it did not. ``lost`` and
@@ -119,6 +120,7 @@ class Job(models.Model):
                 condition=Q(schedule__isnull=False),
             ),
         ]
+        # MySQL has other forms of these: see ``migrations._mysql``.
         indexes = [
             models.Index(
                 name="backwave_job_claim",

@@ -5,8 +5,10 @@ from __future__ import annotations
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
+from backwave_django.models.base import PartlyIndexed
 
-class Lease(models.Model):
+
+class Lease(PartlyIndexed):
     """A pump's time-bounded claim on one job for one attempt.
 
     Deleted by exactly one of report, recover, expire and dispose. ``retry`` holds the numbers that

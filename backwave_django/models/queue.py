@@ -6,6 +6,8 @@ from django.db import models
 from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 
+from backwave_django.models.base import PartlyIndexed
+
 
 class Queue(models.Model):
     """A queue's pause and window. Without a row, it is not paused and has the declared window.
@@ -34,7 +36,7 @@ class Queue(models.Model):
         return self.name
 
 
-class Limit(models.Model):
+class Limit(PartlyIndexed):
     """An operator's limit for one key: a queue's (``queue:mail``), a limit key, or a pattern.
 
     Limits that code and settings declare are not here. Rows of the source ``code`` were written by

@@ -11,12 +11,13 @@ from django.utils.translation import gettext_lazy as _
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.schedules.rules import Rule
+from backwave_django.models.base import PartlyIndexed
 from backwave_django.models.shapes import ObjectField
 
 _ANY_INSTANT = datetime(2024, 1, 1, tzinfo=UTC)
 
 
-class Schedule(models.Model):
+class Schedule(PartlyIndexed):
     """A cron expression or an interval, with the job that it enqueues.
 
     ``cursor`` is the instant up to which every scheduled time has been handled, and ``next_at`` is

@@ -7,7 +7,7 @@ Only jobs that fail are in the index that this reads, and of each group it count
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.conf import get_config
@@ -24,6 +24,8 @@ from backwave_django.store.database.statements import Statement
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from datetime import datetime
+
+    from backwave_django.store.database.executor import Executor
 
 #: The maximum number of groups that are read, most recent first.
 MAX_GROUPS: Final = 200
@@ -117,17 +119,41 @@ class _Part(NamedTuple):
 _SAME_FAILURE: Final = (
     "j.wire_name = f.wire_name AND j.fingerprint = f.fingerprint AND j.state IN {may_fail}"
 )
+_JOBS: Final = "{job} j{index:backwave_job_failing}"
 # A subquery and not EXISTS, which the planner would answer by reading the whole index.
 _GROUPS: Final = f"""
-FROM {{failure}} f WHERE (SELECT j.id FROM {{job}} j WHERE {_SAME_FAILURE} LIMIT 1) IS NOT NULL
+FROM {{failure}} f WHERE (SELECT j.id FROM {_JOBS} WHERE {_SAME_FAILURE} LIMIT 1) IS NOT NULL
 ORDER BY f.last_at DESC LIMIT {MAX_GROUPS}"""  # noqa: S608 - constants
 _NEWEST: Final = f"""
-SELECT j.state, j.failed_at FROM {{job}} j WHERE {_SAME_FAILURE}
+SELECT j.state, j.failed_at FROM {_JOBS} WHERE {_SAME_FAILURE}
 ORDER BY j.failed_at DESC LIMIT {CAP + 1}"""  # noqa: S608 - constants
 _COUNTS: Final = """count(*) AS number,
   sum(CASE WHEN n.state IN ('dead_lettered', 'quarantined') THEN 1 ELSE 0 END) AS dead,
   sum(CASE WHEN n.state = 'quarantined' THEN 1 ELSE 0 END) AS quarantined,
   max(n.failed_at) AS last_at"""
+_NAMES: Final = Statement("SELECT f.id, f.wire_name, f.fingerprint" + _GROUPS)
+_OF_ONE: Final = _NEWEST.replace("f.wire_name", "%(wire_name)s").replace(
+    "f.fingerprint", "%(print)s"
+)
+_PARTS_OF_ONE: Final = Statement(
+    f"""
+SELECT %(id)s AS failure, {{hours_since:n.failed_at}} AS hour, {_COUNTS}
+FROM ({_OF_ONE}) n GROUP BY 2
+""",  # noqa: S608 - constants
+    _Part,
+)
+
+
+def _parts_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[_Part]:
+    return [
+        part
+        for key, name, fingerprint in executor.fetch(_NAMES, {})
+        for part in executor.fetch(
+            _PARTS_OF_ONE, {**parameters, "id": key, "wire_name": name, "print": fingerprint}
+        )
+    ]
+
+
 PARTS: Final = Statement(
     f"""
 SELECT f.id AS failure, p.* FROM (SELECT f.* {_GROUPS}) f CROSS JOIN LATERAL (
@@ -143,15 +169,17 @@ SELECT f.id AS failure, {{hours_since:n.failed_at}} AS hour, {_COUNTS}
 FROM f JOIN {{job}} n ON {_SAME_FAILURE.replace("j.", "n.")} AND n.failed_at >= f.since
 GROUP BY f.id, {{hours_since:n.failed_at}}
 """,  # noqa: S608 - constants
+    stepwise=_parts_in_steps,
 )
 SAMPLES: Final = Statement(
     f"""
 SELECT f.id AS failure, o.job_id, o.message,
-  CASE WHEN length(o.traceback) > {_TAIL}
-    THEN substr(o.traceback, length(o.traceback) - {_TAIL - 1}) ELSE o.traceback END AS traceback
+  CASE WHEN {{length}}(o.traceback) > {_TAIL}
+    THEN substr(o.traceback, {{length}}(o.traceback) - {_TAIL - 1})
+    ELSE o.traceback END AS traceback
 FROM {{failure}} f
 JOIN {{job}} l ON l.id = (
-  SELECT j.id FROM {{job}} j WHERE {_SAME_FAILURE} ORDER BY j.failed_at DESC LIMIT 1)
+  SELECT j.id FROM {_JOBS} WHERE {_SAME_FAILURE} ORDER BY j.failed_at DESC LIMIT 1)
 JOIN {{outcome}} o ON o.id = (
   SELECT p.id FROM {{outcome}} p WHERE p.job_id = l.id AND p.run <= l.run AND p.kind IN {{failing}}
   ORDER BY p.run DESC LIMIT 1)

@@ -7,6 +7,8 @@ the cursor's place in the index, so that the hundredth page costs what the first
 
 from __future__ import annotations
 
+from functools import partial, reduce
+from operator import or_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from django.core import signing
@@ -15,6 +17,8 @@ from django.db.models import Field, Func, Q, Value
 from django.db.models.lookups import GreaterThan, GreaterThanOrEqual, LessThan, LessThanOrEqual
 from msgspec import Struct, field
 from msgspec.structs import replace
+
+from backwave_django.store import load_database
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -145,19 +149,34 @@ def _within(
     first = 0 if start is None else start.segment
     for number in range(first, -1, -1) if backwards else range(first, len(segments)):
         segment = segments[number]
-        condition, down = segment.condition, segment.descending != backwards
-        past, up_to = (LessThan, GreaterThanOrEqual) if down else (GreaterThan, LessThanOrEqual)
-        key = _row(*segment.columns)
+        condition = segment.condition
+        past = partial(_past, rows, segment, backwards=backwards)
         if start is not None and number == first:
-            condition &= Q(past(key, _row(*map(Value, start.values))))
+            condition &= past(start.values)
         ordered = rows.filter(condition).order_by(*segment.order(backwards=backwards))
         end = _last_of(ordered[:reach], segment, backwards=backwards)
-        edge = _row(*map(Value, end))
-        if end and ordered.filter(past(key, edge)).values("pk").first():
-            parts[number] = replace(segment, condition=condition & Q(up_to(key, edge)))
+        if end and ordered.filter(past(end)).values("pk").first():
+            parts[number] = replace(segment, condition=condition & past(end, negated=True))
             return parts, Cursor(number, end)
         parts[number] = replace(segment, condition=condition)
     return parts, None
+
+
+def _past(
+    rows: QuerySet[Any],
+    segment: Segment,
+    values: Sequence[object],
+    *,
+    backwards: bool,
+    negated: bool = False,
+) -> Q:
+    """Return the rows past ``values``, or the others, in a form that enters the index there."""
+    if load_database(rows.db).is_stepwise:
+        either = reduce(or_, segment.beyond(values, backwards=backwards != negated))
+        return either | Q(**dict(zip(segment.columns, values, strict=True))) if negated else either
+    down = segment.descending != backwards
+    past, up_to = (LessThan, GreaterThanOrEqual) if down else (GreaterThan, LessThanOrEqual)
+    return Q((up_to if negated else past)(_row(*segment.columns), _row(*map(Value, values))))
 
 
 def _last_of(rows: QuerySet[Any], segment: Segment, *, backwards: bool) -> tuple[Any, ...]:

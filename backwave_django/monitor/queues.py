@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from backwave_django.conf import get_config
 from backwave_django.core.limits.keys import OPERATOR, queue_key
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.models import Queue
-from backwave_django.monitor.database import connection, database_clock
+from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.limits import (
     SETTINGS,
     LimitView,
@@ -18,7 +19,9 @@ from backwave_django.monitor.limits import (
 )
 from backwave_django.monitor.pumps import PumpView, pump_views
 from backwave_django.monitor.stats.counts import NOTHING, LaneCounts, lane_counts
-from backwave_django.store.database.statements import table
+from backwave_django.store import default_store
+from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import SkipScan
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -30,16 +33,32 @@ if TYPE_CHECKING:
 MAX_QUEUES = 200
 
 # Jumps from one queue name to the next along the claim index, whatever lies between them.
-_WITH_JOBS = """
+_HALF = """
 SELECT name FROM (WITH RECURSIVE lane(name) AS (
-    SELECT min(queue) FROM {job} WHERE state = 'scheduled' AND limit_key IS {null}
+    SELECT min(queue) FROM {{job}} WHERE state = 'scheduled' AND limit_key IS {null}
     UNION ALL
-    SELECT (SELECT min(queue) FROM {job}
+    SELECT (SELECT min(queue) FROM {{job}}
             WHERE state = 'scheduled' AND limit_key IS {null} AND queue > lane.name)
     FROM lane WHERE lane.name IS NOT NULL
 )
 SELECT name FROM lane WHERE name IS NOT NULL LIMIT {maximum}) found
 """
+
+
+class _Name(NamedTuple):
+    queue: str
+
+
+_NAMES = SkipScan(
+    "SELECT j.queue FROM {job} j{index:backwave_job_claim_shares} WHERE j.state = 'scheduled'",
+    _Name,
+    by=("queue",),
+    then="share",
+)
+_WITH_JOBS = Statement(
+    "UNION".join(_HALF.format(null=null, maximum=MAX_QUEUES) for null in ("NULL", "NOT NULL")),
+    stepwise=lambda executor, none: list(islice(_NAMES(executor, none), MAX_QUEUES)),
+)
 
 
 class QueueView(NamedTuple):
@@ -188,10 +207,4 @@ def known_wire_names(pumps: Iterable[PumpView]) -> set[str]:
 
 
 def _queues_with_jobs() -> set[str]:
-    both = (
-        _WITH_JOBS.format(job=table("job"), null=null, maximum=MAX_QUEUES)
-        for null in ("NULL", "NOT NULL")
-    )
-    with connection().cursor() as cursor:
-        cursor.execute("UNION".join(both))
-        return {name for (name,) in cursor.fetchall()}
+    return {name for (name,) in default_store().executor.fetch(_WITH_JOBS, {})}

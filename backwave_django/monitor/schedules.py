@@ -25,6 +25,7 @@ from backwave_django.models import Schedule
 from backwave_django.monitor.labels import state_label
 from backwave_django.store import default_store
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import for_each
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -67,6 +68,13 @@ FROM {{texts:names}} JOIN {{job}} j ON j.schedule = s.value AND j.scheduled_for 
 ORDER BY j.scheduled_for DESC
 """,  # noqa: S608 - constants
     Run,
+    stepwise=for_each(
+        "names",
+        "SELECT schedule, id, state, scheduled_for, terminal_at"  # noqa: S608 - a constant
+        " FROM {job}{index:backwave_job_one_tick} WHERE schedule = %(value)s"
+        f" AND scheduled_for IS NOT NULL ORDER BY scheduled_for DESC LIMIT {MAX_RUNS}",
+        Run,
+    ),
 )
 
 

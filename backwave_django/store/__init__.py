@@ -1,4 +1,4 @@
-"""The storage contract over Django: PostgreSQL and SQLite."""
+"""The storage contract over Django: PostgreSQL, MySQL, MariaDB and SQLite."""
 
 from backwave_django.store.opening import (
     PumpStore,

@@ -23,10 +23,10 @@ INSERT INTO {attempt_count} (period, wire_name, queue, kind, wait_step, run_step
   wait_seconds, run_seconds)
 VALUES (%(period)s, %(wire_name)s, %(queue)s, %(kind)s, %(wait_step)s, %(run_step)s, %(number)s,
   %(wait_seconds)s, %(run_seconds)s)
-ON CONFLICT (period, wire_name, queue, kind, wait_step, run_step) DO UPDATE SET
-  number = {attempt_count}.number + excluded.number,
-  wait_seconds = {attempt_count}.wait_seconds + excluded.wait_seconds,
-  run_seconds = {attempt_count}.run_seconds + excluded.run_seconds
+{or_update:period, wire_name, queue, kind, wait_step, run_step}
+  number = {attempt_count}.number + {new:number},
+  wait_seconds = {attempt_count}.wait_seconds + {new:wait_seconds},
+  run_seconds = {attempt_count}.run_seconds + {new:run_seconds}
 """
 )
 _FORGET: Final = Statement(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from django.db import connections
 from django.db.models import F
@@ -14,7 +14,9 @@ from backwave_django.conf import get_config
 from backwave_django.core.bounds import PURGE_BATCH
 from backwave_django.models import Job
 from backwave_django.models.celery import CeleryChord, CeleryPart, CeleryValue
-from backwave_django.store.opening import DjangoExecutor
+from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import in_turn
+from backwave_django.store.opening import DjangoExecutor, load_database
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -31,12 +33,22 @@ _NAMES_PER_QUERY: Final = 500
 # Each task runs these two statements, and the ORM would take longer to write them than a short
 # task runs.
 _READ: Final = "SELECT name, value FROM backwave_celeryvalue WHERE name IN ({})"
-_WRITE: Final = """
-INSERT INTO backwave_celeryvalue (name, value, is_final, expires_at) VALUES (%s, %s, %s, %s)
+_INSERT: Final = """
+INSERT INTO backwave_celeryvalue (name, value, is_final, expires_at) VALUES (%(name)s, """
+_WRITE: Final = Statement(
+    _INSERT
+    + """%(value)s, %(is_final)s, %(expires_at)s)
 ON CONFLICT (name) DO UPDATE
 SET value = excluded.value, is_final = excluded.is_final, expires_at = excluded.expires_at
 WHERE NOT backwave_celeryvalue.is_final
-"""
+""",
+    stepwise=in_turn(
+        _INSERT + "'', {false}, NULL) {or_nothing:name}",
+        "SELECT name FROM backwave_celeryvalue WHERE name = %(name)s AND NOT is_final",
+        "UPDATE backwave_celeryvalue SET value = _binary %(value)s, is_final = %(is_final)s,"
+        " expires_at = %(expires_at)s WHERE name = %(name)s",
+    ),
+)
 
 
 def transaction() -> AbstractContextManager[None]:
@@ -57,17 +69,9 @@ def read(names: Sequence[str]) -> dict[str, bytes]:
 
 def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None) -> bool:
     """Store a value. Return false, and change nothing, if the name has a final value."""
-    connection = connections[get_config().database]
     expires_at = None if keep_for is None else timezone.now() + keep_for
-    parameters: list[Any] = [
-        name,
-        value,
-        is_final,
-        connection.ops.adapt_datetimefield_value(expires_at),
-    ]
-    with connection.cursor() as cursor:
-        cursor.execute(_WRITE, parameters)
-        return bool(cursor.rowcount)
+    row = {"name": name, "value": value, "is_final": is_final, "expires_at": expires_at}
+    return bool(DjangoExecutor(get_config().database).execute(_WRITE, row))
 
 
 def mark(name: str) -> bool:
@@ -140,7 +144,9 @@ def add_part(name: str, part: Part) -> list[bytes] | None:
 
 
 def _lock_chord(name: str) -> CeleryChord:
-    chords = CeleryChord.objects.using(get_config().database).select_for_update()
+    using = get_config().database
+    load_database(using).lock_keys(DjangoExecutor(using), [f"chord {name}"])
+    chords = CeleryChord.objects.using(using).select_for_update()
     return chords.get_or_create(name=name)[0]
 
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.core.jobs.checkpoints import WAITING, Checkpoint, Wait
 from backwave_django.store.database.statements import Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Mapping
     from datetime import datetime, timedelta
     from uuid import UUID
 
@@ -108,9 +108,17 @@ def save_checkpoint(
     now: datetime,
 ) -> bool:
     """Save a value in the transaction that is open; see ``Store.save_checkpoint``."""
+    values = checkpoint._asdict() | {"lease": lease_id, "now": now}
+    job_id = session.database.save(session, values, max_wait=max_wait)
+    if job_id is not None and setbacks is not None:
+        session.executor.execute(_RECOUNT, {"job": job_id, **setbacks._asdict()})
+    return job_id is not None
+
+
+def save_at_once(
+    session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None
+) -> UUID | None:
+    """Save a checkpoint in one statement. Return its job's ID if it was saved."""
     milliseconds = None if max_wait is None else f"{int(max_wait.total_seconds() * 1000)}ms"
-    parameters = checkpoint._asdict() | {"lease": lease_id, "patience": milliseconds, "now": now}
-    saved = session.executor.fetch(SAVE, parameters)
-    if saved and setbacks is not None:
-        session.executor.execute(_RECOUNT, {"job": saved[0].job_id, **setbacks._asdict()})
-    return bool(saved)
+    saved = session.executor.fetch(SAVE, {**values, "patience": milliseconds})
+    return saved[0].job_id if saved else None

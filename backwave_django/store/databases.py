@@ -1,32 +1,33 @@
 """The differences between databases. All other code of the store runs unchanged on each.
 
-``Database`` does everything in plain SQL, step by step. SQLite leaves it at that, and support for
-another database would begin with the same: its words and a connection of its own. ``PostgreSQL``
-runs the hot operations in one statement each.
+``Database`` does everything in plain SQL, step by step. SQLite leaves it at that. ``PostgreSQL``
+runs the hot operations in one statement each. ``MySQL`` needs more steps, and locks of its own.
 """
 
 from __future__ import annotations
 
 from abc import abstractmethod
-from typing import TYPE_CHECKING, Final
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final
 
-from django.db import connections
+from django.db import connections, transaction
 
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.limits.keys import queue_key
-from backwave_django.store import insert
+from backwave_django.store import checkpoints, insert, mysql
 from backwave_django.store.claim import lease, limited
 from backwave_django.store.claim import postgresql as claim_postgresql
 from backwave_django.store.database import time_limits
+from backwave_django.store.database.mysql import VALUES, MySQLPump, job_transaction
 from backwave_django.store.database.session import Operations, Session
 from backwave_django.store.database.sqlite import SqlitePump, sqlite_values
-from backwave_django.store.database.statements import Statement, Word, table
+from backwave_django.store.database.statements import Delete, Statement, Word, table
 from backwave_django.store.database.values import DjangosValues
 from backwave_django.store.report import portable
 from backwave_django.store.report import postgresql as report_postgresql
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Collection, Iterator, Sequence
     from contextlib import AbstractContextManager
     from datetime import datetime, timedelta, tzinfo
 
@@ -39,8 +40,21 @@ if TYPE_CHECKING:
     from backwave_django.store.database.rows import Applied
     from backwave_django.store.database.values import Values
 
-#: The key of a queue's limit.
-_KEY_OF: Final = Word(f"('{queue_key('')}' || ?)")
+#: The words that PostgreSQL and SQLite share.
+_COMMON: Final = {
+    "key_of": Word(f"('{queue_key('')}' || ?)"),  # the key of a queue's limit
+    "name": Word("?"),  # a name that some database reserves
+    "index": Word(""),  # the index to use, on a database that may choose badly
+    "delete": Delete("DELETE FROM {table}"),
+    "join_in_order": "JOIN",
+    "or_update": Word("ON CONFLICT (?) DO UPDATE SET"),
+    "or_nothing": Word("ON CONFLICT (?) DO NOTHING"),
+    "new": Word("excluded.?"),
+    "bigint": "bigint",
+    "varchar": "varchar",
+    "length": "length",
+}
+_TRY_LOCKS: Final = Statement("SELECT k.key FROM {locked:keys}")
 
 
 class Database(Operations):
@@ -54,6 +68,39 @@ class Database(Operations):
     lease = staticmethod(lease.lease_one_by_one)
     apply = staticmethod(portable.apply)
     lock_lease = staticmethod(portable.lock_lease)
+    save = staticmethod(checkpoints.save_at_once)
+
+    def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
+        """Do nothing, because unique indexes keep keys apart."""
+
+    def try_locks(self, executor: Executor, keys: Sequence[str]) -> set[str]:
+        """Return those limit keys that this transaction has to itself until it ends."""
+        return {key for (key,) in executor.fetch(_TRY_LOCKS, {"keys": keys})}
+
+    def job_transaction(
+        self, connection: BaseDatabaseWrapper, *, durable: bool
+    ) -> AbstractContextManager[None]:
+        """Return the transaction in which a job's own writes commit with ours."""
+        return transaction.atomic(using=connection.alias, durable=durable)
+
+    @contextmanager
+    def reading(self, connection: BaseDatabaseWrapper) -> Iterator[None]:
+        """Open a transaction that refuses writes, where the database can do that."""
+        # MySQL cannot change a transaction that has begun.
+        is_possible = self.read_only and (connection.get_autocommit() or not self.is_stepwise)
+        with transaction.atomic(using=connection.alias):
+            if is_possible:
+                with connection.cursor() as cursor:
+                    cursor.execute(self.read_only)
+            yield
+
+    def exact_collation(self, connection: BaseDatabaseWrapper) -> str | None:  # noqa: ARG002 - others ask it
+        """Return the collation that a computed text needs to equal only itself, if it needs one."""
+        return None
+
+    def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:  # noqa: ARG002 - as above
+        """Return the error for settings under which the store would give wrong results."""
+        return None
 
     def claim_known(
         self, session: Session, request: ClaimRequest, *, now: datetime
@@ -86,7 +133,7 @@ class PostgreSQL(Database):
     """PostgreSQL runs each hot operation in one statement, and skips rows that are locked."""
 
     name = "postgresql"
-    words = {
+    words = _COMMON | {
         "skip_locked": Word("FOR UPDATE OF ? SKIP LOCKED"),
         "skip_locked_no_key": Word("FOR NO KEY UPDATE OF ? SKIP LOCKED"),
         "lock": Word("FOR UPDATE OF ?"),
@@ -98,7 +145,6 @@ class PostgreSQL(Database):
             "unnest(%(?)s::text[]) AS k(key) WHERE pg_try_advisory_xact_lock("
             f"'{table('limit')}'::regclass::oid::int, hashtext(k.key))"
         ),
-        "key_of": _KEY_OF,
         "spared": "unnest(%(pumps)s::uuid[], %(untils)s::timestamptz[]) AS s(pump, until)",
         "instant": Word("%(?)s::timestamptz"),
         "now": "statement_timestamp()",
@@ -157,7 +203,7 @@ class SQLite(Database):
     """SQLite has one writer at a time and no round trips, so that steps cost it nothing."""
 
     name = "sqlite"
-    words = {
+    words = _COMMON | {
         "skip_locked": Word(""),
         "skip_locked_no_key": Word(""),
         "lock": Word(""),
@@ -165,7 +211,6 @@ class SQLite(Database):
         "texts": Word("json_each(%(?)s) AS s"),
         "ids": Word("(SELECT value AS id, key AS place FROM json_each(%(?)s)) AS o"),
         "locked": Word("(SELECT value AS key FROM json_each(%(?)s)) AS k"),
-        "key_of": _KEY_OF,
         "spared": "(SELECT p.value AS pump, u.value AS until FROM json_each(%(pumps)s) p"
         " JOIN json_each(%(untils)s) u ON u.key = p.key) AS s",
         "instant": Word("%(?)s"),
@@ -203,16 +248,123 @@ class SQLite(Database):
         return SqlitePump(using, self, lease_duration=lease_duration)
 
 
+def _json_table(parameter: str, columns: str) -> str:
+    return f"JSON_TABLE(%({parameter}.json)s, '$[*]' COLUMNS ({columns}))"
+
+
+# Each of the two servers reads one of these comments.
+_EXACT: Final = "CHARSET utf8mb4 COLLATE /*!80000 utf8mb4_0900_bin */ /*M! utf8mb4_nopad_bin */"
+_IDS: Final = f"id char(32) {_EXACT} PATH '$', place FOR ORDINALITY"
+_INSTANTS: Final = "until datetime(6) PATH '$', place FOR ORDINALITY"
+
+
+class MySQL(Database):
+    """MySQL and MariaDB skip rows that are locked, and have neither notifications nor RETURNING.
+
+    They lock each row that a statement reads. So a statement that locks names its index.
+    """
+
+    name = "mysql"
+    words = {
+        # MariaDB has no OF, so these lock the rows of all joined tables.
+        "skip_locked": Word("FOR UPDATE SKIP LOCKED"),
+        "skip_locked_no_key": Word("FOR UPDATE SKIP LOCKED"),
+        "lock": Word("FOR UPDATE"),
+        "any": Word("IN %(?)s"),
+        "texts": Word(_json_table("?", f"value varchar(255) {_EXACT} PATH '$'") + " AS s"),
+        "ids": Word(_json_table("?", _IDS) + " AS o"),
+        "key_of": Word(f"CONCAT('{queue_key('')}', ?)"),
+        "spared": f"(SELECT p.id AS pump, u.until FROM {_json_table('pumps', _IDS)} p"  # noqa: S608 - constants
+        f" JOIN {_json_table('untils', _INSTANTS)} u ON u.place = p.place) AS s",
+        "instant": Word("%(?)s"),
+        "now": "NULL",
+        "clock": "UTC_TIMESTAMP(6)",
+        "hours_since": Word("TIMESTAMPDIFF(HOUR, ?, %(now)s)"),
+        "true": "1",
+        "false": "0",
+        "open": Word("?.settled = 0"),
+        "json": Word("%(?)s"),
+        "text": Word("?"),
+        "bytewise": Word("?"),
+        "minute": Word("LEFT(?, 16)"),
+        "name": Word("`?`"),
+        "index": Word(" FORCE INDEX (?)"),
+        "delete": Delete("DELETE {table} FROM {table} FORCE INDEX ({index})"),
+        "join_in_order": "STRAIGHT_JOIN",
+        "or_update": Word("ON DUPLICATE KEY UPDATE"),
+        "or_nothing": Word("ON DUPLICATE KEY UPDATE `?` = `?`"),
+        "new": Word("VALUES(?)"),
+        "bigint": "signed",
+        "varchar": "char",
+        "length": "char_length",
+    }
+    quote = "`"
+    is_stepwise = True
+    loses_transactions = True
+    read_only = "SET TRANSACTION READ ONLY"
+
+    insert = staticmethod(mysql.insert)
+    lock_keys = staticmethod(mysql.lock_keys)
+    try_locks = staticmethod(mysql.try_locks)
+    lock_lease = staticmethod(mysql.lock_lease)
+    save = staticmethod(mysql.save)
+    job_transaction = staticmethod(job_transaction)
+    time_limit = staticmethod(time_limits.by_variable)
+
+    def exact_collation(self, connection: Any) -> str:
+        """Return the collation that a computed text needs to equal only itself."""
+        return "utf8mb4_nopad_bin" if connection.mysql_is_mariadb else "utf8mb4_0900_bin"
+
+    def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:
+        """Return the error for settings under which the store would give wrong results."""
+        where, options = f'DATABASES["{connection.alias}"]', connection.settings_dict["OPTIONS"]
+        if str(options.get("isolation_level", "read committed")).lower() != "read committed":
+            return ConfigurationError(
+                f"{where} is not at READ COMMITTED, so two jobs could get one unique key.",
+                'Remove "isolation_level" from its OPTIONS.',
+            )
+        if connection.settings_dict["TIME_ZONE"] not in {None, "UTC"}:
+            return ConfigurationError(
+                f"{where} stores local times, which repeat when clocks change.",
+                'Remove its "TIME_ZONE", or set BACKWAVE["DATABASE"] to an alias without one.',
+            )
+        if options.get("charset", "utf8mb4").lower() != "utf8mb4":
+            return ConfigurationError(
+                f"{where} has a character set that cannot carry every text.",
+                'Set "charset": "utf8mb4" in its OPTIONS.',
+            )
+        return None
+
+    def values(self, zone: tzinfo | None) -> Values:  # noqa: ARG002 - it is UTC
+        """Return how values pass through Django's connection."""
+        return VALUES
+
+    def open_pump(
+        self,
+        using: str,
+        *,
+        application_name: str,  # noqa: ARG002 - the driver cannot send it
+        lease_duration: timedelta,
+        pooler: bool,  # noqa: ARG002 - only PostgreSQL has that setting
+    ) -> Executor:
+        """Return a pump's own connection."""
+        return MySQLPump(using, self, lease_duration=lease_duration)
+
+
 _DJANGOS_VALUES: Final = DjangosValues()
 #: The databases that jobs can live in, by the names that Django has for them.
-DATABASES: Final = {database.name: database for database in (PostgreSQL(), SQLite())}
+DATABASES: Final = {database.name: database for database in (PostgreSQL(), SQLite(), MySQL())}
 
 
 def database_of(using: str) -> Database:
     """Return the database behind an alias. Raises ``ConfigurationError`` if it is unsupported."""
-    vendor = connections[using].vendor
-    if vendor not in DATABASES:
+    connection = connections[using]
+    database = DATABASES.get(connection.vendor)
+    if database is None:
         raise ConfigurationError(
-            f"DATABASES[{using!r}] is {vendor}.", "Jobs live in PostgreSQL or SQLite."
+            f"DATABASES[{using!r}] is {connection.vendor}.",
+            "Jobs live in PostgreSQL, MySQL, MariaDB or SQLite.",
         )
-    return DATABASES[vendor]
+    if problem := database.problem(connection):
+        raise problem
+    return database

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Concatenate, Final, ParamSpec, TypeVar
 from backwave_django.logs import SafeLogger
 from backwave_django.store.database.faults import database_errors, is_duplicate
 from backwave_django.store.database.statements import Id, Statement
+from backwave_django.store.database.steps import in_turn, lock_found
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,15 +30,22 @@ UPDATE {lease} SET run = (SELECT max(o.run) + 1 FROM {outcome} o WHERE o.job_id 
 WHERE EXISTS (SELECT 1 FROM {outcome} o WHERE o.job_id = {lease}.job_id AND o.run = {lease}.run)
 """
 )
-_FOLLOW_LEASE: Final = Statement(
-    """
+_FOLLOW: Final = """
 UPDATE {job} SET state = 'leased', run = (SELECT l.run FROM {lease} l WHERE l.job_id = {job}.id)
-WHERE state IN ('scheduled', 'leased') AND id IN (
+WHERE state IN ('scheduled', 'leased') AND id """
+_BEHIND: Final = """
   SELECT l.job_id FROM {lease} l JOIN {job} j ON j.id = l.job_id
-  WHERE j.state = 'scheduled' OR j.run < l.run)
-RETURNING id
-""",
+  WHERE j.state = 'scheduled' OR j.run < l.run"""
+_FOLLOW_LEASE: Final = Statement(
+    f"{_FOLLOW}IN ({_BEHIND}) RETURNING id",
     Id,
+    stepwise=in_turn(
+        _BEHIND,
+        lock_found("job", how="lock"),
+        _BEHIND.replace("l.job_id FROM", "j.id FROM") + " HAVING id {any:found}",
+        _FOLLOW + "{any:found}",
+        rows=Id,
+    ),
 )
 
 

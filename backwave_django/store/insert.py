@@ -141,8 +141,7 @@ def job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
 
 def _insert(session: Session, rows: Sequence[NewRow], *, keyed: bool) -> dict[UUID, datetime]:
     """Insert rows; return when, for the ids of those whose unique keys were free."""
-    many = session.database.insert if len(rows) > 1 else insert_one_by_one
-    return many(session, rows, keyed=keyed)
+    return session.database.insert(session, rows, keyed=keyed)
 
 
 def insert_one_by_one(
@@ -150,8 +149,7 @@ def insert_one_by_one(
 ) -> dict[UUID, datetime]:
     """Insert rows in plain SQL; return when, for the ids of those whose unique keys were free."""
     executor = session.executor
-    given = _given(rows)
-    statement = _one(given)
+    statement = _one(_given(rows))
     if keyed:
         return dict(new for row in rows for new in executor.fetch(_keyed(statement.text), row))
     if len(rows) == 1:
@@ -207,6 +205,8 @@ def insert_at_once(
 
     Return when, for the ids of those whose unique keys were free.
     """
+    if len(rows) == 1:
+        return insert_one_by_one(session, rows, keyed=keyed)
     if len(rows) <= ENQUEUE_CHUNK:
         return _insert_many(session, rows, keyed=keyed)
     created: dict[UUID, datetime] = {}

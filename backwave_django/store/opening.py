@@ -8,16 +8,19 @@ from __future__ import annotations
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 
-from django.db import connections, transaction
+from django.db import DatabaseError, connections, transaction
 
 from backwave_django.conf import get_config
 from backwave_django.jobs.observers import observers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
+    from contextlib import AbstractContextManager
     from datetime import timedelta
+
+    from django.db.backends.base.base import BaseDatabaseWrapper
 
     from backwave_django.conf import Config
     from backwave_django.core.contract import StoreSettings
@@ -40,11 +43,16 @@ class DjangoExecutor:
         self.database: Dialect = database
         self.values = database.values(connections[using].timezone)
 
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+        return not connections[self.using].get_autocommit()
+
     @contextmanager
     def transaction(self) -> Iterator[None]:
         """A transaction, or a savepoint in the caller's."""
         is_ours = connections[self.using].get_autocommit()
-        with project_transaction(self):
+        with _with_write_lock(self, transaction.atomic(using=self.using)):
             if is_ours and self.database.read_committed is not None:
                 self.execute(self.database.read_committed, {})
             yield
@@ -57,7 +65,9 @@ class DjangoExecutor:
 
     def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
         """Run one statement and return its rows."""
-        with connections[self.using].cursor() as cursor:
+        if statement.steps is not None and self.database.is_stepwise:
+            return statement.steps(self, parameters)
+        with self._cursor() as cursor:
             reading = statement.on(self.database)
             cursor.execute(reading.named, self.values.bound(parameters, reading.names))
             return self.values.rows(statement, cursor)
@@ -69,7 +79,9 @@ class DjangoExecutor:
 
     def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
         """Run one statement and return how many rows it changed."""
-        with connections[self.using].cursor() as cursor:
+        if statement.steps is not None and self.database.is_stepwise:
+            return len(statement.steps(self, parameters))
+        with self._cursor() as cursor:
             reading = statement.on(self.database)
             cursor.execute(reading.named, self.values.bound(parameters, reading.names))
             changed: int = cursor.rowcount
@@ -79,11 +91,18 @@ class DjangoExecutor:
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
     ) -> None:
         """Run one statement for each of ``parameters``."""
-        if parameters:
-            with connections[self.using].cursor() as cursor:
+        if statement.steps is not None and self.database.is_stepwise:
+            for each in parameters:
+                statement.steps(self, each)
+        elif parameters:
+            with self._cursor() as cursor:
                 reading = statement.on(self.database)
                 bound = [self.values.bound(each, reading.names) for each in parameters]
                 cursor.executemany(reading.named, bound)
+
+    def _cursor(self) -> AbstractContextManager[Any]:
+        wrapper = connections[self.using]
+        return _watched_cursor(wrapper) if self.database.loses_transactions else wrapper.cursor()
 
     def try_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
@@ -122,10 +141,32 @@ class DjangoExecutor:
 
 
 @contextmanager
-def project_transaction(executor: Executor, *, durable: bool = False) -> Iterator[None]:
-    """A transaction on Django's connection, at the isolation level that the project has."""
+def _watched_cursor(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
+    """Tell Django if a fault may have ended the caller's transaction, so that no rest commits."""
+    from backwave_django.store.database.faults import is_transient  # noqa: PLC0415 - see above
+
+    try:
+        with wrapper.cursor() as cursor:
+            yield cursor
+    except DatabaseError as error:
+        if wrapper.in_atomic_block and is_transient(error):
+            wrapper.set_rollback(True)
+        raise
+
+
+def project_transaction(
+    executor: Executor, *, durable: bool = False
+) -> AbstractContextManager[None]:
+    """A job's transaction on Django's connection, at the isolation level that the project has."""
+    database = cast("Database", executor.database)
+    block = database.job_transaction(connections[executor.using], durable=durable)
+    return _with_write_lock(executor, block)
+
+
+@contextmanager
+def _with_write_lock(executor: Executor, block: AbstractContextManager[None]) -> Iterator[None]:
     outermost = not connections[executor.using].in_atomic_block
-    with transaction.atomic(using=executor.using, durable=durable):
+    with block:
         if outermost and executor.database.take_write_lock is not None:
             executor.execute(executor.database.take_write_lock, {})
         yield

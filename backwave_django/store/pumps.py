@@ -27,13 +27,13 @@ INSERT INTO {pump} (id, "group", node, hostname, pid, boot_id, pid_namespace, ve
 VALUES (%(id)s, %(group)s, %(node)s, %(hostname)s, %(pid)s, %(boot_id)s, %(pid_namespace)s,
   %(version)s, {json:queues}, {json:wire_names}, {json:settings}, %(pool_size)s,
   %(lease_seconds)s, %(health)s, '', 0, 0, 0, 0, 0, {false}, %(started_at)s, %(now)s, NULL)
-ON CONFLICT (id) DO UPDATE SET "group" = excluded."group", node = excluded.node,
-  hostname = excluded.hostname, pid = excluded.pid, boot_id = excluded.boot_id,
-  pid_namespace = excluded.pid_namespace, version = excluded.version, queues = excluded.queues,
-  wire_names = excluded.wire_names, settings = excluded.settings, pool_size = excluded.pool_size,
-  lease_seconds = excluded.lease_seconds, health = excluded.health, problem = '',
+{or_update:id} "group" = {new:"group"}, node = {new:node},
+  hostname = {new:hostname}, pid = {new:pid}, boot_id = {new:boot_id},
+  pid_namespace = {new:pid_namespace}, version = {new:version}, queues = {new:queues},
+  wire_names = {new:wire_names}, settings = {new:settings}, pool_size = {new:pool_size},
+  lease_seconds = {new:lease_seconds}, health = {new:health}, problem = '',
   executing = 0, abandoned = 0, succeeded = 0, failed = 0, memory_bytes = 0,
-  started_at = excluded.started_at, seen_at = excluded.seen_at, stopped_at = NULL
+  started_at = {new:started_at}, seen_at = {new:seen_at}, stopped_at = NULL
 """
 )
 _RETIRE: Final = Statement(

@@ -109,12 +109,13 @@ def database_subject(store: DatabaseStore) -> Subject:
 def held_row(model: type[Model], **which: UUID | str) -> Iterator[None]:
     """Lock a row in a transaction of a second connection."""
     where, value = next(iter(which.items()))
+    stored = value.hex if isinstance(value, UUID) else value
     other = connection.copy("default")
     try:
         other.set_autocommit(False)
         with other.cursor() as cursor:
             table = other.ops.quote_name(model._meta.db_table)
-            cursor.execute(f"SELECT 1 FROM {table} WHERE {where} = %s FOR UPDATE", [value])  # noqa: S608 - names of ours
+            cursor.execute(f"SELECT 1 FROM {table} WHERE {where} = %s FOR UPDATE", [stored])  # noqa: S608 - names of ours
             yield
         other.rollback()
     finally:

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, NamedTuple
-
-from django.db import transaction
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
@@ -25,6 +22,7 @@ from backwave_django.store.databases import database_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
+    from contextlib import AbstractContextManager
     from uuid import UUID
 
 #: The columns of a stored call. The tables may still be those of the release before.
@@ -136,11 +134,6 @@ def _problem(call: Job | Schedule, saved: Iterable[Checkpoint] = ()) -> str | No
     return None
 
 
-@contextmanager
-def _read_only() -> Iterator[None]:
+def _read_only() -> AbstractContextManager[None]:
     here = connection()
-    with transaction.atomic(using=here.alias):
-        if read_only := database_of(here.alias).read_only:
-            with here.cursor() as cursor:
-                cursor.execute(read_only)
-        yield
+    return database_of(here.alias).reading(here)

@@ -14,6 +14,7 @@ from backwave_django.core.jobs.outcomes import Failure, OutcomeKind
 from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.jobs.ports import JobHistory, JobProgress, JobRecord, PastAttempt
 from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
+from backwave_django.store import default_store, load_database
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -143,8 +144,17 @@ def _jobs() -> QuerySet[Job]:
     return Job.objects.using(get_config().database).defer("payload")
 
 
+def _ancestors_in_steps(job_id: UUID) -> set[UUID]:
+    # Here, because each process loads this module.
+    from backwave_django.store.enqueue.dependencies import ancestors_of  # noqa: PLC0415
+
+    return ancestors_of(default_store(), job_id)
+
+
 def _ancestors(job_id: UUID) -> QuerySet[Job]:
     here = connections[get_config().database]
+    if load_database(here.alias).is_stepwise:
+        return _jobs().filter(pk__in=_ancestors_in_steps(job_id))
     edges = here.ops.quote_name(Dependency._meta.db_table)  # noqa: SLF001 - the documented way to a table's name
     key = Job._meta.get_field("id").get_db_prep_value(job_id, here)  # noqa: SLF001 - as above
     upwards = RawSQL(_UPWARDS.format(edges=edges), [key])  # noqa: S611 - no text but a table's name

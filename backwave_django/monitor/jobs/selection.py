@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from django.db.models import BooleanField, OuterRef, Q, Subquery, TextField
 from django.db.models.expressions import RawSQL
 from django.db.models.fields.json import KeyTextTransform
-from django.db.models.functions import Cast
+from django.db.models.functions import Cast, Collate
 from django.db.models.lookups import Exact, IsNull
 
 from backwave_django.conf import get_config
@@ -27,10 +27,10 @@ from backwave_django.jobs.enqueue.about import read_about
 from backwave_django.jobs.ids import first_id_at, read_id
 from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, Pump
 from backwave_django.models.choices import FAILING_STATES, STATE_CHOICES, TERMINAL_STATES
-from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.database import connection, statement_timeout
 from backwave_django.monitor.formats import read_instant, read_time
 from backwave_django.monitor.pagination import Segment, walk
-from backwave_django.store.database.statements import table
+from backwave_django.store import load_database
 from backwave_django.store.database.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 def _is_in(states: Iterable[str]) -> Q:
     # The states are literals, because SQLite cannot match a partial index to bound values.
     listed = ", ".join(f"'{state}'" for state in states)
-    condition = f'{table("job")}."state" IN ({listed})'
+    condition = f"backwave_job.state IN ({listed})"
     return Q(RawSQL(condition, (), output_field=BooleanField()))  # noqa: S611 - constants
 
 
@@ -119,7 +119,10 @@ def _tag(text: str) -> Q:
     name, _equals, value = text.partition("=")
     if not (name and value):
         raise InvalidOption("tag", text, "use a name and a value: tenant=acme")
-    return Q(Exact(Cast(KeyTextTransform(name, "tags"), TextField()), value))
+    here = connection()
+    found = Cast(KeyTextTransform(name, "tags"), TextField())
+    collation = load_database(here.alias).exact_collation(here)
+    return Q(Exact(Collate(found, collation) if collation else found, value))
 
 
 def _timing(text: str, *, now: datetime) -> Q:

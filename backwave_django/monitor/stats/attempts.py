@@ -75,8 +75,8 @@ class _Part(NamedTuple):
 
 _OF_QUEUES: Final = Statement(
     """
-SELECT c.queue, c.period AS at, CAST(sum(c.number) AS bigint) AS number,
-  CAST(sum(CASE WHEN c.kind IN {failing} THEN c.number ELSE 0 END) AS bigint) AS failed
+SELECT c.queue, c.period AS at, CAST(sum(c.number) AS {bigint}) AS number,
+  CAST(sum(CASE WHEN c.kind IN {failing} THEN c.number ELSE 0 END) AS {bigint}) AS failed
 FROM {attempt_count} c WHERE c.period >= %(since)s AND c.kind NOT IN {bodiless}
   AND c.number BETWEEN 0 AND %(most)s
 GROUP BY c.queue, c.period

@@ -11,6 +11,7 @@ from backwave_django.core.bounds import MAX_COUNTED
 from backwave_django.core.jobs.states import JobState
 from backwave_django.store import default_store
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import for_each
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -104,16 +105,17 @@ def _of_queue(than: str) -> tuple[str, str]:
     return first, second
 
 
-_LANES: Final = Statement(
-    f"""
+_OF_LANE: Final = f"""
 SELECT s.value AS name, {" + ".join(map(_count, _of_queue("<=")))} AS due,
   {" + ".join(map(_count, _of_queue(">")))} AS later,
   {_count("SELECT id FROM {lease} WHERE queue = s.value")} AS running,
   (SELECT min(due_at) FROM ({_of_queue("<=")[0]} LIMIT {CAP + 1}) AS due) AS oldest_due,
   (SELECT min(due_at) FROM ({_of_queue("<=")[1]} LIMIT {CAP + 1}) AS due) AS oldest_keyed_due
-FROM {{texts:queues}}
-""",  # noqa: S608 - constants
+"""  # noqa: S608 - constants
+_LANES: Final = Statement(
+    _OF_LANE + "FROM {texts:queues}",
     _Lane,
+    stepwise=for_each("queues", _OF_LANE.replace("s.value", "%(value)s"), _Lane),
 )
 
 
@@ -134,7 +136,7 @@ _RETRYING: Final = _SCHEDULED + "state IN {may_fail} AND fingerprint IS NOT NULL
 TIMINGS: Final = Statement(
     f"""
 SELECT {_count_halves("due_at <= %(now)s")} AS due,
-  {_count_halves("due_at > %(now)s AND fingerprint IS NULL")} AS delayed,
+  {_count_halves("due_at > %(now)s AND fingerprint IS NULL")} AS {{name:delayed}},
   {_count(_RETRYING + " AND due_at > %(now)s ORDER BY wire_name")} AS retrying
 """,
     _Timings,

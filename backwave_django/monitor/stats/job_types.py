@@ -48,7 +48,7 @@ class _Sum(NamedTuple):
 _DAY: Final = """
 SELECT c.wire_name, {hours_since:c.period} AS hour,
   CASE WHEN c.kind IN {failing} THEN 1 ELSE 0 END AS failed, c.wait_step, c.run_step,
-  CAST(sum(c.number) AS bigint) AS number
+  CAST(sum(c.number) AS {bigint}) AS number
 FROM {attempt_count} c
 WHERE c.period >= %(since)s AND c.period <= %(now)s AND c.kind NOT IN {bodiless}
   AND c.number BETWEEN 0 AND %(most)s"""
@@ -58,13 +58,13 @@ _ONE: Final = Statement(_DAY + " AND c.wire_name = %(name)s" + _GROUPED, _Part)
 _ALL: Final = Statement(
     f"WITH part AS ({_DAY}{_GROUPED})"  # noqa: S608 - constants
     """
-SELECT wire_name, 'hour' AS kind, hour AS place, CAST(sum(number) AS bigint) AS number,
-  CAST(sum(failed * number) AS bigint) AS failed FROM part GROUP BY wire_name, hour
+SELECT wire_name, 'hour' AS kind, hour AS place, CAST(sum(number) AS {bigint}) AS number,
+  CAST(sum(failed * number) AS {bigint}) AS failed FROM part GROUP BY wire_name, hour
 UNION ALL
-SELECT wire_name, 'wait', wait_step, CAST(sum(number) AS bigint), 0
+SELECT wire_name, 'wait', wait_step, CAST(sum(number) AS {bigint}), 0
 FROM part GROUP BY wire_name, wait_step
 UNION ALL
-SELECT wire_name, 'run', run_step, CAST(sum(number) AS bigint), 0
+SELECT wire_name, 'run', run_step, CAST(sum(number) AS {bigint}), 0
 FROM part GROUP BY wire_name, run_step
 """,
     _Sum,

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.store import default_store
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import SkipScan
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
     from datetime import datetime
+
+    from backwave_django.store.database.executor import Executor
 
 #: Places of a queue that are looked at: its shares, each at each limit key and priority.
 _MAX_PLACES: Final = 200
@@ -23,6 +27,36 @@ class WaitingShare(NamedTuple):
     queue: str
     share: str
     due_at: datetime
+
+
+class _Place(NamedTuple):
+    share: str
+    limit_key: str
+    priority: int
+    due_at: datetime
+
+
+_PLACES: Final = SkipScan(
+    "SELECT j.share, j.limit_key, j.priority, j.due_at"
+    " FROM {job} j{index:backwave_job_claim_shares} WHERE j.state = 'scheduled'"
+    " AND j.queue = %(queue)s AND j.share > '' AND j.limit_key IS NOT NULL",
+    _Place,
+    by=("share", "limit_key", "priority"),
+    then="due_at",
+)
+
+
+def _waiting_in_steps(executor: Executor, given: Mapping[str, Any]) -> list[WaitingShare]:
+    due = sorted(
+        (place.due_at, queue, place.share)
+        for queue in given["queues"]
+        for place in islice(_PLACES(executor, {"queue": queue}), given["places"])
+        if place.due_at <= given["now"]
+    )
+    first: dict[tuple[str, str], WaitingShare] = {}
+    for at, queue, share in due:
+        first.setdefault((queue, share), WaitingShare(queue, share, at))
+    return list(first.values())[: given["most"]]
 
 
 _SCHEDULED: Final = "j.state = 'scheduled' AND j.limit_key IS NOT NULL"
@@ -59,6 +93,7 @@ SELECT f.queue, f.share, min(f.due_at) AS due_at FROM {{job}} f
 WHERE f.id IN (SELECT id FROM place) AND f.due_at <= %(now)s
 GROUP BY f.queue, f.share ORDER BY min(f.due_at), f.queue, f.share LIMIT %(most)s
 """,  # noqa: S608 - constants
+    stepwise=_waiting_in_steps,
 )
 
 

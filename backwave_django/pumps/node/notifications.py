@@ -96,8 +96,9 @@ class HintSource:
 
 
 def _listener(config: Config) -> NotificationListener | None:
-    if database_of(config.database).notify is None:
-        return FileWatch.of(using=config.database)
+    database = database_of(config.database)
+    if database.notify is None:
+        return FileWatch.of(using=config.database) if database.has_one_writer else None
     if config.is_pooled and not (config.direct_database or config.direct_url):
         return None  # a transaction pooler would run LISTEN in a shared session
     return PostgresListener(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.core.jobs.job import LeasedJob
@@ -18,16 +19,27 @@ if TYPE_CHECKING:
     from backwave_django.store.database.session import Session
 
 _CANDIDATES: Final = """
-SELECT j.id FROM {{job}} j WHERE j.state = 'scheduled' AND {lane} AND j.queue = %(queue)s
-  AND j.priority = %(priority)s AND j.due_at <= %(now)s
-  AND (j.deadline IS NULL OR j.deadline > %(now)s)
-  AND NOT (j.wire_name || ' ' || j.payload_version) {{any:others}}
+SELECT j.id FROM {{job}} j{{index:{index}}} WHERE j.state = 'scheduled' AND {lane}
+  AND j.queue = %(queue)s AND j.priority = %(priority)s AND j.due_at <= %(now)s
+  AND (j.deadline IS NULL OR j.deadline > %(now)s) AND {wanted}
 ORDER BY j.due_at, j.id LIMIT %(limit)s {{skip_locked:j}}
 """
-# A partial index serves a condition only if the text repeats the index's own.
-CANDIDATES: Final = Statement(_CANDIDATES.format(lane="j.limit_key IS NULL"), Id)
-_KEYED: Final = "j.limit_key IS NOT NULL AND j.share = %(share)s AND j.limit_key = %(key)s"
-KEYED_CANDIDATES: Final = Statement(_CANDIDATES.format(lane=_KEYED), Id)
+_WANTED: Final = "NOT (j.wire_name || ' ' || j.payload_version) {any:others}"
+# An empty list is (NULL) there, and NOT would never be true.
+_WANTED_OR_NULL: Final = "(CONCAT(j.wire_name, ' ', j.payload_version) {any:others}) IS NOT TRUE"
+
+
+def _candidates_in(index: str, lane: str) -> Statement[Id]:
+    """A partial index serves a condition only if the text repeats the index's own."""
+    text = partial(_CANDIDATES.format, index=index, lane=lane)
+    return Statement(text(wanted=_WANTED), Id, stepwise=text(wanted=_WANTED_OR_NULL))
+
+
+CANDIDATES: Final = _candidates_in("backwave_job_claim", "j.limit_key IS NULL")
+KEYED_CANDIDATES: Final = _candidates_in(
+    "backwave_job_claim_shares",
+    "j.limit_key IS NOT NULL AND j.share = %(share)s AND j.limit_key = %(key)s",
+)
 
 
 def candidates(

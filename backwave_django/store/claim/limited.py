@@ -64,13 +64,13 @@ SELECT c.key, c."limit", c.rate FROM {limit} c WHERE c.source = 'pattern'
 )
 FIRST_TYPE: Final = Statement(
     """
-SELECT j.wire_name FROM {job} j WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL
+SELECT j.wire_name FROM {job} j{index:backwave_job_claim_shares}
+WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL
   AND j.queue = %(queue)s AND j.share = %(share)s AND j.limit_key = %(key)s
   AND j.priority = %(priority)s
 ORDER BY j.due_at LIMIT 1
 """
 )
-_LOCK: Final = Statement("SELECT k.key FROM {locked:keys}")
 _USED: Final = Statement(
     """
 SELECT b.key, 0 AS running, b.full_at FROM {bucket} b WHERE b.key {any:rated}
@@ -85,8 +85,8 @@ WHERE l.limit_key {any:keys} AND l.limit_key IS NOT NULL GROUP BY l.limit_key
 )
 _TAKE_TOKENS: Final = Statement(
     """
-INSERT INTO {bucket} (key, full_at) VALUES (%(key)s, %(full_at)s)
-ON CONFLICT (key) DO UPDATE SET full_at = excluded.full_at
+INSERT INTO {bucket} ({name:key}, full_at) VALUES (%(key)s, %(full_at)s)
+{or_update:key} full_at = {new:full_at}
 """
 )
 
@@ -209,7 +209,7 @@ def hold(
     keys = {key for lane in lanes for key in _keys(lane) if key in rooms} - besides.keys()
     if not keys:
         return {}
-    locked = {key for (key,) in session.executor.fetch(_LOCK, {"keys": sorted(keys)})}
+    locked = session.database.try_locks(session.executor, sorted(keys))
     for key in keys - locked:
         rooms[key].free = 0
     held = {key: rooms[key] for key in locked}

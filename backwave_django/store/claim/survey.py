@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from datetime import timedelta
 from functools import cache
-from typing import TYPE_CHECKING, Final, NamedTuple
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_KEYS_PER_CLAIM
 from backwave_django.core.limits.keys import queue_key
@@ -14,12 +15,14 @@ from backwave_django.store.claim.lanes import Cursors, Survey
 from backwave_django.store.claim.rotation import in_round
 from backwave_django.store.database.rows import Lane
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import SkipScan, for_each
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from datetime import datetime
 
     from backwave_django.core.limits.keys import Declared
+    from backwave_django.store.database.executor import Executor
     from backwave_django.store.database.session import Session
 
 logger = SafeLogger("backwave.store")
@@ -52,6 +55,45 @@ class _Keyed(NamedTuple):
     first_due: datetime
 
 
+class _Unkeyed(NamedTuple):
+    queue: str
+    priority: int
+    first_due: datetime
+
+
+_SERVED: Final = for_each(
+    "queues",
+    """
+SELECT s.value AS name,
+  q."window" IS NOT NULL OR EXISTS (SELECT 1 FROM {limit} c WHERE c.key = {key_of:%(value)s})
+    AS limited,
+  q."window" AS hours,
+  (SELECT j.share FROM {job} j{index:backwave_job_claim_shares}
+    WHERE j.state = 'scheduled' AND j.queue = %(value)s
+      AND (j.share > '' OR j.share = '' AND j.limit_key IS NOT NULL)
+    ORDER BY j.share DESC, j.limit_key DESC LIMIT 1) AS last_share,
+  NULL AS priority, NULL AS first_due, {clock} AS clock, {clock} AS began
+FROM (SELECT %(value)s AS value) s LEFT JOIN {queue} q ON q.name = %(value)s
+WHERE q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s
+""",
+    _Served,
+)
+_UNKEYED: Final = SkipScan(
+    "SELECT j.queue, j.priority, j.due_at AS first_due FROM {job} j{index:backwave_job_claim}"
+    " WHERE j.state = 'scheduled' AND j.limit_key IS NULL AND j.queue {any:queues}",
+    _Unkeyed,
+    by=("queue", "priority"),
+    then="due_at",
+)
+
+
+def _plain_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[_Served]:
+    served = {row.name: row for row in _SERVED(executor, parameters)}
+    lanes = _UNKEYED(executor, {"queues": list(served)}) if served else ()
+    rows = [served[queue]._replace(priority=each, first_due=at) for queue, each, at in lanes]
+    return [*rows, *served.values()]
+
+
 PLAIN: Final = Statement(
     """
 WITH RECURSIVE served(name, limited, hours, last_share) AS (
@@ -76,6 +118,7 @@ SELECT served.name, served.limited, served.hours, served.last_share, lane.priori
 FROM served LEFT JOIN lane ON lane.queue = served.name AND lane.priority IS NOT NULL
 """,
     _Served,
+    stepwise=_plain_in_steps,
 )
 # One index holds the keyed jobs of a queue by share, limit key and priority. Its whole order stands
 # in the text, because no other index has it: one that passes over shares would walk over them.
@@ -116,28 +159,45 @@ FROM lane JOIN {{job}} f ON f.id = lane.id
 """
 
 
-def _make_keyed_statement(bounds: str, further: str) -> Statement[_Keyed]:
+def _keyed(bounds: str, further: str, *, simply: str) -> Statement[_Keyed]:
+    """``simply`` says what ``bounds`` says, without comparing rows."""
+    by = ("limit_key", "priority")
+    scan = SkipScan(
+        "SELECT j.share, j.limit_key, j.priority, j.due_at AS first_due"  # noqa: S608 - constants
+        " FROM {job} j{index:backwave_job_claim_shares} WHERE j.state = 'scheduled'"
+        f" AND j.queue = %(queue)s AND j.limit_key IS NOT NULL AND {simply}",
+        _Keyed,
+        # A constant column in the order makes the database sort.
+        by=by if simply.startswith("j.share =") else ("share", *by),
+        then="due_at",
+    )
     return Statement(
         _KEYED.format(bounds=bounds, further=further),
         _Keyed,
         without_lateral=_BY_ROW.format(bounds=bounds, further=further),
+        stepwise=lambda executor, given: list(islice(scan(executor, given), given["most"])),
     )
 
 
 # Two lower bounds on one column, and PostgreSQL may enter the index by the lower of them: each step
 # would walk over all jobs of the keys before. The one that was reached implies the cursor.
-KEYS_AFTER: Final = _make_keyed_statement(
+KEYS_AFTER: Final = _keyed(
     "j.share <= '' AND (j.share, j.limit_key, j.priority) > ('', %(cursor)s, 32767)",
     "j.share <= ''",
+    simply="j.share = '' AND j.limit_key > %(cursor)s",
 )
-_KEYS_UP_TO: Final = _make_keyed_statement(*["(j.share, j.limit_key) <= ('', %(cursor)s)"] * 2)
-_REST_OF_SHARE: Final = _make_keyed_statement(
-    "j.share = %(cursor)s AND (j.limit_key, j.priority) > (%(key)s, 32767)", "j.share = %(cursor)s"
+_KEYS_UP_TO: Final = _keyed(
+    *["(j.share, j.limit_key) <= ('', %(cursor)s)"] * 2,
+    simply="j.share = '' AND j.limit_key <= %(cursor)s",
 )
-SHARES_AFTER: Final = _make_keyed_statement("j.share > %(cursor)s", "true")
-_SHARES_UP_TO: Final = _make_keyed_statement(
-    "j.share > '' AND j.share <= %(cursor)s", "j.share <= %(cursor)s"
+_REST_OF_SHARE: Final = _keyed(
+    "j.share = %(cursor)s AND (j.limit_key, j.priority) > (%(key)s, 32767)",
+    "j.share = %(cursor)s",
+    simply="j.share = %(cursor)s AND j.limit_key > %(key)s",
 )
+SHARES_AFTER: Final = _keyed("j.share > %(cursor)s", "true", simply="j.share > %(cursor)s")
+_UP_TO: Final = "j.share > '' AND j.share <= %(cursor)s"
+_SHARES_UP_TO: Final = _keyed(_UP_TO, "j.share <= %(cursor)s", simply=_UP_TO)
 
 
 def survey(

@@ -34,6 +34,10 @@ class Executor(Protocol):
     #: How values are written and read.
     values: Values
 
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+
     def transaction(self) -> AbstractContextManager[None]:
         """Commit what happens inside, or nothing; inside another one, be a savepoint of it."""
 
@@ -91,7 +95,13 @@ class OwnConnection(ABC):
         self.using = using
         self.database = database
         self._inside = False
+        self._savepoints = 0
         self._after: list[Callable[[], object]] = []
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+        return self._inside
 
     @abstractmethod
     def command(self, text: str) -> object:
@@ -131,7 +141,7 @@ class OwnConnection(ABC):
                 yield
             return
         self.command(self.begin)
-        self._inside = True
+        self._inside, self._savepoints = True, 0
         try:
             self._on_begin()
             yield
@@ -160,16 +170,19 @@ class OwnConnection(ABC):
 
     @contextmanager
     def _savepoint(self) -> Iterator[None]:
-        self.command("SAVEPOINT part")
+        # Each has a name of its own, because one of the same name would hide or replace it.
+        self._savepoints += 1
+        name = f"SAVEPOINT part_{self._savepoints}"
+        self.command(name)
         try:
             yield
         except BaseException:
             # The savepoint's writes are undone; the transaction continues if the caller wants it
             # to.
             with suppress(Exception):
-                self.command("ROLLBACK TO SAVEPOINT part")
+                self.command(f"ROLLBACK TO {name}")
             raise
-        self.command("RELEASE SAVEPOINT part")
+        self.command(f"RELEASE {name}")
 
     def _run_callbacks(self) -> None:
         callbacks, self._after = self._after, []

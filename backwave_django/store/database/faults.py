@@ -47,6 +47,23 @@ _SQLITE_TRANSIENT: Final = frozenset(
         sqlite3.SQLITE_PROTOCOL,
     }
 )
+#: The error numbers of MySQL and MariaDB. Those of the client are all about the connection.
+_MYSQL_TRANSIENT: Final = frozenset(
+    {
+        *(0, *range(2000, 3000)),
+        *(1021, 1037, 1038, 1041, 1114, 1135),  # out of disk, memory or threads
+        *(1040, 1203, 1226),  # too many connections
+        *(1042, 1043, 1044, 1045, 1049, 1129, 1130),  # connection refused
+        *(1047, 1053, 1152, *range(1154, 1162), 1317, 1927, 4031),  # session ended
+        *(1020, 1180, 1205, 1213, 3101),  # lock not available in time, deadlock, conflict
+        *(1290, 1836),  # read-only: a failover left us on a replica
+        1412,  # a table was altered
+        *(1969, 3024),  # statement timeout
+    }
+)
+_MYSQL_DATA: Final = frozenset({1264, 1292, 1300, 1366, 1406, 3140, 3141, 3157})
+_MYSQL_UNMIGRATED: Final = frozenset({1054, 1146, 1176})
+_MYSQL_DUPLICATE, _MYSQL_DEADLOCK, _MYSQL_NO_SAVEPOINT = 1062, 1213, 1305
 
 #: States that have one cause in all likelihood, and what to do about it.
 _PREPARED: Final = (
@@ -71,7 +88,7 @@ _R = TypeVar("_R")
 
 def database_errors() -> tuple[type[Exception], ...]:
     """Return the exception classes that Django and the drivers raise, for ``except``."""
-    return (DjangoError, sqlite3.Error, *_psycopg("Error"))
+    return (DjangoError, sqlite3.Error, *_psycopg("Error"), *_mysql())
 
 
 def _psycopg(*names: str) -> tuple[type[Exception], ...]:
@@ -79,6 +96,21 @@ def _psycopg(*names: str) -> tuple[type[Exception], ...]:
     # a fifth of the time in which a process starts.
     psycopg = sys.modules.get("psycopg")
     return () if psycopg is None else tuple(getattr(psycopg, name) for name in names)
+
+
+def _mysql() -> tuple[type[Exception], ...]:
+    driver = sys.modules.get("MySQLdb")
+    return () if driver is None else (driver.Error,)
+
+
+def error_number(error: BaseException) -> int | None:
+    """Return the number that MySQL or MariaDB has given to ``error`` or its cause."""
+    return _number(_origin(error))
+
+
+def _number(error: BaseException) -> int | None:
+    is_numbered = isinstance(error, _mysql()) and error.args and isinstance(error.args[0], int)
+    return error.args[0] if is_numbered else None
 
 
 def sqlstate(error: BaseException) -> str | None:
@@ -93,6 +125,8 @@ def is_transient(error: BaseException) -> bool:
     if isinstance(origin, sqlite3.Error):
         code: int | None = getattr(origin, "sqlite_errorcode", None)
         return code is not None and code & 0xFF in _SQLITE_TRANSIENT
+    if (number := _number(origin)) is not None:
+        return number in _MYSQL_TRANSIENT
     state = sqlstate(origin)
     if state is not None:
         return state[:2] in _TRANSIENT_CLASSES or state in _TRANSIENT_STATES
@@ -109,7 +143,7 @@ def is_refused_data(error: BaseException) -> bool:
     state = sqlstate(origin)
     if state is not None:
         return state[:2] in _DATA_CLASSES
-    return isinstance(origin, _psycopg("DataError"))
+    return isinstance(origin, _psycopg("DataError")) or _number(origin) in _MYSQL_DATA
 
 
 def is_duplicate(error: BaseException) -> bool:
@@ -117,26 +151,27 @@ def is_duplicate(error: BaseException) -> bool:
     origin = _origin(error)
     if isinstance(origin, sqlite3.Error):
         return getattr(origin, "sqlite_errorcode", None) == sqlite3.SQLITE_CONSTRAINT_UNIQUE
-    return sqlstate(origin) == "23505"
+    return sqlstate(origin) == "23505" or _number(origin) == _MYSQL_DUPLICATE
 
 
 def is_deadlock(error: BaseException) -> bool:
     """Return whether ``error`` means that two transactions waited for each other."""
-    return sqlstate(error) == "40P01"
+    return sqlstate(error) == "40P01" or error_number(error) == _MYSQL_DEADLOCK
 
 
 def translate_error(error: Exception) -> StoreError:
     """Return the store error that ``error`` means."""
     kind = StoreUnavailable if is_transient(error) else StoreBroken
     state = sqlstate(error)
-    text = str(error)
+    number = error_number(error)
+    text = str(error if number is None else _origin(error))
     if state and state[:2] in {"22", "23"}:
         # After its first line, PostgreSQL quotes the refused row, which has a job's arguments.
         text = text.partition("\n")[0]
     words = " ".join(text.split()) or type(_origin(error)).__name__
     if state:
         words += f" [{state}]{_ADVICE.get(state, '')}"
-    elif any(each in words for each in _SQLITE_UNMIGRATED):
+    elif number in _MYSQL_UNMIGRATED or any(each in words for each in _SQLITE_UNMIGRATED):
         words += _MIGRATE
     return kind(words)
 
@@ -158,4 +193,7 @@ def _origin(error: BaseException) -> BaseException:
     """The driver's own exception: Django wraps it and keeps it as the cause."""
     if isinstance(error, DjangoError | StoreError) and error.__cause__ is not None:
         return _origin(error.__cause__)
+    if _number(error) == _MYSQL_NO_SAVEPOINT and error.__context__ is not None:
+        # The savepoint was lost with its transaction, by the error that Django was handling.
+        return _origin(error.__context__)
     return error

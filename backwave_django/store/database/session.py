@@ -11,7 +11,7 @@ from backwave_django.store.database.faults import database_errors, is_deadlock
 from backwave_django.store.database.statements import Dialect, Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Mapping, Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
@@ -49,6 +49,14 @@ class Operations(Dialect, ABC):
         """Insert rows of jobs. Return the creation time of those whose unique keys were free."""
 
     @abstractmethod
+    def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
+        """Keep others from inserting these keys until the commit, unless a unique index does."""
+
+    @abstractmethod
+    def try_locks(self, executor: Executor, keys: Sequence[str]) -> set[str]:
+        """Return those limit keys that this transaction has to itself until it ends."""
+
+    @abstractmethod
     def claim(
         self,
         session: Session,
@@ -81,6 +89,12 @@ class Operations(Dialect, ABC):
     @abstractmethod
     def lock_lease(self, session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
         """Lock a lease and its job, to report under it next."""
+
+    @abstractmethod
+    def save(
+        self, session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None
+    ) -> UUID | None:
+        """Save a checkpoint under the fence of its lease. Return its job's ID if it was saved."""
 
     @abstractmethod
     def turn(
@@ -129,9 +143,10 @@ class Session:
         After ``again_on``, the transaction is rolled back and ``act`` runs again on the current
         data. Its argument is true on the last try. A deadlock is retried too, because the rollback
         lets the others continue. A retry cannot end a deadlock on locks that the caller's own
-        transaction holds.
+        transaction holds, nor bring that transaction back where the deadlock has ended it.
         """
-        deadlocks_left = _MAX_DEADLOCKS
+        is_fatal = self.database.loses_transactions and self.executor.in_transaction
+        deadlocks_left = 1 if is_fatal else _MAX_DEADLOCKS
         for tries_left in reversed(range(tries)):
             try:
                 with self.executor.transaction():

@@ -1,21 +1,18 @@
-"""SQLite: its values, and a pump's own connection to it."""
+"""A pump's own connection to SQLite."""
 
 from __future__ import annotations
 
-import json
 import math
 import sqlite3
 from contextlib import suppress
-from datetime import UTC, datetime, tzinfo
-from functools import cache, lru_cache
+from functools import cache
 from typing import TYPE_CHECKING, Any, TypeVar
-from uuid import UUID
 
 from django.db import connections
 
 from backwave_django.store.database.connecting import connect_as_django
 from backwave_django.store.database.executor import OwnConnection
-from backwave_django.store.database.values import Values
+from backwave_django.store.database.values import TextValues, Values
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -26,59 +23,11 @@ if TYPE_CHECKING:
 
 R = TypeVar("R", bound=tuple[Any, ...])
 
-_PLAIN = frozenset({str, int, float, bool, type(None)})
 _TRY_MILLISECONDS = 100
 
 
-class SqliteValues(Values):
-    """Identifiers as 32 hexadecimal digits, instants as text, as Django keeps them; lists as JSON.
-
-    ``zone`` is the zone that Django keeps instants in: UTC, unless the database's ``TIME_ZONE``
-    says otherwise.
-    """
-
-    def __init__(self, zone: tzinfo | None = None) -> None:
-        super().__init__()
-        self._zone = UTC if zone is None else zone
-        self._utc = self._zone is UTC or str(self._zone) == "UTC"
-        # Many rows of one statement have the same instants.
-        self._instant = lru_cache(maxsize=64)(self._write_instant)
-        self.converters = {UUID: UUID, datetime: self.instant, bool: bool}
-
-    def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:
-        """Return those of ``parameters`` that a statement ``names``, as sqlite3 wants them."""
-        write = self.write
-        return {
-            name: value if type(value := parameters[name]) in _PLAIN else write(value)
-            for name in names
-        }
-
-    def write(self, value: object) -> object:
-        """Return ``value`` as SQLite keeps it."""
-        if isinstance(value, UUID):
-            return value.hex
-        if isinstance(value, datetime):
-            return self._instant(value)
-        if isinstance(value, list | tuple):
-            return json.dumps([self.write(each) for each in value])
-        return str(value) if isinstance(value, str) else value
-
-    def _write_instant(self, value: datetime) -> str:
-        return str(value.astimezone(self._zone).replace(tzinfo=None))
-
-    def instant(self, value: Any) -> datetime:
-        """Return a stored instant; Django's cursors have parsed those of plain columns."""
-        if self._utc:
-            if isinstance(value, str):
-                return datetime.fromisoformat(value + "+00:00")
-            parsed: datetime = value
-            return parsed.replace(tzinfo=UTC)
-        naive: datetime = datetime.fromisoformat(value) if isinstance(value, str) else value
-        return naive.replace(tzinfo=self._zone).astimezone(UTC)
-
-
 #: One for each zone, since it learns how rows are read.
-sqlite_values = cache(SqliteValues)
+sqlite_values = cache(TextValues)
 
 
 class SqlitePump(OwnConnection):

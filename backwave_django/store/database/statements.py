@@ -8,7 +8,17 @@ after ``--`` are removed. Values are always parameters: ``%(name)s``.
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, TypeVar, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Final,
+    Generic,
+    NamedTuple,
+    TypeAlias,
+    TypeVar,
+    overload,
+)
 
 from backwave_django.core.jobs.outcomes import FAILING, NOT_STARTED, SPENDING, SURVIVED
 from backwave_django.models import (
@@ -32,11 +42,13 @@ from backwave_django.models import (
 from backwave_django.models.choices import FAILING_STATES, TERMINAL_STATES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
     from uuid import UUID
 
     from django.db import models
 
+#: A function of an executor and parameters, which returns the rows of a statement.
+Steps: TypeAlias = "Callable[[Any, Mapping[str, Any]], list[Any]]"
 
 R_co = TypeVar("R_co", bound=tuple[Any, ...], covariant=True)
 
@@ -90,6 +102,13 @@ class Dialect:
     words: ClassVar[Mapping[str, object]]
     #: Whether it knows LATERAL. Some statements have a second text without.
     has_lateral: ClassVar[bool] = False
+    #: Whether it needs the ``stepwise`` forms of statements. It has no RETURNING, recursion stops
+    #: early, and neither a comparison of rows nor a value of an outer query enters an index well.
+    is_stepwise: ClassVar[bool] = False
+    #: The character that stands for the double quotes around names.
+    quote: ClassVar[str] = '"'
+    #: Whether a deadlock rolls back the whole transaction, with its savepoints.
+    loses_transactions: ClassVar[bool] = False
     #: Whether ``{now}`` is its clock, in the form in which instants are kept.
     has_now: ClassVar[bool] = False
     #: Whether one transaction at a time can write.
@@ -114,6 +133,14 @@ class Word:
 
     def __format__(self, argument: str) -> str:
         return self._template.replace("?", argument)
+
+
+class Delete(Word):
+    """``{delete:table index}``: the beginning of a DELETE that finds its rows by that index."""
+
+    def __format__(self, argument: str) -> str:
+        word, index = argument.split()
+        return self._template.format(table=_TABLES[word], index=index)
 
 
 class _Colons(dict[str, str]):
@@ -155,34 +182,52 @@ class Statement(Generic[R_co]):
 
     ``rows`` is the type of the rows that it answers with: a named tuple whose fields are called as
     the columns. Without it they are plain tuples. ``without_lateral`` is the same statement for a
-    database that knows no LATERAL.
+    database that knows no LATERAL. ``stepwise`` is another text, or steps, for a database that
+    ``is_stepwise``.
     """
 
-    __slots__ = ("_readings", "_without_lateral", "rows", "text")
+    __slots__ = ("_readings", "_stepwise", "_without_lateral", "rows", "steps", "text")
 
     @overload
     def __init__(
-        self: Statement[tuple[Any, ...]], text: str, *, without_lateral: str | None = None
+        self: Statement[tuple[Any, ...]],
+        text: str,
+        *,
+        without_lateral: str | None = None,
+        stepwise: str | Steps | None = None,
     ) -> None: ...
 
     @overload
     def __init__(
-        self, text: str, rows: type[R_co], *, without_lateral: str | None = None
+        self,
+        text: str,
+        rows: type[R_co],
+        *,
+        without_lateral: str | None = None,
+        stepwise: str | Steps | None = None,
     ) -> None: ...
 
     def __init__(
-        self, text: str, rows: type[Any] = tuple, *, without_lateral: str | None = None
+        self,
+        text: str,
+        rows: type[Any] = tuple,
+        *,
+        without_lateral: str | None = None,
+        stepwise: str | Steps | None = None,
     ) -> None:
         self.text = text
         self.rows = rows
-        self._without_lateral = text if without_lateral is None else without_lateral
+        self.steps = stepwise if callable(stepwise) else None
+        self._without_lateral = without_lateral or text
+        self._stepwise = stepwise if isinstance(stepwise, str) else self._without_lateral
         self._readings: dict[Dialect, Reading] = {}
 
     def on(self, database: Dialect) -> Reading:
         """Return the text for one database."""
         found = self._readings.get(database)
         if found is None:
-            text = self.text if database.has_lateral else self._without_lateral
+            other = self._stepwise if database.is_stepwise else self._without_lateral
+            text = self.text if database.has_lateral else other
             found = self._readings[database] = read(text, database)
         return found
 
@@ -191,11 +236,12 @@ def read(text: str, database: Dialect) -> Reading:
     """Put the words of ``database`` into a text."""
     plain = _COMMENT.sub("", text)
     named = plain.format_map({**_TABLES, **_SETS, **database.words}).strip()
+    named = named.replace('"', database.quote)
     numbers = _Numbers()
     numbered = (named % numbers).encode()
     return Reading(named, named % _Colons(), numbered, tuple(numbers))
 
 
 def table(word: str) -> str:
-    """Return the quoted name of a table."""
+    """Return the name of a table, in double quotes."""
     return str(_TABLES[word])

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final
 
 from django.db import OperationalError, transaction
 from django.utils.translation import gettext as _
+
+from backwave_django.store.database.faults import error_number
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -14,6 +16,7 @@ if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
 
 _QUERY_CANCELED: Final = "57014"
+_TIMED_OUT: Final = frozenset({1969, 3024})
 #: SQLite counts the steps of its virtual machine, about 20 million of which take a second.
 _STEPS_PER_CALL: Final = 1_000_000
 _CALLS_PER_SECOND: Final = 20
@@ -54,6 +57,28 @@ def _swap_timeout(connection: BaseDatabaseWrapper, value: str) -> str:
         )
         before: str = cursor.fetchone()[0]
         return before
+
+
+@contextmanager
+def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
+    """Let MySQL or MariaDB give up a read after ``seconds``. Raises ``StatementTimeout``."""
+    name, value = "max_execution_time", float(int(seconds * 1000))
+    if connection.mysql_is_mariadb:
+        name, value = "max_statement_time", seconds
+    with connection.cursor() as cursor:
+        cursor.execute(f"SELECT @@{name}")
+        (before,) = cursor.fetchone()
+        cursor.execute(f"SET {name} = {value:g}")
+    try:
+        yield
+    except OperationalError as error:
+        if error_number(error) not in _TIMED_OUT:
+            raise
+        raise StatementTimeout(seconds) from error
+    finally:
+        # On the driver's connection, because Django refuses statements in a broken transaction.
+        with suppress(connection.Database.Error):
+            connection.connection.query(f"SET {name} = {before}")
 
 
 @contextmanager

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
-from datetime import UTC, datetime
+from datetime import UTC, datetime, tzinfo
 from enum import Enum
-from functools import partial
+from functools import lru_cache, partial
 from types import NoneType
 from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, get_type_hints
 from uuid import UUID
@@ -20,6 +21,7 @@ Converter = Callable[[Any], Any]
 
 #: Types that rows use, but that their modules import only for the type checker.
 _NAMES: Final = {"UUID": UUID, "datetime": datetime}
+_PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 
 class Values:
@@ -39,7 +41,7 @@ class Values:
         """Return the rows that a driver's ``cursor`` has found, as ``statement`` names them."""
         found: list[R] = cursor.fetchall()
         if statement.rows is tuple:
-            return found
+            return list(found)
         make = self._makers.get(statement)
         if make is None:
             # Read this only now, because psycopg builds the description again on each access.
@@ -61,6 +63,53 @@ class DjangosValues(Values):
     def __init__(self) -> None:
         super().__init__()
         self.converters = {datetime: self.instant}
+
+
+class TextValues(Values):
+    """Identifiers as 32 hexadecimal digits, instants as text, as Django keeps them; lists as JSON.
+
+    ``zone`` is the zone that Django keeps instants in: UTC, unless the database's ``TIME_ZONE``
+    says otherwise.
+    """
+
+    def __init__(self, zone: tzinfo | None = None) -> None:
+        super().__init__()
+        self._zone = UTC if zone is None else zone
+        self._utc = self._zone is UTC or str(self._zone) == "UTC"
+        # Many rows of one statement have the same instants.
+        self._instant = lru_cache(maxsize=64)(self._write_instant)
+        self.converters = {UUID: UUID, datetime: self.instant, bool: bool}
+
+    def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:
+        """Return those of ``parameters`` that a statement ``names``, as the driver wants them."""
+        write = self.write
+        return {
+            name: value if type(value := parameters[name]) in _PLAIN else write(value)
+            for name in names
+        }
+
+    def write(self, value: object) -> object:
+        """Return ``value`` as the database keeps it."""
+        if isinstance(value, UUID):
+            return value.hex
+        if isinstance(value, datetime):
+            return self._instant(value)
+        if isinstance(value, list | tuple):
+            return json.dumps([self.write(each) for each in value])
+        return str(value) if isinstance(value, str) else value
+
+    def _write_instant(self, value: datetime) -> str:
+        return str(value.astimezone(self._zone).replace(tzinfo=None))
+
+    def instant(self, value: Any) -> datetime:
+        """Return a stored instant; Django's cursors have parsed those of plain columns."""
+        if self._utc:
+            if isinstance(value, str):
+                return datetime.fromisoformat(value + "+00:00")
+            parsed: datetime = value
+            return parsed.replace(tzinfo=UTC)
+        naive: datetime = datetime.fromisoformat(value) if isinstance(value, str) else value
+        return naive.replace(tzinfo=self._zone).astimezone(UTC)
 
 
 def row_maker(

@@ -15,6 +15,7 @@ from backwave_django.core.jobs.dependencies import (
 from backwave_django.core.jobs.job import EdgeMode, Enqueued
 from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.store.database.statements import Id, Statement
+from backwave_django.store.database.steps import reachable
 from backwave_django.store.enqueue.unique_keys import HoldersChanged, Keys, resolve_keys
 from backwave_django.store.report.dependents import cancel_rows, queue_parents
 
@@ -72,6 +73,16 @@ _COUNT_PENDING: Final = Statement(
 )
 
 
+_DECLARED_PARENTS: Final = Statement(
+    "SELECT parent_id AS id FROM {dependency} WHERE child_id {any:jobs} AND kind IS NULL", Id
+)
+
+
+def ancestors_of(session: Session, job_id: UUID) -> set[UUID]:
+    """Return the jobs that a job comes after, in one statement for each generation."""
+    return reachable(session.executor, _DECLARED_PARENTS, [job_id])
+
+
 def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None:
     """Let a running job wait for others; see ``Store.await_jobs``."""
     executor, job = session.executor, {"job": job_id}
@@ -91,12 +102,7 @@ def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None
 
 
 def _refuse_circle(session: Session, job_id: UUID, parents: Sequence[UUID]) -> None:
-    level, seen = set(parents), set(parents)
-    while level and job_id not in level:
-        rows = session.executor.fetch(_OPEN_PARENTS, {"jobs": list(level)})
-        level = {row.id for row in rows} - seen
-        seen |= level
-    if level:
+    if job_id in parents or job_id in reachable(session.executor, _OPEN_PARENTS, parents):
         raise circle_error(job_id)
 
 

@@ -63,7 +63,7 @@ FROM {job} j WHERE j.unique_live {any:keys}
 )
 _TERMINAL: Final = Statement(
     """
-SELECT j.unique_key, j.id, j.state FROM {job} j
+SELECT j.unique_key, j.id, j.state FROM {job} j{index:backwave_job_unique_last}
 WHERE j.unique_key {any:keys} AND j.state IN {terminal}
   AND (j.state = 'succeeded' OR j.unique_key {any:strict})
 """,
@@ -71,7 +71,8 @@ WHERE j.unique_key {any:keys} AND j.state IN {terminal}
 )
 _LAST: Final = """
 SELECT j.unique_key, j.id, j.state FROM {texts:keys} JOIN {job} j ON j.id = (
-  SELECT n.id FROM {job} n WHERE n.unique_key = s.value AND n.state IN {terminal}
+  SELECT n.id FROM {job} n{index:backwave_job_unique_last}
+  WHERE n.unique_key = s.value AND n.state IN {terminal}
   ORDER BY n.unique_key DESC, n.id DESC LIMIT 1)
 """
 #: The last job of each key that has ended. On PostgreSQL, two comparisons stand for the "=": with
@@ -83,14 +84,14 @@ LAST: Final = Statement(
 )
 _MAKE_ROOM: Final = Statement(
     """
-SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.run = 0
+SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.run = 0
   AND j.state IN ('scheduled', 'awaiting')
   AND NOT EXISTS (SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id)
 ORDER BY j.id {lock:j}
 """,
     Id,
 )
-_REMOVE: Final = Statement("DELETE FROM {job} WHERE id {any:jobs}")
+_REMOVE: Final = Statement("{delete:job PRIMARY} WHERE id {any:jobs}")
 
 
 class HoldersChanged(Exception):

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _WRITE: Final = Statement(
     """
 INSERT INTO {action} (at, actor_name, actor_id, source, action, target_kind, target, reason,
-  before, after, result, part_of_id)
+  {name:before}, after, result, part_of_id)
 VALUES (%(at)s, %(actor_name)s, %(actor_id)s, %(source)s, %(action)s, %(target_kind)s,
   %(target)s, %(reason)s, {json:before}, {json:after}, %(result)s, %(part_of)s)
 """

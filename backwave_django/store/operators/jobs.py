@@ -13,6 +13,7 @@ from backwave_django.core.jobs.states import CANCELLABLE, Cause, JobState
 from backwave_django.store.checkpoints import load_checkpoint, read_waits
 from backwave_django.store.database.faults import database_errors, is_duplicate
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import in_turn, lock_found
 from backwave_django.store.hints import announce, announce_cancel
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.report.dependents import cancel_rows, settle_dependents
@@ -32,8 +33,14 @@ class _Lease(NamedTuple):
 
 
 _FIND: Final = "SELECT l.id, l.job_id FROM {lease} l WHERE l.job_id {any:jobs} ORDER BY l.id"
-_LEASES: Final = Statement(_FIND + " {lock:l}", _Lease)
-_FREE_LEASES: Final = Statement(_FIND + " {skip_locked:l}", _Lease)
+_LEASES, _FREE_LEASES = (
+    Statement(
+        f"{_FIND} {{{how}:l}}",
+        _Lease,
+        stepwise=in_turn(_FIND, lock_found("lease", how=how, columns=", t.job_id"), rows=_Lease),
+    )
+    for how in ("lock", "skip_locked")
+)
 _ASK: Final = Statement("UPDATE {lease} SET cancel_requested = {true} WHERE id {any:leases}")
 _MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(due)s WHERE id = %(job)s")
 _SAVE_EVENT: Final = Statement(
@@ -63,8 +70,8 @@ class Locked(NamedTuple):
 
 _JOBS: Final = Statement(
     """
-SELECT j.id, j.state, j.spent, j.queue, j.priority, j.due_at, j.unique_key, j.cause FROM {job} j
-WHERE j.id {any:jobs} ORDER BY j.id {lock:j}
+SELECT j.id, j.state, j.spent, j.queue, j.priority, j.due_at, j.unique_key, j.cause
+FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} ORDER BY j.id {lock:j}
 """,
     Locked,
 )

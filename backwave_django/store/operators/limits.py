@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 # A row that two operators make at once is there for both, so neither loses what the other chose.
 _ADD: Final = Statement(
-    "INSERT INTO {limit} (key, source) VALUES (%(key)s, %(source)s) ON CONFLICT (key) DO NOTHING"
+    "INSERT INTO {limit} ({name:key}, source) VALUES (%(key)s, %(source)s) {or_nothing:key}"
 )
 _READ: Final = Statement(
     'SELECT c."limit", c.rate FROM {limit} c'
@@ -35,12 +35,13 @@ _READ: Final = Statement(
 )
 _SET: Final = Statement(
     """
-INSERT INTO {limit} (key, "limit", rate, source) VALUES (%(key)s, %(limit)s, %(rate)s, %(source)s)
-ON CONFLICT (key) DO UPDATE SET "limit" = excluded."limit", rate = excluded.rate,
-  source = excluded.source
+INSERT INTO {limit} ({name:key}, "limit", rate, source)
+VALUES (%(key)s, %(limit)s, %(rate)s, %(source)s)
+{or_update:key} "limit" = {new:"limit"}, rate = {new:rate},
+  source = {new:source}
 """
 )
-_FORGET: Final = Statement("DELETE FROM {limit} WHERE key = %(key)s AND source = %(source)s")
+_FORGET: Final = Statement("DELETE FROM {limit} WHERE {name:key} = %(key)s AND source = %(source)s")
 _WINDOW: Final = Statement('SELECT q."window" FROM {queue} q WHERE q.name = %(queue)s {lock:q}')
 _SET_WINDOW: Final = Statement('UPDATE {queue} SET "window" = %(window)s WHERE name = %(queue)s')
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from backwave_django.store.database.session import Session
 
 ADD_QUEUE: Final = Statement(
-    "INSERT INTO {queue} (name, paused) VALUES (%(queue)s, {false}) ON CONFLICT (name) DO NOTHING"
+    "INSERT INTO {queue} (name, paused) VALUES (%(queue)s, {false}) {or_nothing:name}"
 )
 
 

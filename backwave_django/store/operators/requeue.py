@@ -19,6 +19,7 @@ from backwave_django.core.jobs.states import REQUEUEABLE, JobState
 from backwave_django.core.jobs.workflows import TRIAL_TYPE, Edge, requeued_parent
 from backwave_django.store.database.faults import is_duplicate
 from backwave_django.store.database.statements import Id, Statement
+from backwave_django.store.database.steps import reachable
 from backwave_django.store.enqueue.dependencies import read_states
 from backwave_django.store.hints import announce
 from backwave_django.store.operators.audit import Audit
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.actions import Actor
+    from backwave_django.store.database.executor import Executor
     from backwave_django.store.database.session import Session
     from backwave_django.store.operators.jobs import Locked
 
@@ -54,6 +56,24 @@ WITH RECURSIVE below (id) AS (
     FROM {job} c WHERE c.id = d.child_id))
 SELECT id FROM below ORDER BY id
 """
+_FAILED: Final = Statement(
+    "SELECT j.id FROM {job} j WHERE j.id {any:jobs} AND j.cause <> 'succeeded'", Id
+)
+_NEXT_BELOW: Final = Statement(
+    """
+SELECT c.id FROM {dependency} d {join_in_order} {job} c{index:PRIMARY} ON c.id = d.child_id
+WHERE d.parent_id {any:jobs} AND d.mode = 'on_success'
+  AND c.state = 'cancelled' AND c.cause = 'parent' AND c.wire_name <> %(trial)s
+""",
+    Id,
+)
+
+
+def _below_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[Id]:
+    failed = {row.id for row in executor.fetch(_FAILED, parameters)}
+    return list(map(Id, sorted(failed | reachable(executor, _NEXT_BELOW, failed, **parameters))))
+
+
 CANCELLED_BELOW: Final = Statement(
     _BELOW.replace(
         "EDGES",
@@ -62,6 +82,7 @@ CANCELLED_BELOW: Final = Statement(
     ),
     Id,
     without_lateral=_BELOW.replace("EDGES", "{dependency} d ON d.parent_id = b.id"),
+    stepwise=_below_in_steps,
 )
 _HOLDER: Final = Statement("SELECT id FROM {job} WHERE unique_live = %(key)s", Id)
 _REQUEUE: Final = Statement(
@@ -114,9 +135,10 @@ class Requeuer(Struct):
         return ActionResult.DONE, ""
 
     def holder(self, job: Locked) -> UUID | None:
-        """Return the live job that holds the job's unique key, if there is one."""
+        """Return the unfinished job that holds the job's unique key, if there is one."""
         if job.unique_key is None:
             return None
+        self.session.database.lock_keys(self.session.executor, [job.unique_key])
         rows = self.session.executor.fetch(_HOLDER, {"key": job.unique_key})
         return rows[0].id if rows else None
 

@@ -7,13 +7,14 @@ their parent's id goes into the settle queue.
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
 from backwave_django.core.jobs.dependencies import due_after_release, is_dead
 from backwave_django.core.jobs.job import EdgeMode
 from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import delete_found, in_turn, lock_found
 from backwave_django.store.hints import announce
 from backwave_django.store.report.observers import observe_ends
 
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
+    from backwave_django.store.database.executor import Executor
     from backwave_django.store.database.session import Session
 
 
@@ -45,6 +47,11 @@ class _Child(NamedTuple):
     due_at: datetime
     queue: str
     priority: int
+
+
+class _Queued(NamedTuple):
+    id: int
+    parent_id: UUID
 
 
 # Whatever the planner believes of the tables, edges are looked up parent by parent, and jobs by
@@ -71,11 +78,17 @@ ORDER BY o.place, d.child_id LIMIT %(limit)s
 FROM {ids:parents} CROSS JOIN {dependency} d ON d.parent_id = o.id AND {open:d}
 ORDER BY o.place, d.child_id LIMIT %(limit)s
 """,
+    stepwise=_COLUMNS
+    + """
+FROM {ids:parents} {join_in_order} {dependency} d{index:backwave_dependency_open}
+  ON d.parent_id = o.id AND {open:d}
+ORDER BY o.place, d.child_id LIMIT %(limit)s
+""",
 )
 _CHILDREN: Final = Statement(
     """
-SELECT j.id, j.state, j.pending_parents, j.due_at, j.queue, j.priority FROM {job} j
-WHERE j.id {any:children} ORDER BY j.id {skip_locked:j}
+SELECT j.id, j.state, j.pending_parents, j.due_at, j.queue, j.priority
+FROM {job} j{index:PRIMARY} WHERE j.id {any:children} ORDER BY j.id {skip_locked:j}
 """,
     _Child,
 )
@@ -84,7 +97,12 @@ WHERE j.id {any:children} ORDER BY j.id {skip_locked:j}
 # few keys.
 _MARK: Final = Statement(
     "UPDATE {dependency} SET settled = {true}"
-    " WHERE id {any:edges} AND settled IS NOT TRUE RETURNING id"
+    " WHERE id {any:edges} AND settled IS NOT TRUE RETURNING id",
+    stepwise=in_turn(
+        "SELECT id FROM {dependency}{index:PRIMARY} WHERE id {any:edges} AND settled IS NOT TRUE"
+        " {lock}",
+        "UPDATE {dependency} SET settled = {true} WHERE id {any:found}",
+    ),
 )
 _COUNT: Final = Statement(
     "UPDATE {job} SET pending_parents = pending_parents - %(settled)s WHERE id {any:jobs}"
@@ -101,8 +119,28 @@ WHERE NOT EXISTS (SELECT 1 FROM {settle} s WHERE s.parent_id = o.id {skip_locked
 _AND_OPEN: Final = """
 AND (SELECT d.id FROM {dependency} d WHERE d.parent_id = o.id AND {open:d} LIMIT 1) IS NOT NULL
 """
-_QUEUE: Final = Statement(_QUEUE_ALL)
-_QUEUE_OPEN: Final = Statement(_QUEUE_ALL + _AND_OPEN)
+_QUEUED: Final = in_turn(
+    "SELECT id FROM {settle} WHERE parent_id {any:parents}",
+    lock_found("settle", columns=", t.parent_id"),
+    rows=_Queued,
+)
+
+
+def _queue_where(condition: str) -> Statement[Any]:
+    insert = Statement(
+        "INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents} WHERE {true}" + condition  # noqa: S608 - constants
+    )
+
+    def in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
+        kept = {row.parent_id for row in _QUEUED(executor, parameters)}
+        executor.execute(insert, {"parents": [p for p in parameters["parents"] if p not in kept]})
+        return []
+
+    return Statement(_QUEUE_ALL + condition, stepwise=in_steps)
+
+
+_QUEUE: Final = _queue_where("")
+_QUEUE_OPEN: Final = _queue_where(_AND_OPEN)
 _CANCEL: Final = Statement(
     """
 UPDATE {job} SET state = 'cancelled', cause = %(cause)s, terminal_at = %(now)s, unique_live = NULL
@@ -112,7 +150,7 @@ WHERE id {any:jobs}
 _APPEND: Final = Statement(
     """
 INSERT INTO {outcome} (job_id, attempt, kind, state, cause, finished_at)
-SELECT j.id, j.spent + 1, 'cancelled', 'cancelled', CAST(%(cause)s AS varchar), {instant:now}
+SELECT j.id, j.spent + 1, 'cancelled', 'cancelled', CAST(%(cause)s AS {varchar}), {instant:now}
 FROM {job} j WHERE j.id {any:jobs} ORDER BY j.id
 """
 )
@@ -146,7 +184,8 @@ _LEAVE: Final = Statement(
     """
 DELETE FROM {settle} WHERE id IN (SELECT s.id FROM {settle} s WHERE s.id {any:rows}
   {skip_locked:s})
-"""
+""",
+    stepwise=in_turn(lock_found("settle", among="rows"), delete_found("settle")),
 )
 
 

@@ -48,7 +48,7 @@ WHERE j.id {any:jobs}
 _WORKED: Final = Statement(
     """
 SELECT n.id FROM (
-  SELECT j.id, j.state, j.terminal_at FROM {job} j
+  SELECT j.id, j.state, j.terminal_at FROM {job} j{index:backwave_job_type}
   WHERE j.wire_name >= %(wire_name)s AND j.wire_name <= %(wire_name)s
   ORDER BY j.wire_name DESC, j.id DESC LIMIT 100) n
 WHERE n.state = 'succeeded' AND n.terminal_at > %(last_at)s LIMIT 1
@@ -60,7 +60,7 @@ _NOTE: Final = Statement(
 INSERT INTO {failure} (wire_name, fingerprint, error_class, first_at, last_at,
   acknowledged_by, note)
 VALUES (%(wire_name)s, %(fingerprint)s, %(error_class)s, %(now)s, %(now)s, '', '')
-ON CONFLICT (wire_name, fingerprint) DO UPDATE SET last_at = %(now)s,
+{or_update:wire_name, fingerprint} last_at = %(now)s,
   back_at = CASE WHEN %(is_back)s THEN %(now)s ELSE {failure}.back_at END
 """
 )

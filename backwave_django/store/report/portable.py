@@ -10,6 +10,7 @@ from backwave_django.core.jobs.states import TERMINAL, JobState
 from backwave_django.core.texts import object_in
 from backwave_django.store.database.rows import Applied
 from backwave_django.store.database.statements import Id, Statement
+from backwave_django.store.database.steps import in_turn
 from backwave_django.store.report.history import APPEND, line
 
 if TYPE_CHECKING:
@@ -42,8 +43,8 @@ HELD: Final = Statement(
 SELECT l.id, l.expires_at, l.cancel_requested, l.pump_id, l.run, l.job_id, j.spent,
   {text:j.tags} AS tags, j.unroutable_since,
   EXISTS (SELECT 1 FROM {dependency} d WHERE d.parent_id = l.job_id AND {open:d}) AS is_waited_for
-FROM {lease} l JOIN {job} j ON j.id = l.job_id WHERE l.id {any:leases}
-ORDER BY l.id {skip_locked:l, j}
+FROM {lease} l{index:PRIMARY} {join_in_order} {job} j{index:PRIMARY} ON j.id = l.job_id
+WHERE l.id {any:leases} ORDER BY l.id {skip_locked:l, j}
 """,
     Held,
 )
@@ -52,10 +53,11 @@ _THERE: Final = Statement(
 )
 _LOCK: Final = Statement(
     """
-SELECT l.id FROM {lease} l JOIN {job} j ON j.id = l.job_id WHERE l.id = %(lease)s {lock:l, j}
+SELECT l.id FROM {lease} l{index:PRIMARY} {join_in_order} {job} j{index:PRIMARY} ON j.id = l.job_id
+WHERE l.id = %(lease)s {lock:l, j}
 """
 )
-_RELEASE: Final = Statement("DELETE FROM {lease} WHERE id {any:leases}")
+_RELEASE: Final = Statement("{delete:lease PRIMARY} WHERE id {any:leases}")
 _APPLY: Final = Statement(
     """
 UPDATE {job} SET state = %(state)s, cause = %(cause)s, spent = spent + %(spends)s,
@@ -74,7 +76,8 @@ UPDATE {job} SET state = %(state)s, cause = %(cause)s, spent = spent + %(spends)
 WHERE id = %(job)s
 """
 )
-_QUEUE: Final = Statement("INSERT INTO {settle} (parent_id) VALUES (%(parent)s) RETURNING id")
+_ADD: Final = "INSERT INTO {settle} (parent_id) VALUES (%(parent)s)"
+_QUEUE: Final = Statement(_ADD + " RETURNING id", stepwise=in_turn(_ADD, "SELECT LAST_INSERT_ID()"))
 
 
 def apply(

@@ -10,6 +10,7 @@ from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
 from backwave_django.core.jobs.outcomes import Unroutable, should_quarantine
 from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import in_turn, lock_found
 from backwave_django.store.hints import announce_any
 from backwave_django.store.pumps import running_pumps
 
@@ -47,7 +48,13 @@ RETRY_UNROUTABLE: Final = Statement(
 UPDATE {job} SET due_at = unroutable_since WHERE id IN (
   SELECT j.id FROM {job} j WHERE j.state = 'scheduled' AND j.unroutable_since IS NOT NULL
     AND j.due_at > %(now)s AND j.queue {any:queues} {skip_locked:j})
-"""
+""",
+    stepwise=in_turn(
+        "SELECT id FROM {job}{index:backwave_job_unroutable} WHERE unroutable_since IS NOT NULL"
+        " AND state = 'scheduled' AND due_at > %(now)s AND queue {any:queues}",
+        lock_found("job", still="AND t.state = 'scheduled' AND t.unroutable_since IS NOT NULL"),
+        "UPDATE {job} SET due_at = unroutable_since WHERE id {any:found}",
+    ),
 )
 
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import unless_taken
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -51,7 +52,7 @@ _SELECT: Final = "SELECT " + ", ".join(
     "{text:s.tags} AS tags" if name == "tags" else f's."{name}"' for name in _Stored._fields
 )
 _LOCKED: Final = Statement(
-    _SELECT + " FROM {schedule} s WHERE s.name {any:names} OR s.owner = %(owner)s"
+    _SELECT + " FROM {schedule} s{index:PRIMARY} WHERE s.name {any:names} OR s.owner = %(owner)s"
     " ORDER BY s.name {lock:s}",
     _Stored,
 )
@@ -67,11 +68,12 @@ ORDER BY {bytewise:s.name} LIMIT %(limit)s
 """,
     _Stored,
 )
-_INSERT: Final = Statement(
+_ADD: Final = (
     "INSERT INTO {schedule} ("  # noqa: S608 - constants
     + ", ".join(f'"{name}"' for name in _VALUES)
-    + f") VALUES ({', '.join(_VALUES.values())}) ON CONFLICT (name) DO NOTHING"
+    + f") VALUES ({', '.join(_VALUES.values())})"
 )
+_INSERT: Final = Statement(_ADD + " {or_nothing:name}", stepwise=unless_taken(_ADD))
 _UPDATE: Final = Statement(
     "UPDATE {schedule} SET "  # noqa: S608 - constants
     + ", ".join(f'"{name}" = {value}' for name, value in _VALUES.items())

@@ -12,6 +12,7 @@ from backwave_django.core.jobs.outcomes import OutcomeKind
 from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.store.database.pauses import give_way
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import in_turn, lock_found
 from backwave_django.store.report.dependents import leave_queue, queue_parents, settle_dependents
 from backwave_django.store.report.history import APPEND, END, line
 from backwave_django.store.report.observers import observe_ends
@@ -31,13 +32,15 @@ class _LeftOver(NamedTuple):
     parent_id: UUID
 
 
-LEFT_OVER: Final = Statement(
-    """
+_LEFT_OVER: Final = """
 SELECT s.id, s.parent_id FROM {settle} s LEFT JOIN {job} p ON p.id = s.parent_id
 WHERE p.id IS NULL OR p.state IN {terminal}
-ORDER BY s.id LIMIT %(limit)s {skip_locked:s}
-""",
+ORDER BY s.id LIMIT %(limit)s
+"""
+LEFT_OVER: Final = Statement(
+    _LEFT_OVER + "{skip_locked:s}",
     _LeftOver,
+    stepwise=in_turn(_LEFT_OVER, lock_found("settle", columns=", t.parent_id"), rows=_LeftOver),
 )
 
 
@@ -51,7 +54,8 @@ class _Parent(NamedTuple):
 PARENTS: Final = Statement(
     """
 SELECT d.parent_id AS id, (SELECT p.id FROM {job} p WHERE p.id = d.parent_id) IS NULL AS gone
-FROM {dependency} d WHERE {open:d} AND d.parent_id > %(after)s ORDER BY d.parent_id LIMIT %(limit)s
+FROM {dependency} d{index:backwave_dependency_open}
+WHERE {open:d} AND d.parent_id > %(after)s ORDER BY d.parent_id LIMIT %(limit)s
 """,
     _Parent,
 )
@@ -71,7 +75,7 @@ class _Late(NamedTuple):
 
 LATE: Final = Statement(
     """
-SELECT j.id, j.run, j.spent FROM {job} j WHERE j.state = 'scheduled'
+SELECT j.id, j.run, j.spent FROM {job} j{index:backwave_job_deadline} WHERE j.state = 'scheduled'
   AND j.deadline IS NOT NULL AND j.deadline <= %(now)s
 ORDER BY j.deadline, j.id LIMIT %(limit)s {skip_locked:j}
 """,

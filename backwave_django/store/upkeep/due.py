@@ -56,7 +56,8 @@ SELECT EXISTS (SELECT 1 FROM {lease} l WHERE l.expires_at <= COALESCE({instant:n
   EXISTS (SELECT 1 FROM {settle} s WHERE COALESCE((SELECT p.state IN {terminal} FROM {job} p
     WHERE p.id = s.parent_id), {true})) AS left_over,
   EXISTS (SELECT 1 FROM {dependency} d WHERE {open:d}) AS linked,
-  EXISTS (SELECT 1 FROM {job} j WHERE j.state = 'scheduled' AND j.deadline IS NOT NULL
+  EXISTS (SELECT 1 FROM {job} j{index:backwave_job_deadline}
+    WHERE j.state = 'scheduled' AND j.deadline IS NOT NULL
     AND j.deadline <= COALESCE({instant:now}, {now})) AS late,
   EXISTS (SELECT 1 FROM {schedule} s WHERE s.enabled AND s.retired_at IS NULL) AS scheduled,
   {clock} AS clock

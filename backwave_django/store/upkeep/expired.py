@@ -12,6 +12,7 @@ from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.store.attempt_counts import add_attempts
 from backwave_django.store.database.rows import ANY_LEASE, Fence
 from backwave_django.store.database.statements import Id, Statement
+from backwave_django.store.database.steps import delete_found, in_turn, lock_found
 from backwave_django.store.hints import announce_any
 from backwave_django.store.pumps import running_pumps
 from backwave_django.store.report.dependents import settle_dependents
@@ -78,13 +79,15 @@ class _Orphan(NamedTuple):
     spent: int
 
 
-ORPHANS: Final = Statement(
-    """
+_ORPHANS: Final = """
 SELECT j.id, j.spent FROM {job} j WHERE j.state = 'leased'
   AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.job_id = j.id)
-ORDER BY j.id LIMIT %(limit)s {skip_locked:j}
-""",
+ORDER BY j.id LIMIT %(limit)s
+"""
+ORPHANS: Final = Statement(
+    _ORPHANS + "{skip_locked:j}",
     _Orphan,
+    stepwise=in_turn(_ORPHANS, lock_found("job", columns=", t.spent"), rows=_Orphan),
 )
 
 
@@ -95,28 +98,34 @@ class _Back(NamedTuple):
 
 # Looked at once more under the lock: a claim may have committed meanwhile. The function of a job
 # may have begun, so one that must not start twice ends here.
-_PUT_BACK: Final = Statement(
-    """
+_SET_BACK: Final = """
 UPDATE {job} SET due_at = %(now)s,
   state = CASE WHEN at_most_once THEN 'dead_lettered' ELSE 'scheduled' END,
   cause = CASE WHEN at_most_once THEN 'interrupted' END,
   terminal_at = CASE WHEN at_most_once THEN %(now)s END,
   unique_live = CASE WHEN at_most_once THEN NULL ELSE unique_live END
+"""
+_STILL_ORPHANED: Final = """
 WHERE id {any:jobs} AND state = 'leased'
   AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.job_id = {job}.id)
-RETURNING id, at_most_once
-""",
+"""
+_PUT_BACK: Final = Statement(
+    _SET_BACK + _STILL_ORPHANED + "RETURNING id, at_most_once",
     _Back,
+    stepwise=in_turn(
+        "SELECT id, at_most_once FROM {job}" + _STILL_ORPHANED,  # noqa: S608 - constants
+        _SET_BACK + "WHERE id {any:found}",
+        rows=_Back,
+    ),
 )
 # Of jobs that somebody has deleted. As above, jobs are looked up by their key.
-JOBLESS: Final = Statement(
-    """
-DELETE FROM {lease} WHERE id IN (
+_JOBLESS: Final = """
   SELECT l.id FROM {lease} l WHERE (SELECT j.id FROM {job} j WHERE j.id = l.job_id) IS NULL
-  ORDER BY l.id LIMIT %(limit)s {skip_locked:l})
-RETURNING id
-""",
+  ORDER BY l.id LIMIT %(limit)s"""
+JOBLESS: Final = Statement(
+    "DELETE FROM {lease} WHERE id IN (" + _JOBLESS + " {skip_locked:l}) RETURNING id",  # noqa: S608 - constants
     Id,
+    stepwise=in_turn(_JOBLESS, lock_found("lease"), delete_found("lease"), rows=Id),
 )
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from backwave_django.core.jobs.leases import BeatAnswer, LeaseHealth, Renewal
 from backwave_django.core.texts import make_storable
 from backwave_django.store.database.statements import Id, Statement
+from backwave_django.store.database.steps import in_turn
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
@@ -38,25 +39,37 @@ class _News(NamedTuple):
 # A checkpoint holds a lease by its key until the commit: that lock keeps no heartbeat out.
 # Planned once, and perhaps over an empty table: tables are entered by the keys that are given, and
 # IS TRUE keeps the pump's own index out of it.
-RENEW: Final = Statement(
-    """
-UPDATE {lease} SET expires_at = %(expires)s WHERE id {any:leases} AND id IN (
-  SELECT l.id FROM {lease} l WHERE l.id {any:leases} AND (l.pump_id = %(pump)s) IS TRUE
-  ORDER BY l.id {skip_locked_no_key:l})
-RETURNING id
-""",
-    Id,
+_RENEWABLE: Final = """
+  SELECT l.id FROM {lease} l{index:PRIMARY} WHERE l.id {any:leases} \
+AND (l.pump_id = %(pump)s) IS TRUE
+  ORDER BY l.id {skip_locked_no_key:l}"""
+
+
+def _unless_locked(update: str, rows: str, *, lock: str, then: str = "") -> Statement[Id]:
+    """Return an UPDATE of those ``rows`` that the SELECT ``lock`` gets."""
+    return Statement(
+        f"{update} {rows} AND id IN ({lock}){then}",
+        Id,
+        stepwise=in_turn(lock, update + " id {any:found}", rows=Id),
+    )
+
+
+RENEW: Final = _unless_locked(
+    "UPDATE {lease} SET expires_at = %(expires)s WHERE",
+    "id {any:leases}",
+    lock=_RENEWABLE,
+    then="\nRETURNING id",
 )
-SEEN: Final = Statement(
+SEEN: Final = _unless_locked(
     """
 UPDATE {pump} SET seen_at = %(now)s, health = %(health)s, problem = %(problem)s,
   executing = %(executing)s, abandoned = %(abandoned)s, succeeded = %(succeeded)s,
   failed = %(failed)s, memory_bytes = %(memory)s, call_rate = %(call_rate)s,
   call_share = %(call_share)s, hint_rate = %(hint_rate)s
-WHERE id = %(pump)s AND id IN (
-  SELECT p.id FROM {pump} p WHERE p.id = %(pump)s {skip_locked:p})
-RETURNING id
-"""
+WHERE""",
+    "id = %(pump)s",
+    lock="\n  SELECT p.id FROM {pump} p WHERE p.id = %(pump)s {skip_locked:p}",
+    then="\nRETURNING id",
 )
 OWNED: Final = Statement(
     "SELECT l.id, l.cancel_requested FROM {lease} l WHERE l.pump_id = %(pump)s", _Owned
@@ -68,20 +81,20 @@ SELECT (SELECT p.drain_requested FROM {pump} p WHERE p.id = %(pump)s) AS drain_r
 """,
     _News,
 )
-_PROGRESS: Final = Statement(
+_PROGRESS: Final = _unless_locked(
     """
 UPDATE {lease} SET progress_done = %(done)s, progress_total = %(total)s,
   progress_message = %(message)s
-WHERE id = %(lease)s AND id IN (
+WHERE""",
+    "id = %(lease)s",
+    lock="""
   SELECT l.id FROM {lease} l WHERE l.id = %(lease)s AND (l.pump_id = %(pump)s) IS TRUE
-  {skip_locked_no_key:l})
-"""
+  {skip_locked_no_key:l}""",
 )
-_LOG: Final = Statement(
-    """
-UPDATE {lease} SET log = %(log)s WHERE id = %(lease)s AND id IN (
-  SELECT l.id FROM {lease} l WHERE l.id = %(lease)s {skip_locked_no_key:l})
-"""
+_LOG: Final = _unless_locked(
+    "UPDATE {lease} SET log = %(log)s WHERE",
+    "id = %(lease)s",
+    lock=" SELECT l.id FROM {lease} l WHERE l.id = %(lease)s {skip_locked_no_key:l}",
 )
 _MESSAGE_CHARS: Final = 200
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.core.bounds import PURGE_BATCH, PURGE_INTERVAL
 from backwave_django.core.contract import SweepAnswer
@@ -10,6 +10,7 @@ from backwave_django.models.choices import TERMINAL_STATES
 from backwave_django.store.attempt_counts import forget_attempts
 from backwave_django.store.database.pauses import give_way
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import SkipScan, delete_found, in_turn
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -28,6 +29,29 @@ class _Oldest(NamedTuple):
     queue: str
     at: datetime | None
     clock: datetime
+
+
+class _First(NamedTuple):
+    state: str
+    queue: str
+    at: datetime
+    clock: datetime
+
+
+_FIRST_JOBS: Final = SkipScan(
+    "SELECT j.state, j.queue, j.terminal_at AS at, {clock} AS clock"
+    " FROM {job} j{index:backwave_job_retention} WHERE j.state IN {terminal}",
+    _First,
+    by=("state", "queue"),
+    then="terminal_at",
+)
+_FIRST_RECORDS: Final = Statement(
+    """
+SELECT 'operator_actions' AS kind, '' AS queue, min(a.at) AS at, {clock} AS clock FROM {action} a
+UNION ALL SELECT 'dead_pumps', '', min(p.seen_at), {clock} FROM {pump} p
+""",
+    _Oldest,
+)
 
 
 # The oldest of each state and queue: mostly nothing is past its retention, and this shows it,
@@ -52,6 +76,10 @@ UNION ALL SELECT 'operator_actions', '', (SELECT min(a.at) FROM {{action}} a), {
 UNION ALL SELECT 'dead_pumps', '', (SELECT min(p.seen_at) FROM {{pump}} p), {{clock}}
 """,  # noqa: S608 - constants
     _Oldest,
+    stepwise=lambda executor, none: [
+        *map(_Oldest._make, _FIRST_JOBS(executor, none)),
+        *executor.fetch(_FIRST_RECORDS, none),
+    ],
 )
 
 
@@ -69,7 +97,7 @@ UNNEEDED: Final = """
 """
 OLD: Final = Statement(
     """
-SELECT j.terminal_at, j.id FROM {job} j
+SELECT j.terminal_at, j.id FROM {job} j{index:backwave_job_retention}
 WHERE j.state = %(state)s AND j.state IN {terminal} AND j.queue = %(queue)s
   AND j.terminal_at < %(horizon)s AND """
     + UNNEEDED
@@ -89,45 +117,52 @@ class EndedJob(NamedTuple):
 
 # Locked and looked at once more: an operator may have requeued one meanwhile.
 _LOCK: Final = Statement(
-    "SELECT j.id, j.workflow FROM {job} j WHERE j.id {any:jobs} AND j.state IN {terminal}"
-    " ORDER BY j.id {skip_locked:j}",
+    "SELECT j.id, j.workflow FROM {job} j{index:PRIMARY}"
+    " WHERE j.id {any:jobs} AND j.state IN {terminal} ORDER BY j.id {skip_locked:j}",
     EndedJob,
 )
-_DELETE_WITH_RELATED: Final = tuple(
-    Statement(text)
-    for text in (
-        "DELETE FROM {outcome} WHERE job_id {any:jobs}",
-        "DELETE FROM {checkpoint} WHERE job_id {any:jobs}",
-        "DELETE FROM {dependency} WHERE parent_id {any:jobs}",
-        "DELETE FROM {dependency} WHERE child_id {any:jobs}",
-        "DELETE FROM {settle} WHERE parent_id {any:jobs}",
-        "DELETE FROM {job} WHERE id {any:jobs}",
-    )
+
+
+def _delete(table: str, condition: str) -> Statement[Any]:
+    """Return a DELETE. In steps it locks only its own rows, and none that the condition reads."""
+    rows = f"FROM {{{table}}} WHERE {condition}"
+    return Statement("DELETE " + rows, stepwise=in_turn("SELECT id " + rows, delete_found(table)))
+
+
+_DELETE_WITH_RELATED: Final = (
+    _delete("outcome", "job_id {any:jobs}"),
+    _delete("checkpoint", "job_id {any:jobs}"),
+    _delete("dependency", "parent_id {any:jobs}"),
+    _delete("dependency", "child_id {any:jobs}"),
+    _delete("settle", "parent_id {any:jobs}"),
+    Statement("{delete:job PRIMARY} WHERE id {any:jobs}"),
 )
-_WORKFLOWS: Final = Statement(
-    "DELETE FROM {workflow} WHERE id {any:flows} AND NOT EXISTS"
-    " (SELECT 1 FROM {job} j WHERE j.workflow = {workflow}.id)"
+_WORKFLOWS: Final = _delete(
+    "workflow",
+    "id {any:flows} AND NOT EXISTS (SELECT 1 FROM {job} j WHERE j.workflow = {workflow}.id)",
+)
+_OLD_ACTIONS: Final = (
+    f" SELECT a.id FROM {{action}} a WHERE a.at < %(horizon)s ORDER BY a.at LIMIT {PURGE_BATCH}"  # noqa: S608 - a constant
 )
 #: The records that are deleted along with jobs, by the setting that says when.
 _RECORDS: Final = {
     "operator_actions": Statement(
-        f"""
-DELETE FROM {{action}} WHERE id IN (
-  SELECT a.id FROM {{action}} a WHERE a.at < %(horizon)s ORDER BY a.at LIMIT {PURGE_BATCH})
-"""  # noqa: S608 - a constant
+        f"DELETE FROM {{action}} WHERE id IN ({_OLD_ACTIONS})",  # noqa: S608 - a constant
+        stepwise=in_turn(_OLD_ACTIONS, delete_found("action")),
     ),
-    "dead_pumps": Statement(
-        "DELETE FROM {pump} WHERE seen_at < %(horizon)s"
-        " AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.pump_id = {pump}.id)"
+    "dead_pumps": _delete(
+        "pump",
+        "seen_at < %(horizon)s"
+        " AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.pump_id = {pump}.id)",
     ),
 }
 
-_KEEP_NAMES: Final = Statement(
-    """
+_NAMES: Final = """
 INSERT INTO {former_pump} (id, "group", hostname, pid, seen_at)
 SELECT p.id, p."group", p.hostname, p.pid, p.seen_at FROM {pump} p WHERE p.seen_at < %(horizon)s
-ORDER BY p.id ON CONFLICT (id) DO NOTHING
-"""
+ORDER BY p.id """
+_KEEP_NAMES: Final = Statement(
+    _NAMES + "{or_nothing:id}", stepwise=_NAMES + "{or_update} {former_pump}.id = {former_pump}.id"
 )
 _FORGET_NAMES: Final = Statement("DELETE FROM {former_pump} WHERE seen_at < %(horizon)s")
 # A pump may wait for this when it takes tokens, so it is not part of the larger transaction.
@@ -135,15 +170,15 @@ _BUCKETS: Final = Statement(
     """
 DELETE FROM {bucket} WHERE full_at < %(horizon)s AND key IN (
   SELECT b.key FROM {bucket} b WHERE b.full_at < %(horizon)s LIMIT %(most)s)
-"""
+""",
+    stepwise="DELETE FROM {bucket} WHERE full_at < %(horizon)s LIMIT %(most)s",
 )
 # As long as jobs fail like that, people want to know since when.
-_FAILURES: Final = Statement(
-    """
-DELETE FROM {failure} WHERE last_at < %(horizon)s AND NOT EXISTS (
-  SELECT 1 FROM {job} j WHERE j.wire_name = {failure}.wire_name
-    AND j.fingerprint = {failure}.fingerprint AND j.state IN {may_fail})
-"""
+_FAILURES: Final = _delete(
+    "failure",
+    """last_at < %(horizon)s AND NOT EXISTS (
+  SELECT 1 FROM {job} j{index:backwave_job_failing} WHERE j.wire_name = {failure}.wire_name
+    AND j.fingerprint = {failure}.fingerprint AND j.state IN {may_fail})""",
 )
 
 

@@ -1,0 +1,81 @@
+"""Checks of a MySQL or MariaDB database that stores jobs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from django.apps import apps
+from django.core import checks
+
+from backwave_django.store.databases import DATABASES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+#: The first mysqlclient that sends many UPDATEs in one round trip.
+OLDEST_DRIVER: Final = (2, 3)
+#: By whether it is MariaDB. Before 10.11.5, MariaDB sorts the IDs of jobs in another order.
+OLDEST_SERVER: Final = {False: (8, 4), True: (10, 11, 5)}
+#: An outcome has an output of up to 1 MiB, which escapes can double, and a traceback.
+_SMALLEST_PACKET: Final = 4 * 1024 * 1024
+_TABLES: Final = """
+SELECT table_name, engine, table_collation FROM information_schema.tables
+WHERE table_schema = DATABASE() AND table_name LIKE 'backwave%' AND EXISTS (
+  SELECT 1 FROM information_schema.tables
+  WHERE table_schema = DATABASE() AND table_name = 'backwave_lock')
+"""
+
+
+def settings_errors(connection: Any) -> Iterator[checks.CheckMessage]:
+    """Yield the errors of the driver and of ``DATABASES``. Opens no connection."""
+    driver = connection.Database
+    if driver.__name__ != "MySQLdb" or driver.version_info < OLDEST_DRIVER:
+        yield checks.Error(
+            f'DATABASES["{connection.alias}"] does not use mysqlclient 2.3 or newer.',
+            hint="Run: pip install 'backwave-django[mysql]'. Remove any install_as_MySQLdb().",
+            id="backwave.E061",
+        )
+    if problem := DATABASES["mysql"].problem(connection):
+        yield checks.Error(problem.problem, hint=problem.hint, id="backwave.E062")
+
+
+def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
+    """Yield the errors of the server's version and settings, and of our tables."""
+    if connection.mysql_version < OLDEST_SERVER[connection.mysql_is_mariadb]:
+        yield checks.Error(
+            f"{connection.display_name} {connection.mysql_server_info} is too old for jobs.",
+            hint="Use MySQL 8.4 or MariaDB 10.11.5, or a newer version.",
+            id="backwave.E063",
+        )
+        return
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "SELECT @@default_storage_engine, @@max_allowed_packet, @@log_bin, @@binlog_format"
+        )
+        engine, packet, has_log, log_format = cursor.fetchone()
+        cursor.execute(_TABLES)
+        tables = cursor.fetchall()
+    wrong = {
+        "default_storage_engine = InnoDB": engine != "InnoDB",
+        "max_allowed_packet = 16M": packet < _SMALLEST_PACKET,
+        "binlog_format = ROW": has_log and log_format == "STATEMENT",
+    }
+    for setting in filter(wrong.get, wrong):
+        yield checks.Error(
+            f"The server's {setting.split()[0]} does not suit jobs.",
+            hint=f"Set {setting} on the server.",
+            id="backwave.E064",
+        )
+    collation = DATABASES["mysql"].exact_collation(connection)
+    for table, *found in tables:
+        if table in _our_tables() and found != ["InnoDB", collation]:
+            yield checks.Error(
+                f"Table {table} has another engine or collation than its migration set.",
+                hint=f"Run: ALTER TABLE {table} ENGINE = InnoDB, CONVERT TO CHARSET utf8mb4 "
+                f"COLLATE {collation}",
+                id="backwave.E065",
+            )
+
+
+def _our_tables() -> set[str]:
+    return {model._meta.db_table for model in apps.get_app_config("backwave").get_models()}  # noqa: SLF001 - the documented way to a table's name

@@ -1,0 +1,216 @@
+"""MySQL and MariaDB: their values, a pump's own connection, and the transactions of jobs."""
+
+from __future__ import annotations
+
+import json
+import math
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from django.db import transaction
+
+from backwave_django.store.database.connecting import connect_as_django
+from backwave_django.store.database.executor import OwnConnection
+from backwave_django.store.database.faults import database_errors, error_number, is_transient
+from backwave_django.store.database.values import TextValues
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from datetime import timedelta
+
+    from backwave_django.store.database.executor import Query
+    from backwave_django.store.database.statements import Dialect, Statement
+
+R = TypeVar("R", bound=tuple[Any, ...])
+
+#: A healthy server gives up on a lock before its client gives up on the server, and reports why.
+_SERVERS_SHARE: Final = 0.8
+#: How long a pump's session may be idle outside of transactions.
+_IDLE_SECONDS: Final = 28_800
+_NO_SAVEPOINT: Final = 1305
+
+
+class MySQLValues(TextValues):
+    """A list is a parameter of ``IN``, and JSON under the name ``list.json``. Sums are decimals."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.converters = {**self.converters, int: int}
+
+    def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:
+        """Return those of ``parameters`` that a statement ``names``, as the driver wants them."""
+        found: dict[str, Any] = {}
+        for name in names:
+            given, _dot, form = name.partition(".")
+            value = parameters[given]
+            if not isinstance(value, list | tuple):
+                found[name] = self.write(value)
+            elif form:
+                found[name] = json.dumps(list(map(self.write, value)), ensure_ascii=False)
+            else:  # An empty list is not valid, and nothing equals NULL.
+                found[name] = tuple(map(self.write, value)) or (None,)
+        return found
+
+
+VALUES: Final = MySQLValues()
+
+
+def whole_seconds(seconds: float) -> int:
+    """Return a timeout as the server takes it."""
+    return max(math.ceil(seconds), 1)
+
+
+class MySQLPump(OwnConnection):
+    """A pump's own connection, opened as Django opens its own."""
+
+    def __init__(self, using: str, database: Dialect, *, lease_duration: timedelta) -> None:
+        super().__init__(using, database)
+        self._max_wait = whole_seconds(lease_duration.total_seconds() / 6 * _SERVERS_SHARE)
+        self._cursor: Any = None
+        #: The error that may have ended the open transaction. Later statements would each commit.
+        self._fault: Exception | None = None
+        self.values = VALUES
+
+    def command(self, text: str) -> object:
+        """Run a statement without values and rows, like BEGIN.
+
+        The server ends a session that is idle in a transaction, because a frozen pump would keep
+        its locks. MySQL has no setting for only that.
+        """
+        if text == self.begin:
+            text = f"SET wait_timeout = {self._max_wait}; BEGIN"
+        elif text in {"COMMIT", "ROLLBACK"}:
+            self._fault = self._fault if text == "COMMIT" else None
+            text += f"; SET wait_timeout = {_IDLE_SECONDS}"
+        return self._send(lambda cursor: (cursor.execute(text), cursor.nextset()))
+
+    def relax(self) -> None:
+        """Do nothing, because no planner setting was made."""
+
+    def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+        """Run one statement and return its rows."""
+        if statement.steps is not None:
+            return statement.steps(self, parameters)
+        self.execute(statement, parameters)
+        return self.values.rows(statement, self._cursor)
+
+    def fetch_all(self, *queries: Query) -> list[list[Any]]:
+        """Run statements in order and at one commit; return the rows of each."""
+        with self.transaction():
+            return [self.fetch(*query) for query in queries]
+
+    def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
+        """Run one statement and return how many rows it changed."""
+        if statement.steps is not None:
+            return len(statement.steps(self, parameters))
+        reading = statement.on(self.database)
+        bound = self.values.bound(parameters, reading.names)
+        return int(self._send(lambda cursor: cursor.execute(reading.named, bound)))
+
+    def execute_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> None:
+        """Run one statement for each of ``parameters``, in few round trips."""
+        if statement.steps is not None:
+            for each in parameters:
+                statement.steps(self, each)
+        elif parameters:
+            reading = statement.on(self.database)
+            bound = [self.values.bound(each, reading.names) for each in parameters]
+            self._send(lambda cursor: cursor.executemany(reading.named, bound))
+
+    def drop(self) -> None:
+        """Close the connection; the next statement opens a new one."""
+        super().drop()
+        cursor, self._cursor, self._fault = self._cursor, None, None
+        if cursor is not None:
+            with suppress(*database_errors()):
+                cursor.connection.close()
+
+    def _send(self, call: Callable[[Any], Any]) -> Any:
+        if self._fault is not None:
+            raise self._fault
+        self._cursor = self._cursor or self._connect()
+        try:
+            return call(self._cursor)
+        except database_errors() as error:
+            if self._inside and is_transient(error):
+                self._fault = error
+            raise
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        """A transaction around the block; inside another one, a savepoint."""
+        try:
+            with super().transaction():
+                yield
+        finally:
+            if not self._inside:
+                self._fault = None
+
+    def _connect(self) -> Any:
+        options = {
+            "connect_timeout": self._max_wait + 1,
+            "read_timeout": self._max_wait + 1,
+            "write_timeout": self._max_wait + 1,
+            "isolation_level": "read committed",
+            "charset": "utf8mb4",
+            "multi_statements": True,
+            "executemany_fallback": "multi",
+        }
+        cursor = connect_as_django(self.using, options).cursor()
+        try:
+            cursor.execute(
+                "SET sql_mode = 'STRICT_ALL_TABLES', innodb_lock_wait_timeout = %s,"
+                " lock_wait_timeout = %s, wait_timeout = %s",
+                [self._max_wait, self._max_wait, _IDLE_SECONDS],
+            )
+        except BaseException:
+            cursor.connection.close()
+            raise
+        return cursor
+
+
+#: Limits waits and idleness in the rest of a job's transaction. These settings outlive it.
+LIMIT_WAITS: Final = """
+SET @backwave_idle = COALESCE(@backwave_idle, @@wait_timeout),
+  @backwave_wait = COALESCE(@backwave_wait, @@innodb_lock_wait_timeout),
+  wait_timeout = %(seconds)s, innodb_lock_wait_timeout = %(seconds)s
+"""
+_END_LIMITS: Final = """
+SET wait_timeout = CAST(COALESCE(@backwave_idle, @@wait_timeout) AS UNSIGNED),
+  innodb_lock_wait_timeout = CAST(COALESCE(@backwave_wait, @@innodb_lock_wait_timeout) AS UNSIGNED),
+  @backwave_idle = NULL, @backwave_wait = NULL
+"""
+
+
+@contextmanager
+def job_transaction(connection: Any, *, durable: bool) -> Iterator[None]:
+    """A transaction that raises if the server has ended it early, and begun another one.
+
+    Without this, a job that catches a deadlock would commit only its later writes, and succeed.
+    """
+
+    def end_limits() -> None:
+        if connection.connection is not None:
+            with suppress(connection.Database.Error):
+                connection.connection.query(_END_LIMITS)
+
+    try:
+        with transaction.atomic(using=connection.alias, durable=durable):
+            connection.on_commit(end_limits)
+            start = connection.savepoint()
+            yield
+            try:
+                if not connection.needs_rollback:
+                    connection.savepoint_commit(start)
+            except database_errors() as error:
+                if error_number(error.__cause__ or error) != _NO_SAVEPOINT:
+                    raise
+                raise transaction.TransactionManagementError(
+                    "the database ended the job's transaction early: do not catch a deadlock or "
+                    "change tables inside it"
+                ) from None
+    except BaseException:
+        end_limits()
+        raise

@@ -1,0 +1,144 @@
+"""The means to do in several statements what other databases do in one."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from backwave_django.store.database.faults import database_errors, is_duplicate
+from backwave_django.store.database.statements import Statement
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+    from uuid import UUID
+
+    from backwave_django.store.database.executor import Executor
+    from backwave_django.store.database.statements import Id, Steps
+
+R = TypeVar("R", bound=tuple[Any, ...])
+
+#: Index entries that one step of a skip scan reads, so that small groups share a round trip.
+_PAGE: Final = 32
+
+
+def in_turn(*texts: str, rows: type[Any] = tuple) -> Steps:
+    """Run texts in one transaction, until a SELECT finds nothing. Return the rows of the last one.
+
+    The first column of each SELECT is the list ``found`` for the texts after it.
+    """
+    last = max(place for place, text in enumerate(texts) if _reads(text))
+    steps = [Statement(text, rows if place == last else tuple) for place, text in enumerate(texts)]
+
+    def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
+        found: list[Any] = []
+        with nullcontext() if executor.in_transaction else executor.transaction():
+            for step in steps:
+                given = {**parameters, "found": [row[0] for row in found]}
+                if not _reads(step.text):
+                    executor.execute(step, given)
+                elif not (found := executor.fetch(step, given)):
+                    break
+        return found
+
+    return run
+
+
+def _reads(text: str) -> bool:
+    return text.lstrip().startswith("SELECT")
+
+
+def lock_found(
+    table: str,
+    *,
+    among: str = "found",
+    how: str = "skip_locked",
+    columns: str = "",
+    still: str = "",
+) -> str:
+    """Return the step that locks rows of a list, as ``t``, if they ``still`` meet a condition.
+
+    A lock that came through another index would stay on that index while the row is skipped or
+    awaited. The row's owner needs that entry too, and would wait or deadlock.
+    """
+    return (
+        f"SELECT t.id{columns} FROM {{{table}}} t{{index:PRIMARY}}"  # noqa: S608 - constants
+        f" WHERE t.id {{any:{among}}} {still} ORDER BY t.id {{{how}:t}}"
+    )
+
+
+def delete_found(table: str) -> str:
+    """Return the step that deletes ``found`` rows."""
+    return f"{{delete:{table} PRIMARY}} WHERE id {{any:found}}"
+
+
+def for_each(name: str, text: str, rows: type[Any]) -> Steps:
+    """Run a text for each ``%(value)s`` of the list ``name``."""
+    statement = Statement(text, rows)
+    return lambda executor, parameters: [
+        row
+        for value in parameters[name]
+        for row in executor.fetch(statement, {**parameters, "value": value})
+    ]
+
+
+def unless_taken(insert: str) -> Steps:
+    """Run an INSERT. Return one row, or none if a unique value is taken."""
+    statement = Statement(insert)
+
+    def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
+        try:
+            executor.execute(statement, parameters)
+        except database_errors() as error:
+            if not is_duplicate(error):
+                raise
+            return []
+        return [()]
+
+    return run
+
+
+def reachable(
+    executor: Executor, step: Statement[Id], start: Iterable[UUID], **parameters: object
+) -> set[UUID]:
+    """Return the jobs that ``step`` leads to, from its list ``jobs``, however far they are."""
+    seen: set[UUID] = set()
+    level = set(start)
+    while level:
+        level = {row.id for row in executor.fetch(step, parameters | {"jobs": list(level)})} - seen
+        seen |= level
+    return seen
+
+
+class SkipScan(Generic[R]):
+    """The first job of each group in an index, however many jobs a group has.
+
+    ``select`` ends in its conditions, and calls the table ``j``. In the index, the columns ``by``
+    make a group, and ``then`` follows them.
+    """
+
+    def __init__(self, select: str, rows: type[R], *, by: tuple[str, ...], then: str) -> None:
+        self._by = by
+        # As a comparison of rows, this would read all entries before the one that it wants.
+        beyond = " OR ".join(
+            " AND ".join(
+                [*(f"j.{name} = %(last_{name})s" for name in by[:at]), f"j.{one} > %(last_{one})s"]
+            )
+            for at, one in enumerate(by)
+        )
+        order = f" ORDER BY {', '.join(f'j.{name}' for name in (*by, then))} LIMIT {_PAGE}"
+        self._first = Statement(select + order, rows)
+        self._next = Statement(f"{select} AND ({beyond}){order}", rows)
+
+    def __call__(self, executor: Executor, parameters: Mapping[str, object]) -> Iterator[R]:
+        """Yield the rows in the order of the index, and read on as they are asked for."""
+        statement, last = self._first, {}
+        while True:
+            page = executor.fetch(statement, {**parameters, **last})
+            for row in page:
+                group = {f"last_{name}": getattr(row, name) for name in self._by}
+                if group != last:
+                    last = group
+                    yield row
+            if len(page) < _PAGE:
+                return
+            statement = self._next

@@ -1,0 +1,180 @@
+"""A private MariaDB or MySQL for the demo, the tests and the benchmark, from installed programs.
+
+``python -m testproject.devmysql mariadb`` (or ``mysql``) prints its URL, and runs until stopped.
+The server listens on the loopback address and trusts whoever connects: it is for throw-away data.
+"""
+
+import atexit
+import contextlib
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Self
+
+from testproject.devpostgres import free_port
+
+PROGRAMS = {"mariadb": "mariadbd", "mysql": "mysqld"}
+_HOW = {
+    "mariadb": "Run: apt-get install mariadb-server-core mariadb-client-core",
+    "mysql": "Run: micromamba create -p DIRECTORY -c conda-forge mysql-server=8.4, and add "
+    "DIRECTORY/bin to PATH",
+}
+# sh, because it must outlive a Python that was killed. It reads until that process is gone.
+_KEEPER = 'read -r _; pid=$(cat "$1/pid" 2>/dev/null) && kill -KILL "$pid"; sleep 0.2; rm -rf "$1"'
+
+
+class MySQLUnavailable(RuntimeError):
+    """The private server cannot be had; the message says what to do about it."""
+
+
+def _find(program: str) -> str | None:
+    return shutil.which(program, path=f"{os.environ.get('PATH', '')}:/usr/sbin")
+
+
+class PrivateMySQL:
+    """One throw-away server. ``settings`` are its options, and ``port`` stays over restarts."""
+
+    def __init__(self, kind: str, *, settings: Mapping[str, str] | None = None) -> None:
+        program = _find(PROGRAMS[kind])
+        if program is None or (kind == "mysql" and "maria" in Path(program).resolve().name):
+            raise MySQLUnavailable(f"{PROGRAMS[kind]} of {kind} is not installed. {_HOW[kind]}.")
+        self.kind = kind
+        self.port = free_port()
+        self._program = program
+        self._settings = {"max-connections": "300", **(settings or {})}
+        self._base = Path(tempfile.mkdtemp(prefix=f"{kind}-"))
+        self.log_path = self._base / "log"
+        self._server: subprocess.Popen[bytes] | None = None
+        self._keeper = subprocess.Popen(  # noqa: S603 - our own script and path
+            ["/bin/sh", "-c", _KEEPER, "keeper", str(self._base)],
+            stdin=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+        atexit.register(self.close)
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @property
+    def pid(self) -> int:
+        """The server's process ID."""
+        assert self._server is not None, "it was started"  # noqa: S101
+        return self._server.pid
+
+    def url(self, name: str) -> str:
+        """The ``DATABASE_URL`` of a database on this server."""
+        return f"mysql://root@127.0.0.1:{self.port}/{name}"
+
+    def connect(self, **options: Any) -> Any:
+        """Open a connection of the driver."""
+        try:
+            import MySQLdb  # noqa: PLC0415 - It is optional.
+        except ImportError as error:
+            raise MySQLUnavailable("Run: pip install 'backwave-django[mysql]'") from error
+        return MySQLdb.connect(host="127.0.0.1", port=self.port, user="root", **options)
+
+    def create_database(self, name: str) -> str:
+        """Create an empty database with the server's own character set, and return its URL."""
+        with self.connect() as connection:
+            connection.query(f"CREATE DATABASE `{name}`")
+        return self.url(name)
+
+    def start(self) -> None:
+        """Start the server and wait until it answers; the first time, create it."""
+        common = ["--no-defaults", f"--datadir={self._base / 'data'}"]
+        common += ["--user=root"] if os.geteuid() == 0 else []
+        if not (self._base / "data").exists():
+            self._create(common)
+        options = {
+            "bind-address": "127.0.0.1",
+            "port": self.port,
+            "socket": self._base / "socket",
+            "pid-file": self._base / "pid",
+            "tmpdir": self._base,
+            **({"mysqlx": "OFF"} if self.kind == "mysql" else {}),
+            **self._settings,
+        }
+        arguments = [
+            f"--{name}={value}" if value else f"--{name}" for name, value in options.items()
+        ]
+        self._server = self._run([self._program, *common, "--skip-log-bin", *arguments])
+        while not self._answers():
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self._server.wait(0.1)
+                raise MySQLUnavailable(f"The server did not start:\n{self._log_tail()}")
+
+    def stop(self, *, crash: bool = False) -> None:
+        """Stop it and keep its data."""
+        if self._server is not None:
+            self._server.send_signal(signal.SIGKILL if crash else signal.SIGTERM)
+            self._server.wait()
+            (self._base / "pid").unlink(missing_ok=True)
+
+    def restart(self, *, crash: bool = False) -> None:
+        """Stop it and start it again on the same port, with the same data."""
+        self.stop(crash=crash)
+        self.start()
+
+    def close(self) -> None:
+        """Stop the server and remove all of its data. Harmless when called twice."""
+        self.stop(crash=True)
+        if self._keeper.returncode is None:
+            self._keeper.communicate()
+        atexit.unregister(self.close)
+
+    def _create(self, common: list[str]) -> None:
+        command = [self._program, *common, "--initialize-insecure"]
+        if self.kind == "mariadb":
+            installer = _find("mariadb-install-db") or "mariadb-install-db"
+            command = [installer, *common, "--auth-root-authentication-method=normal"]
+        if self._run(command).wait():
+            raise MySQLUnavailable(f"The server could not be created:\n{self._log_tail()}")
+
+    def _run(self, command: list[str]) -> subprocess.Popen[bytes]:
+        with self.log_path.open("ab") as log:
+            return subprocess.Popen(  # noqa: S603 - the installed programs
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
+
+    def _answers(self) -> bool:
+        try:
+            self.connect().close()
+        except MySQLUnavailable:
+            raise
+        except Exception:
+            return False
+        return True
+
+    def _log_tail(self) -> str:
+        return "\n".join(self.log_path.read_text(errors="replace").splitlines()[-20:])
+
+
+def main() -> None:
+    """Run a server in the foreground until SIGINT or SIGTERM; print its URL first."""
+    if len(sys.argv) != 2 or sys.argv[1] not in PROGRAMS:  # noqa: PLR2004
+        sys.exit("Usage: python -m testproject.devmysql mariadb|mysql")
+    ended = threading.Event()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda *_: ended.set())
+    try:
+        with PrivateMySQL(sys.argv[1]) as server:
+            sys.stdout.write(f"{server.create_database('shop')}\n")
+            sys.stdout.flush()
+            ended.wait()
+    except MySQLUnavailable as error:
+        sys.exit(str(error))
+
+
+if __name__ == "__main__":
+    main()
