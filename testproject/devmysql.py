@@ -20,6 +20,8 @@ from typing import Any, Self
 from testproject.devpostgres import free_port
 
 PROGRAMS = {"mariadb": "mariadbd", "mysql": "mysqld"}
+#: For tests. Commits outlive a crash of the server, but not of the machine.
+WITHOUT_SYNC = {"innodb-flush-log-at-trx-commit": "2"}
 _HOW = {
     "mariadb": "Run: apt-get install mariadb-server-core mariadb-client-core",
     "mysql": "Run: micromamba create -p DIRECTORY -c conda-forge mysql-server=8.4, and add "

@@ -2,7 +2,7 @@
 
 Arguments are handed to pytest, except these:
 
-- ``--database sqlite|postgresql`` uses only one database.
+- ``--database sqlite|postgresql|mariadb|mysql`` uses only one database.
 - ``--short`` leaves out real processes and searches through many cases.
 - ``--quick`` leaves out more, to end within a minute. It uses SQLite unless you name a database.
 - ``--field`` runs only ``tests/field``, which other runs leave out. Each of its tests puts real
@@ -11,7 +11,8 @@ Arguments are handed to pytest, except these:
 - ``--all`` runs each test on both, those of ``--field`` and ``--processes`` too. Otherwise, only
   the tests of the store and of the pumps run on both, and each of the others runs on one of them.
 
-PostgreSQL is a private server out of a wheel, unless ``DATABASE_URL`` names one.
+PostgreSQL is a private server out of a wheel, and MariaDB and MySQL are private servers from
+installed programs, unless ``DATABASE_URL`` names one. If it names MySQL, that is the default.
 """
 
 import argparse
@@ -26,11 +27,12 @@ from zlib import crc32
 
 import pytest
 
+from testproject.devmysql import PROGRAMS, WITHOUT_SYNC, PrivateMySQL
 from testproject.devpostgres import PrivatePostgres
 
 ROOT = Path(__file__).resolve().parent.parent
-TITLES = {"sqlite": "SQLite", "postgresql": "PostgreSQL"}
-DATABASES = tuple(TITLES)
+TITLES = {"sqlite": "SQLite", "postgresql": "PostgreSQL", "mariadb": "MariaDB", "mysql": "MySQL"}
+DATABASES = ("sqlite", "postgresql")
 TIMEOUT_SECONDS = 180
 #: Set in the environment of runs that share the tests.
 SHARES = "TESTS_SHARE_DATABASES"
@@ -124,17 +126,17 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m tests", description=__doc__, allow_abbrev=False
     )
-    parser.add_argument("--database", choices=DATABASES, action="append")
+    parser.add_argument("--database", choices=TITLES, action="append")
     parser.add_argument("--short", action="store_true")
     parser.add_argument("--quick", action="store_true")
     parser.add_argument("--field", action="store_true")
     parser.add_argument("--processes", action="store_true")
     parser.add_argument("--all", action="store_true")
     options, rest = parser.parse_known_args(arguments)
-    databases = options.database or (("sqlite",) if options.quick else DATABASES)
+    databases = options.database or _default_databases(quick=options.quick)
     # Named tests run on both, for whoever works on them.
     is_unabridged = options.all or any(map(_names_tests, rest))
-    shares = len(databases) > 1 and not is_unabridged
+    shares = set(databases) == set(DATABASES) and not is_unabridged
     too_long: tuple[str, ...] = LONG + NOT_QUICK if options.quick else LONG if options.short else ()
     if options.field:
         rest.append(FIELD)
@@ -158,6 +160,12 @@ def main(arguments: Sequence[str]) -> int:
     return _worst([code for code, _ in results.values()])
 
 
+def _default_databases(*, quick: bool) -> tuple[str, ...]:
+    if os.environ.get("DATABASE_URL", "").startswith("mysql://"):
+        return ("mysql",)
+    return ("sqlite",) if quick else DATABASES
+
+
 def _verdict(code: int) -> str:
     if code == pytest.ExitCode.NO_TESTS_COLLECTED:
         return "no test for it was chosen"
@@ -176,8 +184,11 @@ def _url_of(database: str) -> Iterator[str]:
     given = os.environ.get("DATABASE_URL", "")
     if database == "sqlite":
         yield ""
-    elif given.startswith(("postgres://", "postgresql://")):
+    elif given.startswith("mysql://" if database in PROGRAMS else ("postgres://", "postgresql://")):
         yield given
+    elif database in PROGRAMS:
+        with PrivateMySQL(database, settings=WITHOUT_SYNC) as mysql:
+            yield mysql.create_database("shop")
     else:
         with PrivatePostgres(settings={"fsync": "off"}) as server:
             yield server.create_database("shop")

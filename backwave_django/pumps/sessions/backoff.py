@@ -26,8 +26,8 @@ _FIRST_PAUSE_SECONDS: Final = 0.1
 #: The server starts a process for each connection that it refuses.
 _LONGEST_PAUSE_SECONDS: Final = 1.0
 _SILENCE_SECONDS: Final = 60.0
-#: The messages of a full PostgreSQL or PgBouncer. A refused connection has no error code.
-_FULL: Final = ("too many", "connection slots", "no more connections")
+#: The messages of a full server or pooler. PostgreSQL gives a refused connection no error code.
+_FULL: Final = ("too many", "connection slots", "no more connections", "max_user_connections")
 #: For any other refusal. It may be a restart, or the same words in another language.
 _WAIT_SECONDS: Final = 10.0
 
@@ -78,7 +78,7 @@ def acquire_with_backoff(
             # A server that does not answer has not refused anything.
             if type(error).__name__ == "ConnectionTimeout":
                 raise
-            if any(words in str(error) for words in _FULL):
+            if any(words in str(error).lower() for words in _FULL):
                 _wait_logger.log_wait(wrapper.alias, error, slots=slots)
                 began = time.perf_counter()
             elif time.perf_counter() - began > _WAIT_SECONDS:

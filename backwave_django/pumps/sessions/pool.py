@@ -143,7 +143,12 @@ def _new_source(wrapper: Any) -> Source:
         from backwave_django.pumps.sessions.sqlite import open_sqlite  # noqa: PLC0415 - as below
 
         return SessionPool(open_sqlite)
-    if wrapper.vendor != "postgresql" or wrapper.Database.__name__ != "psycopg":
+    driver = getattr(wrapper.Database, "__name__", "")
+    if driver == "MySQLdb" and not is_pooled:
+        from backwave_django.pumps.sessions.mysql import open_mysql  # noqa: PLC0415 - as below
+
+        return SessionPool(open_mysql)
+    if wrapper.vendor != "postgresql" or driver != "psycopg":
         return NewSessions()
     # Here, because a project on SQLite has no psycopg.
     from backwave_django.pumps.sessions.postgresql import (  # noqa: PLC0415
