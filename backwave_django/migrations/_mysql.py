@@ -1,5 +1,7 @@
 """What the tables need on MySQL and MariaDB beyond their models. Each step can run again."""
 
+from typing import Any
+
 from django.apps import apps as global_apps
 
 #: These servers have no partial indexes, so the columns of each condition come first.
@@ -78,7 +80,7 @@ def drop_locks(_apps, editor):
         editor.execute("DROP TABLE IF EXISTS backwave_lock")
 
 
-def fit_unmigrated(connection):
+def fit_unmigrated(connection: Any) -> None:
     """Fit the tables that Django has made from today's models, if this database has them."""
     if connection.vendor == "mysql" and "backwave_job" in connection.introspection.table_names():
         with connection.schema_editor() as editor:

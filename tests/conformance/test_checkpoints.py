@@ -12,6 +12,7 @@ from backwave_django.core.jobs.checkpoints import POSITION, Checkpoint, Setbacks
 from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.core.jobs.leases import LeaseHealth
 from backwave_django.core.jobs.retention import Retention
+from backwave_django.store.store import DatabaseStore
 from tests.builders import (
     ACTOR,
     HOUR,
@@ -131,7 +132,10 @@ def test_writes_and_position_roll_back_together(subject: Subject) -> None:
 @pytest.mark.row_locks
 def test_lease_that_others_hold_is_not_waited_for_too_long(subject: Subject) -> None:
     job = leased(subject.store)
-    with subject.hold_lease(uid(1)), pytest.raises(StoreUnavailable):
+    # A transaction that ends a lease holds both rows. On MySQL, the fence is the job's.
+    is_mysql = isinstance(subject.store, DatabaseStore) and subject.store.database.name == "mysql"
+    hold = subject.hold_job if is_mysql else subject.hold_lease
+    with hold(uid(1)), pytest.raises(StoreUnavailable):
         save(subject, job, "[1]")
     assert save(subject, job, "[1]")
 

@@ -10,9 +10,10 @@ from django.db import connection
 
 from backwave_django import models
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.claim.limited import _CHOSEN, _LOCK, _USED
+from backwave_django.store.claim.limited import _CHOSEN, _USED
 from backwave_django.store.claim.survey import KEYS_AFTER, SHARES_AFTER
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.databases import _TRY_LOCKS
 from tests.builders import ACTOR, T0, claim_request, new_job
 from tests.store.test_plans import kept_plan, nodes, sqlite_steps
 
@@ -154,7 +155,7 @@ def test_unlimited_work_asks_for_no_limits(store: PumpStore) -> None:
     with Recorder(store) as recorder:
         assert len(store.claim(claim_request("default", "mail"), now=T0).jobs) == 2
     asked = {statement for statement, _parameters in recorder.kept}
-    assert asked.isdisjoint({_CHOSEN, _USED, _LOCK})
+    assert asked.isdisjoint({_CHOSEN, _USED, _TRY_LOCKS})
 
 
 def test_claim_that_finds_all_limits_full_locks_nothing_and_begins_no_transaction(
@@ -165,7 +166,7 @@ def test_claim_that_finds_all_limits_full_locks_nothing_and_begins_no_transactio
     assert len(store.claim(claim_request(), now=T0).jobs) == 1
     with Recorder(store) as recorder, patch.object(store.executor, "transaction", None):
         assert store.claim(claim_request(), now=T0).jobs == ()
-    assert _LOCK not in {statement for statement, _parameters in recorder.kept}
+    assert _TRY_LOCKS not in {statement for statement, _parameters in recorder.kept}
 
 
 @pytest.mark.vendor("postgresql")
@@ -175,7 +176,7 @@ def test_claim_locks_no_more_keys_than_it_takes_jobs(store: PumpStore) -> None:
     default_store().enqueue([new_job(n, limit_key=f"tenant:{n:03}") for n in range(1, 201)])
     with Recorder(store) as recorder:
         assert len(store.claim(claim_request(limit=7), now=T0).jobs) == 7
-    locked = [given["keys"] for statement, given in recorder.kept if statement is _LOCK]
+    locked = [given["keys"] for statement, given in recorder.kept if statement is _TRY_LOCKS]
     assert [len(keys) for keys in locked] == [7]
 
 

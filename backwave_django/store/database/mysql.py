@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
     from backwave_django.store.database.executor import Query
     from backwave_django.store.database.statements import Dialect, Statement
+    from backwave_django.store.database.values import Values
 
 R = TypeVar("R", bound=tuple[Any, ...])
 
@@ -69,7 +70,7 @@ class MySQLPump(OwnConnection):
         self._cursor: Any = None
         #: The error that may have ended the open transaction. Later statements would each commit.
         self._fault: Exception | None = None
-        self.values = VALUES
+        self.values: Values = VALUES
 
     def command(self, text: str) -> object:
         """Run a statement without values and rows, like BEGIN.

@@ -131,7 +131,8 @@ class SkipScan(Generic[R]):
 
     def __call__(self, executor: Executor, parameters: Mapping[str, object]) -> Iterator[R]:
         """Yield the rows in the order of the index, and read on as they are asked for."""
-        statement, last = self._first, {}
+        statement = self._first
+        last: dict[str, object] = {}
         while True:
             page = executor.fetch(statement, {**parameters, **last})
             for row in page:
