@@ -10,8 +10,7 @@ from django.db import models
 from django.db.models.fields.related_descriptors import ForwardManyToOneDescriptor
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.models.base import PartlyIndexed
-from backwave_django.models.shapes import ObjectField
+from backwave_django.models.shapes import ObjectField, PartlyIndexed
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -6,14 +6,13 @@ from django.db import models
 from django.db.models import F, Q
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.models.base import PartlyIndexed
 from backwave_django.models.choices import (
     FAILING_STATES,
     STATE_CHOICES,
     STATES,
     TERMINAL_STATES,
 )
-from backwave_django.models.shapes import ObjectField
+from backwave_django.models.shapes import ObjectField, PartlyIndexed
 
 
 class Job(PartlyIndexed):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.models.base import PartlyIndexed
+from backwave_django.models.shapes import PartlyIndexed
 
 
 class Lease(PartlyIndexed):

@@ -6,7 +6,7 @@ from django.db import models
 from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 
-from backwave_django.models.base import PartlyIndexed
+from backwave_django.models.shapes import PartlyIndexed
 
 
 class Queue(models.Model):

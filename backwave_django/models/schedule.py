@@ -11,8 +11,7 @@ from django.utils.translation import gettext_lazy as _
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.schedules.rules import Rule
-from backwave_django.models.base import PartlyIndexed
-from backwave_django.models.shapes import ObjectField
+from backwave_django.models.shapes import ObjectField, PartlyIndexed
 
 _ANY_INSTANT = datetime(2024, 1, 1, tzinfo=UTC)
 

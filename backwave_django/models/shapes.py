@@ -1,4 +1,4 @@
-"""JSON columns that always read as the expected type.
+"""The parts that models share: a base class, and JSON columns that read as the expected type.
 
 A row may have been edited outside Backwave. A value of another type reads as empty, so that pages
 and pumps need no check of their own.
@@ -16,6 +16,7 @@ from backwave_django.core.texts import names_in, object_in
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from django.core.checks import CheckMessage
     from django.db.backends.base.base import BaseDatabaseWrapper
     from django.db.models.expressions import Expression
 
@@ -48,3 +49,16 @@ class NamesField(_ShapedField):
     """A JSON list of names."""
 
     shape = staticmethod(names_in)
+
+
+class PartlyIndexed(models.Model):
+    """A model whose partial indexes and constraints a migration replaces, where there are none."""
+
+    class Meta:
+        abstract = True
+
+    @classmethod
+    def check(cls, **kwargs: Any) -> list[CheckMessage]:
+        """Return Django's messages, without those about conditions that the database ignores."""
+        ignored = {"models.W036", "models.W037"}
+        return [message for message in super().check(**kwargs) if message.id not in ignored]

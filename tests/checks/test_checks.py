@@ -159,7 +159,7 @@ def test_database_without_statements_is_an_error(databases):
     databases(ENGINE="django.db.backends.dummy")
     (found,) = check_databases()
     assert found.id == "backwave.E031"
-    assert "PostgreSQL or SQLite" in (found.hint or "")
+    assert "PostgreSQL, MySQL, MariaDB or SQLite" in (found.hint or "")
 
 
 def test_pool_that_is_smaller_than_the_group_is_warned_about(databases):

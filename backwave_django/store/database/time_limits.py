@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 from django.db import OperationalError, transaction
 from django.utils.translation import gettext as _
 
-from backwave_django.store.database.faults import error_number
-
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
@@ -72,7 +70,7 @@ def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
     try:
         yield
     except OperationalError as error:
-        if error_number(error) not in _TIMED_OUT:
+        if error.args[0] not in _TIMED_OUT:
             raise
         raise StatementTimeout(seconds) from error
     finally:
