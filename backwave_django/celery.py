@@ -45,7 +45,7 @@ _REPLACEMENTS: Final = {
     **dict.fromkeys(("chain", "chord", "group", "signature", "s", "si", "subtask"), _CANVAS),
     **dict.fromkeys(("base", "Task", "link", "link_error"), "use @backwave.on_outcome"),
     "rate_limit": "use @backwave.job with limit=",
-    "task_id": "the job chooses its id; use task.job.options(unique=...)",
+    "task_id": "the job chooses its ID; use task.job.options(unique=...)",
     "update_state": "use backwave.current().progress(done, total, message)",
     "revoke": "use result.handle.cancel(actor=...)",
     "conf": "set BACKWAVE, and declare schedules with backwave.add_schedule",

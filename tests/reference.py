@@ -7,6 +7,7 @@ import ast
 import os
 import re
 from argparse import SUPPRESS, Action, ArgumentParser
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -54,7 +55,7 @@ def settings() -> dict[str, str]:
 
 
 def setting_checks() -> str:
-    """Return a table of the checks that report a wrong value in ``BACKWAVE``."""
+    """Return a list of the checks that report a wrong value in ``BACKWAVE``."""
     from backwave_django import conf  # noqa: PLC0415 - after Django's setup
     from backwave_django.core.settings.fields import settings_of  # noqa: PLC0415 - as above
 
@@ -62,8 +63,9 @@ def setting_checks() -> str:
     for each in (*settings_of(conf.Config), *settings_of(conf.GroupSettings)):
         if each.check:
             found.setdefault(each.check, set()).add(f"`{each.key}`")
-    rows = (f"| `backwave.{key}` | {', '.join(sorted(found[key]))} |" for key in sorted(found))
-    return "\n".join(("| Check | Setting |", "| --- | --- |", *rows))
+    return "\n".join(
+        f"- `backwave.{key}`: {', '.join(sorted(found[key]))}" for key in sorted(found)
+    )
 
 
 def example(path: str, *, start: str = "") -> str:
@@ -74,20 +76,47 @@ def example(path: str, *, start: str = "") -> str:
 
 
 def commands() -> Iterator[str]:
-    """Yield a section for each management command, with the options that are its own."""
+    """Yield a section for each management command, and two for the options that they share."""
     from django.core.management import load_command_class  # noqa: PLC0415 - after Django's setup
     from django.core.management.base import BaseCommand  # noqa: PLC0415 - as above
 
+    from backwave_django.monitor import CONDITIONS  # noqa: PLC0415 - as above
+
     common = {action.dest for action in BaseCommand().create_parser("", "")._actions}
     folder = ROOT / "backwave_django" / "management" / "commands"
+    helps, options = {}, {}
     for name in sorted(path.stem for path in folder.glob("[!_]*.py")):
         command = load_command_class("backwave_django", name)
         parser: ArgumentParser = command.create_parser("manage.py", name)
-        shown = [a for a in parser._actions if a.dest not in common and a.help != SUPPRESS]
-        yield f"## {name}\n\n{command.help}"
-        if shown:
-            rows = "\n".join(f"| {_spelled(action)} | {_help(action)} |" for action in shown)
-            yield f"| Option | Meaning |\n| --- | --- |\n{rows}"
+        helps[name] = command.help
+        options[name] = {
+            f"- {_spelled(action)}: {_help(action)}": action
+            for action in parser._actions
+            if action.dest not in common and action.help != SUPPRESS
+        }
+    uses = Counter(line for lines in options.values() for line in lines)
+    shared = {
+        line: action
+        for lines in options.values()
+        for line, action in lines.items()
+        if action.option_strings and uses[line] > 2
+    }
+    conditions = [line for line, action in shared.items() if action.dest in CONDITIONS]
+    for name, lines in options.items():
+        also = ["the [conditions](#conditions)"] if conditions[0] in lines else []
+        also += [
+            f"`{action.option_strings[-1]}`"
+            for line, action in lines.items()
+            if line in shared and line not in conditions
+        ]
+        own = [line for line in lines if line not in shared]
+        yield f"## {name}\n\n{helps[name]}"
+        if own or also:
+            yield "\n".join((*own, *([f"- Also: {', '.join(also)}."] if also else [])))
+    yield "## Conditions"
+    yield "\n".join(conditions)
+    yield "## Shared options"
+    yield "\n".join(line for line in shared if line not in conditions)
 
 
 def _spelled(action: Action) -> str:
@@ -101,24 +130,26 @@ def _spelled(action: Action) -> str:
 
 
 def _help(action: Action) -> str:
-    text = " ".join((action.help or "").split()).replace("%%", "%").replace("|", "\\|")
+    text = " ".join((action.help or "").split()).replace("%%", "%")
     return text[:1].upper() + text[1:] + ("" if text.endswith((".", ")")) else ".")
 
 
 def permissions() -> str:
-    """Return a table of the permissions, with their names in the admin."""
+    """Return a list of the permissions, with their names in the admin."""
     from django.contrib.auth import management  # noqa: PLC0415 - after Django's setup
 
-    rows = "\n".join(
-        f"| `backwave.{code}` | {name} |"
+    found = [
+        each
         for model in apps.get_app_config("backwave").get_models()
-        for code, name in management._get_all_permissions(model._meta)  # type: ignore[attr-defined]
-    )
-    return f"| Permission | Name in the admin |\n| --- | --- |\n{rows}"
+        for each in management._get_all_permissions(model._meta)  # type: ignore[attr-defined]
+    ]
+    views = [code for code, _ in found if code.startswith("view_") and code.count("_") == 1]
+    lines = (f"- `{code}`: {name}" for code, name in found if code not in views)
+    return "\n".join((f"- To view: {', '.join(f'`{code}`' for code in views)}", *lines))
 
 
 def checks() -> str:
-    """Return a table of the system checks: the first sentence of each, and what to do."""
+    """Return a list of the system checks with their messages and hints."""
     from backwave_django.checks import atomic  # noqa: PLC0415 - after Django's setup
     from backwave_django.checks.settings import _warn_of_unserved  # noqa: PLC0415 - as above
 
@@ -134,15 +165,14 @@ def checks() -> str:
     found["backwave.I001"][0] = "A setting has a [deprecated form](../how-to/upgrade.md)."
     found["backwave.E035"][1] = atomic.ONE_PUMP
     found["backwave.W001"][0] = _warn_of_unserved("…", ["…"]).replace("'…'", "…")
-    rows = "\n".join(f"| `{number}` | {' | '.join(found[number])} |" for number in sorted(found))
-    return f"| Check | Says | Hint |\n| --- | --- | --- |\n{rows}"
+    return "\n".join(f"- `{key}`: {' '.join(found[key])}".rstrip() for key in sorted(found))
 
 
 def _text(node: ast.expr | None) -> str:
     """Return a text of the code, with ``…`` for what is filled in."""
     match node:
         case ast.Constant(value=str(value)):
-            return value.replace("|", "\\|")
+            return value
         case ast.JoinedStr(values=parts):
             return "".join(map(_text, parts))
         case None:

@@ -23,6 +23,8 @@ SUBJECTS = {
 }
 #: Attributes of instances that only Backwave reads.
 HIDDEN = {"encoded_tags", "module"}
+#: The docstring of a method that only repeats another one for async code.
+ASYNC_TWIN = re.compile(r"`\w+` for async [\w ]+\.$")
 
 
 def api() -> str:
@@ -41,12 +43,12 @@ def _sections() -> Iterator[str]:
         for name in names:
             yield from _entry(name, getattr(package, name))
     yield "## Exceptions"
-    rows = (
-        f"| `{name}` | {_bases(kind)} | {_line(kind)} |"
+    yield "Their base classes are in brackets."
+    yield "\n".join(
+        f"- `{name}` ({_bases(kind)}): {_line(kind)}"
         for name in errors
         for kind in [getattr(package, name)]
     )
-    yield "\n".join(("| Exception | Subclass of | Meaning |", "| --- | --- | --- |", *rows))
     for suffix, listed in MODULES.items():
         if suffix:
             yield from _module(f"backwave_django{suffix}", listed)
@@ -59,6 +61,11 @@ def _module(path: str, listed: tuple[str, ...]) -> Iterator[str]:
         value = getattr(module, name)
         if value is getattr(import_module("backwave_django"), name, None):
             yield f"`{name}` is [the same as above](#{name})."
+        elif hasattr(value, "_meta"):
+            fields = _names(field.name for field in value._meta.concrete_fields)
+            yield f"**`{name}`**: {_summary(value)} Fields: {fields}."
+        elif name.endswith("Admin"):
+            yield f"**`{name}`**: {_summary(value)}"
         else:
             yield from _entry(name, value)
 
@@ -68,9 +75,6 @@ def _entry(name: str, value: Any) -> Iterator[str]:
     if not inspect.isclass(value):
         yield f"```python\n{_call(name, inspect.unwrap(value))}\n```"
         yield _doc(value)
-    elif hasattr(value, "_meta"):
-        yield _doc(value)
-        yield f"Fields: {_names(field.name for field in value._meta.concrete_fields)}."
     elif issubclass(value, Enum):
         yield _doc(value)
         yield f"Members: {_names(value.__members__)}."
@@ -91,15 +95,19 @@ def _class(name: str, kind: type) -> Iterator[str]:
         for member in (*getattr(base, "__dataclass_fields__", ()), *vars(base), *_set_by(base))
         if not member.startswith("_") and not INTERNAL.search(f".{member}")
     }
-    plain, lines = [], []
+    plain, twins, lines = [], [], []
     for member, value in members.items():
         function = getattr(value, "__func__", value)
-        if inspect.isfunction(function):
+        if inspect.isfunction(function) and ASYNC_TWIN.match(_doc(function)):
+            twins.append(member)
+        elif inspect.isfunction(function):
             lines.append(_item(_call(member, function), function))
         elif isinstance(value, property) and value.__doc__:
             lines.append(_item(member, value))
         else:
             plain.append(member)
+    if twins:
+        lines.append(f"- The same for async code: {_names(twins)}.")
     if plain:
         yield f"Attributes: {_names(plain)}."
     yield "\n".join(lines)
@@ -123,6 +131,7 @@ def _call(name: str, function: Any) -> str:
         if each.name not in {"self", "cls"}
     ]
     text = re.sub(r"<[^>]*>", "...", f"{name}{inspect.Signature(parameters)}")
+    text = text.replace("=Ellipsis", "=...").replace("datetime.timedelta", "timedelta")
     return ("async " if inspect.iscoroutinefunction(function) else "") + text
 
 
@@ -140,6 +149,10 @@ def _doc(value: Any) -> str:
 
 def _line(value: Any) -> str:
     return " ".join(_doc(value).split())
+
+
+def _summary(value: Any) -> str:
+    return " ".join(_doc(value).partition("\n\n")[0].split())
 
 
 def _names(names: Any) -> str:

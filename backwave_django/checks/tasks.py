@@ -25,8 +25,8 @@ def check_backport(**_kwargs: object) -> list[checks.CheckMessage]:
         return []
     return [
         checks.Warning(
-            "Tasks are in use, but django_tasks is not in INSTALLED_APPS: nobody checks TASKS, and "
-            "the framework logs nothing.",
+            "Tasks are in use, but django_tasks is not in INSTALLED_APPS: TASKS is not checked, "
+            "and the framework logs nothing.",
             hint='Add "django_tasks" to INSTALLED_APPS.',
             id="backwave.W012",
         )

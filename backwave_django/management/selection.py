@@ -24,16 +24,16 @@ if TYPE_CHECKING:
 MAX_NAMED: Final = 20
 _OPTIONS: Final = {name: f"--{name.replace('_', '-')}" for name in monitor.CONDITIONS}
 _HELP: Final = {
-    "state": "The state of the jobs: dead-lettered, scheduled, cancelled, ...",
+    "state": "The state, such as dead-lettered, scheduled or cancelled.",
     "timing": "Scheduled jobs that are due, delayed or retrying.",
-    "type": "The job type, or the beginning of several: mail.*",
+    "type": "The job type, or a prefix such as mail.* for several.",
     "queue": "The queue of the jobs.",
     "error": "The exception that the last attempt raised: SMTPServerDisconnected",
     "fingerprint": "How the last attempt failed, as backwave_failures prints it.",
     "about": "What the jobs are about: shop.order:42",
     "tag": "A tag and its value: tenant=acme",
     "schedule": "The schedule that enqueued the jobs.",
-    "workflow": "The id of the workflow of the jobs.",
+    "workflow": "The ID of their workflow.",
     "pump": "The host on which an attempt ran, or one process of it: web-1 or web-1:310",
     "limit_key": "The limit key of the jobs.",
     "since": "When the jobs ended, or were enqueued if they have not: 30m, 2h, 1d ago, or a "
@@ -72,7 +72,7 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
     """
     texts = {name: options[name] for name in _OPTIONS if options[name] is not None}
     if bool(texts) == bool(options["job"]) or (options["job"] and options["dry_run"]):
-        raise CommandError(f"choose jobs either by id or by {', '.join(_OPTIONS.values())}")
+        raise CommandError(f"choose jobs either by ID or by {', '.join(_OPTIONS.values())}")
     how["actor"] = actor_from(options)
     if options["job"]:
         ids, now = dict.fromkeys(options["job"]), monitor.database_clock()

@@ -203,7 +203,7 @@ class Harness:
 
     def _check_open(self) -> None:
         if self._wired is None:
-            raise RuntimeError("the harness is not open: write `with Harness() as harness:`")
+            raise RuntimeError("the harness is not open: use `with Harness() as harness:`")
 
 
 def _die(_job: LeasedJob, _pump_id: UUID) -> None:

@@ -72,7 +72,7 @@ def test_jobs_that_cannot_be_changed_are_a_failure():
 def test_jobs_are_chosen_by_id_or_by_conditions_never_all(command):
     job = JobFactory.create()
     for arguments in ((), (job.pk, "--type=mail.*"), (job.pk, "--dry-run")):
-        with pytest.raises(CommandError, match="choose jobs either by id or by --state, --type"):
+        with pytest.raises(CommandError, match="choose jobs either by ID or by --state, --type"):
             run(command, "--reason=x", *arguments)
     with pytest.raises(CommandError, match="--since=soon: use how long ago"):
         run(command, "--reason=x", "--since=soon")

@@ -159,7 +159,7 @@ def _order_by_key(rows: QuerySet[Any]) -> QuerySet[Any]:
         (query.combinator, f"a {query.combinator}(): use filter(pk__in=...) instead"),
         (query.distinct_fields, "distinct() on fields: use filter(pk__in=...) instead"),
         (query.select_for_update, "select_for_update(): lock the rows inside `with chunk`"),
-        (has_window, "a window function, because each chunk would compute it anew: pass a list"),
+        (has_window, "a window function, because each chunk would compute it again: pass a list"),
     ):
         if is_refused:
             raise UsageError(f"chunks() cannot continue {problem}")
