@@ -71,7 +71,7 @@ class ErrorGroup(Struct, frozen=True):
 
 def _acknowledge(row: monitor.FailureRow, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
     if not operations.acknowledge_failure(row.key, **by):
-        return unchanged(_("the failure is not known any more"))
+        return unchanged(_("the failure no longer exists"))
     return ActionMessage(_("Acknowledged the failure of %(type)s.") % {"type": row.wire_name})
 
 

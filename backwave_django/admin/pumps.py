@@ -25,14 +25,14 @@ if TYPE_CHECKING:
 def _drain(view: monitor.PumpView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
     if not operations.drain(view.pump.pk, **by):
         return unchanged(_("the pump has stopped"))
-    text = _("Asked pump %(pump)s to shut down. It starts with its next heartbeat.")
+    text = _("Asked pump %(pump)s to shut down. The shutdown begins at its next heartbeat.")
     return ActionMessage(text % {"pump": view.pump})
 
 
 DRAIN: Final[Action[monitor.PumpView]] = Action(
     name="drain",
     permission="drain_pump",
-    label=gettext_lazy("Drain pump"),
+    label=gettext_lazy("Shut down pump"),
     effect=gettext_lazy(
         "The pump starts no more jobs, waits for its running jobs until the shutdown timeout, "
         "releases the rest without using an attempt, and stops. A supervisor may start it again."

@@ -79,7 +79,7 @@ def _errors(app: Any) -> Iterator[CheckMessage]:
     if app.conf.task_protocol != DEFAULTS["task_protocol"]:
         problems.append("task_protocol must be 2")
     if str(app.conf.result_backend).startswith("rpc"):
-        problems.append('results cannot travel by rpc://, but by "backwave://"')
+        problems.append('rpc:// cannot store results: use "backwave://"')
     for problem in problems:
         yield Error(
             f"A setting of Celery cannot work with backwave://: {problem}.",

@@ -38,7 +38,7 @@ def _sync_middleware_warnings(config: conf.Config) -> Iterator[checks.CheckMessa
             yield checks.Warning(
                 f"Middleware {path!r} is for plain functions only, so each running async job, such "
                 f"as one of {names[0]!r}, takes a thread.",
-                hint="Let it wrap async handlers too, and decorate it with Django's "
+                hint="Make it wrap async handlers too, and decorate it with Django's "
                 "sync_and_async_middleware.",
                 id="backwave.W010",
             )

@@ -74,7 +74,7 @@ class JobRecord:
 
 
 class Reason(NamedTuple):
-    """A reason why a job is where it is: a ``code`` that stays the same, and a sentence.
+    """A reason for the state of a job: a ``code`` that stays the same, and a ``text``.
 
     ``blocks`` is true if it keeps the job from running.
     """

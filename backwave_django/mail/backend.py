@@ -135,7 +135,7 @@ def sender(using: str | None) -> BaseEmailBackend:
         found = mail.get_connection(get_config().mail.backend)
     if isinstance(found, EmailBackend):
         raise ConfigurationError(
-            "Backwave's email backend hands mail to itself.",
+            "Backwave's email backend is set to send mail through itself.",
             'Name another backend: with MAILERS as "using", otherwise in BACKWAVE["MAIL"].',
         )
     return found

@@ -114,7 +114,7 @@ current_log: Final[ContextVar[JobLog | None]] = ContextVar("backwave_job_log", d
 
 
 class JobFilter(logging.Filter):
-    """Sets ``FIELDS`` on each record that lacks them: those of the running job, or ``None``."""
+    """A logging filter that adds the running job's fields to each record, or ``None``."""
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Let every record pass."""

@@ -56,7 +56,7 @@ class Harness:
 
     def __init__(self, *, now: datetime | None = None, raises: bool = True) -> None:
         if now is not None and now.tzinfo is None:
-            raise ValueError(f"now={now!r}: give an aware datetime, timezone.make_aware(...)")
+            raise ValueError(f"now={now!r}: pass an aware datetime, timezone.make_aware(...)")
         self.raises = raises
         config = get_config()
         self._using = config.database

@@ -38,7 +38,7 @@ def test_page_shows_running_pumps_first_with_their_health(person):
         assert words in text
     assert text.index("late-1") < text.index("halted-1")
     assert text.index("live-1") < text.index("gone-1")
-    assert "Drain pump…" not in text
+    assert "Shut down pump…" not in text
 
 
 def test_no_pump_says_how_to_start_one(person):

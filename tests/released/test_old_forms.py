@@ -198,7 +198,7 @@ def test_tasks_module_for_another_queue_is_passed_over(tmp_path, monkeypatch, ca
         discovery._import_jobs(app)
     monkeypatch.setattr(registry, "resolver", None)
     discovery._import_jobs(app)
-    assert "passed over with_huey.tasks" in caplog.text
+    assert "skipped with_huey.tasks" in caplog.text
 
 
 def test_waits_that_are_over_or_endless_are_accepted():

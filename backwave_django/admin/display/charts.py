@@ -246,7 +246,7 @@ def day_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -> Chart | 
         bars.append(bar((place * STEP, STRIP - height), (STEP - GAP, height), "plan", title))
     words = {"count": len(names[maximum]), "time": clock_time(begin + maximum * QUARTER)}
     text = ngettext(
-        "Never more than %(count)d run begins within 15 minutes.",
+        "At most %(count)d run begins within 15 minutes.",
         "The busiest time is %(time)s: %(count)d runs begin within 15 minutes.",
         len(names[maximum]),
     )

@@ -37,5 +37,5 @@ def _import_jobs(app: AppConfig) -> None:
                     raise
                 # Many packages have tasks for another queue, which the project does not use.
                 if error.name != "celery":
-                    text = "passed over %s.tasks, because it imports %s, which is not installed"
+                    text = "skipped %s.tasks, because it imports %s, which is not installed"
                     logger.warning(text, app.name, error.name)

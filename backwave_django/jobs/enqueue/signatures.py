@@ -74,7 +74,7 @@ class Signature(Generic[R_co]):
         return self.caller.new_job(self.args, self.kwargs)
 
     def new_step(self) -> NewJob:
-        """``new_job`` for a job that others wait for from the start."""
+        """Return the job to insert as a step of a workflow. Raises ``InvalidOption``."""
         job = self.new_job()
         if job.if_duplicate is IfDuplicate.WAIT:
             # The job before it in line could wait for this workflow, and neither would ever start.

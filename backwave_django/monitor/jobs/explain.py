@@ -173,7 +173,7 @@ def _failed_parents(job: Job) -> Iterator[Reason]:
     causes = {parent.cause for parent in found.values()}
     can_requeue = len(found) == len(parents) < MAX_PARENTS and Cause.PARENT not in causes
     if parents and can_requeue and job.wire_name != TRIAL_TYPE:
-        text = _("This job comes back if you requeue what it needs: %(command)s")
+        text = _("To run this job again, requeue its parents: %(command)s")
         command = remedies.command("backwave_requeue", *parents)
         yield Reason("requeue_parents", text % {"command": command}, blocks=False)
 

@@ -217,7 +217,7 @@ class AttemptRunner:
     ) -> e.AttemptFailed:
         """Return a failure for an exception that no other code turned into an outcome."""
         try:
-            text = "the scope of job %s broke"
+            text = "job %s: could not set up or clean up its attempt"
             logger.error(text, job.job_id, exc_info=error, extra=self.activity.fields(job))
             return self._fail(job, error, started_at=started_at)
         except BaseException:  # inspecting the exception raises another one

@@ -81,7 +81,7 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
         sentry.flush()
         telemetry.flush()
     except BaseException:
-        SafeLogger("backwave.job").exception("the process of a job broke")
+        SafeLogger("backwave.job").exception("a job's process failed unexpectedly")
         os._exit(1)
     os._exit(0)
 

@@ -248,7 +248,7 @@ class StoreClient:
         except StoreUnavailable as error:
             self._store.drop()
             self._tally.put_back(counts)
-            logger.debug("could not store the counts of attempts, trying again: %s", error)
+            logger.debug("could not store the counts of attempts, retrying: %s", error)
         except StoreBroken:
             logger.exception("could not store the counts of %d attempts", len(counts))
 
