@@ -21,7 +21,7 @@ class Host:
         """Create it. Raises ``OSError`` or ``CalledProcessError`` where that is not permitted."""
         pid = os.getpid()
         link = self._link = f"bw{pid}"
-        self._here, self._there = (_FIRST_ADDRESS + pid % _LINKS * 4 + end for end in (1, 2))
+        self.here, self.there = (_FIRST_ADDRESS + pid % _LINKS * 4 + end for end in (1, 2))
         _ip(f"netns add {link}")
         try:
             self._namespace = os.open(f"/var/run/netns/{link}", os.O_RDONLY)
@@ -30,7 +30,7 @@ class Host:
         finally:
             # Without a name, it ends with its last process, even if this one is killed.
             _ip(f"netns delete {link}")
-        for prefix, address in (((), self._here), (self.prefix, self._there)):
+        for prefix, address in (((), self.here), (self.prefix, self.there)):
             _ip(f"address add {address}/30 dev {link}", prefix)
             _ip(f"link set {link} up", prefix)
 
@@ -44,19 +44,19 @@ class Host:
 
     def seen_from_there(self, address: str) -> str:
         """Return an address or URL of this host as the other one needs it."""
-        return address.replace("127.0.0.1", str(self._here))
+        return address.replace("127.0.0.1", str(self.here))
 
     def configuration(self) -> dict[str, str]:
         """Return the lines that let a PostgreSQL serve the other host, by their files."""
         return {
-            "postgresql.conf": f"listen_addresses = '127.0.0.1,{self._here}'",
-            "pg_hba.conf": f"host all all {self._there}/32 trust",
+            "postgresql.conf": f"listen_addresses = '127.0.0.1,{self.here}'",
+            "pg_hba.conf": f"host all all {self.there}/32 trust",
         }
 
     @contextmanager
     def cut_off(self) -> Iterator[None]:
         """Lose all packets in both directions. Connections stay open, and nobody gets an error."""
-        sides = (((), self._there), (self.prefix, self._here))
+        sides = (((), self.there), (self.prefix, self.here))
         for prefix, other in sides:
             _ip(f"neighbour replace {other} lladdr {_NOBODY} dev {self._link}", prefix)
         try:
@@ -67,15 +67,24 @@ class Host:
 
 
 @contextmanager
-def other_host(server: PrivatePostgres) -> Iterator[Host | None]:
-    """A host that reaches ``server`` after a restart of it, or ``None`` without the permission."""
+def host_if_permitted() -> Iterator[Host | None]:
+    """Another host, or ``None`` without the permission."""
     try:
         host = Host()
     except (OSError, subprocess.CalledProcessError):
         host = None
-    with ExitStack() as stack:
+    try:
+        yield host
+    finally:
         if host is not None:
-            stack.callback(host.close)
+            host.close()
+
+
+@contextmanager
+def other_host(server: PrivatePostgres) -> Iterator[Host | None]:
+    """A host that reaches ``server`` after a restart of it, or ``None`` without the permission."""
+    with host_if_permitted() as host, ExitStack() as stack:
+        if host is not None:
             for name, line in host.configuration().items():
                 path = server.data_dir / name
                 stack.callback(path.write_text, path.read_text())

@@ -20,13 +20,14 @@ import django
 
 from tests.torture.children import die_with
 
+DATABASES = ("sqlite", "postgresql", "mariadb", "mysql")
 LONGEST_RUN_SECONDS = 120.0
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run; say how it went."""
     parser = argparse.ArgumentParser(prog="python -m tests.torture", description=__doc__)
-    parser.add_argument("--database", choices=("sqlite", "postgresql"), default="sqlite")
+    parser.add_argument("--database", choices=DATABASES, default="sqlite")
     parser.add_argument("--minutes", type=float, default=1.0, help="(default: 1)")
     parser.add_argument("--seconds", type=float, help="instead of minutes")
     parser.add_argument("--seed", type=int, help="of the first run (default: by the clock)")
@@ -77,7 +78,7 @@ def _one(options: argparse.Namespace, *, seed: int, seconds: float) -> int:
     directory = files.directory_for(options.database)
     with databases.opened(options.database, directory=directory) as database:
         _set_up(database.url, directory)
-        if options.database == "postgresql" and database.host is None:
+        if options.database != "sqlite" and database.host is None:
             _say("no network is cut: that needs ip, nsenter and the right to create namespaces")
         runs = importlib.import_module("tests.torture.runs")
         plan = runs.Plan(

@@ -15,7 +15,7 @@ from backwave_django.models import Job
 from tests.field.networks import Host
 from tests.torture.children import Child
 from tests.torture.crew import Crew, Place
-from tests.torture.databases import PostgresServer, SqliteFile
+from tests.torture.databases import Database
 from tests.torture.jobs import doomed
 from tests.torture.journal import Journal
 from tests.torture.loops import Random, choose, tried
@@ -46,7 +46,7 @@ class Tormentor:
     def __init__(
         self,
         crew: Crew,
-        database: SqliteFile | PostgresServer,
+        database: Database,
         rng: Random,
         *,
         directory: Path,

@@ -21,7 +21,7 @@ _EXPECTED = re.compile(
 _ON_PURPOSE = re.compile(
     r"ERROR: .*\n(.* CONTEXT: .*\n)?.* STATEMENT:  (SELECT 1 / 0|COPY copied FROM STDIN)\n"
 )
-_ERROR = re.compile(r"(?:ERROR|PANIC):\s+(.*)")
+_ERROR = re.compile(r"(?:ERROR|PANIC):\s+|\[ERROR\]|Transactions deadlock detected")
 
 
 def watching(evidence: Evidence) -> Found:

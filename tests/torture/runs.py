@@ -24,7 +24,7 @@ from tests.torture import evidence, jobs, reactions
 from tests.torture.audit import Violation, audit
 from tests.torture.children import runpumps, runpumps_on
 from tests.torture.crew import Crew
-from tests.torture.databases import PostgresServer, SqliteFile
+from tests.torture.databases import Database
 from tests.torture.faults import Tormentor, delete_doomed
 from tests.torture.journal import Journal
 from tests.torture.loops import Stop, stream, tried
@@ -32,6 +32,10 @@ from tests.torture.operators import PAUSABLE, TENANTS
 
 SCHEDULE = "torture-tick"
 LONGEST_REST_SECONDS = 600.0
+_LIMIT_WAITS = {
+    "postgresql": "SET lock_timeout = '10s'",
+    "mysql": "SET innodb_lock_wait_timeout = 10",
+}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -66,9 +70,7 @@ class Report:
 class Run:
     """One run on a database of its own."""
 
-    def __init__(
-        self, plan: Plan, database: SqliteFile | PostgresServer, *, directory: Path
-    ) -> None:
+    def __init__(self, plan: Plan, database: Database, *, directory: Path) -> None:
         self._plan = plan
         self._database = database
         self._directory = directory
@@ -181,9 +183,9 @@ class Run:
 
     def _free(self) -> bool:
         """Resume queues, lift limits, stop the schedule, delete what is to be deleted."""
-        if connection.vendor == "postgresql":
+        if limit := _LIMIT_WAITS.get(connection.vendor):
             with connection.cursor() as cursor:
-                cursor.execute("SET lock_timeout = '10s'")
+                cursor.execute(limit)
         actor, now = _actor("heal"), database_clock()
         for queue in PAUSABLE:
             self._journal.write("operator.asked", label="", action="resume", targets=[queue])

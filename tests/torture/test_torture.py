@@ -23,7 +23,8 @@ OWN = {"DATABASE_URL", "DJANGO_SETTINGS_MODULE", "SHOP_VAR_DIR"}
 
 def torture(*arguments: str) -> subprocess.CompletedProcess[str]:
     environ = {name: value for name, value in os.environ.items() if name not in OWN}
-    command = [sys.executable, "-m", "tests.torture", "--database", connection.vendor]
+    kind = "mariadb" if getattr(connection, "mysql_is_mariadb", False) else connection.vendor
+    command = [sys.executable, "-m", "tests.torture", "--database", kind]
     return subprocess.run(
         [*command, *arguments],
         cwd=ROOT,
@@ -37,6 +38,7 @@ def torture(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(float(SECONDS) + 150)
+@pytest.mark.django_db
 def test_no_invariant_breaks_under_torture():
     # Another seed in each run of the suite: it is printed, and a failure is not a matter of luck.
     seed = str(int(SystemClock().now().timestamp()))

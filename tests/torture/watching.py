@@ -12,12 +12,15 @@ from tests.torture.loops import Random, Stop, rounds, tried
 # Somebody deletes jobs in SQL: until the next sweep their leases stand alone.
 _LOOK = """
 SELECT l.id, l.job_id, l.run, l.queue, l.limit_key, {instant}, j.id, j.run, j.queue
-FROM {lease} l
-FULL JOIN (SELECT id, run, queue FROM {job} WHERE state = 'leased') j ON j.id = l.job_id
-WHERE l.id IS NULL OR EXISTS (SELECT 1 FROM {job} g WHERE g.id = l.job_id)
+FROM {lease} l LEFT JOIN {job} j ON j.id = l.job_id AND j.state = 'leased'
+WHERE EXISTS (SELECT 1 FROM {job} g WHERE g.id = l.job_id)
+UNION ALL
+SELECT NULL, NULL, NULL, NULL, NULL, NULL, j.id, j.run, j.queue FROM {job} j
+WHERE j.state = 'leased' AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.job_id = j.id)
 """
 _INSTANT = {
     "postgresql": "extract(epoch FROM l.acquired_at)::float8",
+    "mysql": "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', l.acquired_at) / 1e6",
     "sqlite": "(julianday(l.acquired_at) - 2440587.5) * 86400.0",
 }
 
