@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from backwave_django.core.jobs.attempt_counts import ALL_TIME, AttemptCount
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import delete_where
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -29,9 +30,7 @@ VALUES (%(period)s, %(wire_name)s, %(queue)s, %(kind)s, %(wait_step)s, %(run_ste
   run_seconds = {attempt_count}.run_seconds + {new:run_seconds}
 """
 )
-_FORGET: Final = Statement(
-    "DELETE FROM {attempt_count} WHERE period > %(all_time)s AND period < %(horizon)s"
-)
+_FORGET: Final = delete_where("attempt_count", "period > %(all_time)s AND period < %(horizon)s")
 
 
 def add_attempts(session: Session, counts: Iterable[AttemptCount]) -> None:

@@ -45,7 +45,6 @@ _COMMON: Final = {
     "key_of": Word(f"('{queue_key('')}' || ?)"),  # the key of a queue's limit
     "name": Word("?"),  # a name that some database reserves
     "index": Word(""),  # the index to use, on a database that may choose badly
-    "delete": Delete("DELETE FROM {table}"),
     "join_in_order": "JOIN",
     "or_update": Word("ON CONFLICT (?) DO UPDATE SET"),
     "or_nothing": Word("ON CONFLICT (?) DO NOTHING"),
@@ -138,6 +137,7 @@ class PostgreSQL(Database):
         "skip_locked_no_key": Word("FOR NO KEY UPDATE OF ? SKIP LOCKED"),
         "lock": Word("FOR UPDATE OF ?"),
         "any": Word("= ANY(%(?)s)"),
+        "delete": Delete("DELETE FROM {table} WHERE id = ANY(%({ids})s)"),
         "texts": Word("unnest(%(?)s::text[]) AS s(value)"),
         "ids": Word("unnest(%(?)s::uuid[]) WITH ORDINALITY AS o(id, place)"),
         # Those keys that this transaction has to itself until it ends.
@@ -208,6 +208,9 @@ class SQLite(Database):
         "skip_locked_no_key": Word(""),
         "lock": Word(""),
         "any": Word("IN (SELECT value FROM json_each(%(?)s))"),
+        "delete": Delete(
+            "DELETE FROM {table} WHERE id IN (SELECT value FROM json_each(%({ids})s))"
+        ),
         "texts": Word("json_each(%(?)s) AS s"),
         "ids": Word("(SELECT value AS id, key AS place FROM json_each(%(?)s)) AS o"),
         "locked": Word("(SELECT value AS key FROM json_each(%(?)s)) AS k"),
@@ -289,7 +292,11 @@ class MySQL(Database):
         "minute": Word("LEFT(?, 16)"),
         "name": Word("`?`"),
         "index": Word(" FORCE INDEX (?)"),
-        "delete": Delete("DELETE {table} FROM {table} FORCE INDEX ({index})"),
+        # With IN, both servers scan a small table despite the hint, and wait for all its rows.
+        "delete": Delete(
+            f"DELETE t FROM {_json_table('{ids}', _IDS)} AS o"
+            " STRAIGHT_JOIN {table} t FORCE INDEX (PRIMARY) ON t.id = o.id"
+        ),
         "join_in_order": "STRAIGHT_JOIN",
         "or_update": Word("ON DUPLICATE KEY UPDATE"),
         "or_nothing": Word("ON DUPLICATE KEY UPDATE `?` = `?`"),

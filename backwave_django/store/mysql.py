@@ -32,9 +32,7 @@ _SLOT: Final = 2**53
 _TAKE: Final = Statement(
     "INSERT INTO backwave_lock (id) VALUES (%(id)s) ON DUPLICATE KEY UPDATE id = id"
 )
-_REMOVE: Final = Statement(
-    "DELETE backwave_lock FROM backwave_lock{index:PRIMARY} WHERE id {any:ids}"
-)
+_REMOVE: Final = Statement("{delete:backwave_lock ids}")
 _SLOTS: Final = "SELECT id FROM backwave_lock{index:PRIMARY} WHERE id {any:ids}"
 _THERE: Final = Statement(_SLOTS)
 _TRY: Final = Statement(_SLOTS + " {skip_locked}")

@@ -24,6 +24,7 @@ class MySQLSession(ServerSession):
         super().__init__(raw, wrapper, parameters)
         self._login = [parameters.get(name, "") for name in ("user", "password", "database")]
         self._of_wrapper = vars(wrapper)
+        self._of_driver = dict(vars(raw))
 
     def lend(self, wrapper: BaseDatabaseWrapper) -> None:
         """Pass on what the last of Django's connections has learned about the server."""
@@ -51,7 +52,7 @@ class MySQLSession(ServerSession):
             cursor.execute(f"SET NAMES {given['charset']}{collate}")
         if mode := given.get("sql_mode"):
             raw.set_sql_mode(mode)
-        return bool(raw.character_set_name() == given["charset"])
+        return raw.character_set_name() == given["charset"] and vars(raw) == self._of_driver
 
 
 def open_mysql(

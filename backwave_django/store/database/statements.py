@@ -136,11 +136,11 @@ class Word:
 
 
 class Delete(Word):
-    """``{delete:table index}``: the beginning of a DELETE that finds its rows by that index."""
+    """``{delete:table ids}``: a DELETE of the rows whose IDs are in the list ``ids``."""
 
     def __format__(self, argument: str) -> str:
-        word, index = argument.split()
-        return self._template.format(table=_TABLES[word], index=index)
+        word, ids = argument.split()
+        return self._template.format(table=_TABLES.get(word, word), ids=ids)
 
 
 class _Colons(dict[str, str]):

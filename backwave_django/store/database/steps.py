@@ -60,6 +60,9 @@ def lock_found(
     A lock that came through another index would stay on that index while the row is skipped or
     awaited. The row's owner needs that entry too, and would wait or deadlock.
     """
+    if table == "job" and not still:
+        # For the ID alone, MySQL scans a small table, and waits for rows that are not in the list.
+        still = "AND t.run >= 0"
     return (
         f"SELECT t.id{columns} FROM {{{table}}} t{{index:PRIMARY}}"  # noqa: S608 - constants
         f" WHERE t.id {{any:{among}}} {still} ORDER BY t.id {{{how}:t}}"
@@ -68,7 +71,13 @@ def lock_found(
 
 def delete_found(table: str) -> str:
     """Return the step that deletes ``found`` rows."""
-    return f"{{delete:{table} PRIMARY}} WHERE id {{any:found}}"
+    return f"{{delete:{table} found}}"
+
+
+def delete_where(table: str, condition: str) -> Statement[Any]:
+    """Return a DELETE. In steps it locks only its own rows, and none that the condition reads."""
+    rows = f"FROM {{{table}}} WHERE {condition}"
+    return Statement("DELETE " + rows, stepwise=in_turn("SELECT id " + rows, delete_found(table)))
 
 
 def for_each(name: str, text: str, rows: type[Any]) -> Steps:

@@ -18,7 +18,7 @@ from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.jobs.job import EdgeMode, Enqueued, IfDuplicate
 from backwave_django.core.jobs.states import JobState
 from backwave_django.store.database.statements import Id, Statement
-from backwave_django.store.database.steps import delete_found, in_turn
+from backwave_django.store.database.steps import delete_where, lock_found
 from backwave_django.store.enqueue.unique_keys import HoldersChanged
 from backwave_django.store.insert import insert_related, job_row
 from backwave_django.store.report.dependents import cancel_rows, queue_parents
@@ -61,7 +61,9 @@ FROM {job} j WHERE j.unique_live {any:keys}
     _Last,
 )
 _JOBS: Final = "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} ORDER BY j.id "
-_LOCK: Final = Statement(_JOBS + "{lock:j}", Id)
+_LOCK: Final = Statement(
+    _JOBS + "{lock:j}", Id, stepwise=lock_found("job", among="jobs", how="lock")
+)
 _LOCK_FREE: Final = Statement(_JOBS + "{skip_locked:j}", Id)
 _PASS_ON: Final = Statement("UPDATE {job} SET unique_live = NULL WHERE id {any:jobs}")
 _LINK: Final = Statement(
@@ -212,10 +214,7 @@ WHERE j.id {any:jobs} AND d.settled IS NOT TRUE
 """,
     _Place,
 )
-_INTO: Final = "FROM {dependency} WHERE child_id {any:jobs} AND kind = 'line'"
-_UNLINK: Final = Statement(
-    "DELETE " + _INTO, stepwise=in_turn("SELECT id " + _INTO, delete_found("dependency"))
-)
+_UNLINK: Final = delete_where("dependency", "child_id {any:jobs} AND kind = 'line'")
 _RELINK: Final = Statement(
     """
 UPDATE {dependency} SET parent_id = %(before)s

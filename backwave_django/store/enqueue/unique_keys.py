@@ -91,7 +91,7 @@ ORDER BY j.id {lock:j}
 """,
     Id,
 )
-_REMOVE: Final = Statement("{delete:job PRIMARY} WHERE id {any:jobs}")
+_REMOVE: Final = Statement("{delete:job jobs}")
 
 
 class HoldersChanged(Exception):

@@ -19,7 +19,7 @@ from backwave_django.core.jobs.states import REQUEUEABLE, JobState
 from backwave_django.core.jobs.workflows import TRIAL_TYPE, Edge, requeued_parent
 from backwave_django.store.database.faults import is_duplicate
 from backwave_django.store.database.statements import Id, Statement
-from backwave_django.store.database.steps import reachable
+from backwave_django.store.database.steps import delete_where, reachable
 from backwave_django.store.enqueue.dependencies import read_states
 from backwave_django.store.hints import announce
 from backwave_django.store.operators.audit import Audit
@@ -101,7 +101,7 @@ WHERE parent_id = %(parent)s AND child_id = %(child)s
 
 
 # Rows that no run has saved came from outside, such as events. Nobody would send them again.
-_FORGET: Final = Statement("DELETE FROM {checkpoint} WHERE job_id {any:jobs} AND run > 0")
+_FORGET: Final = delete_where("checkpoint", "job_id {any:jobs} AND run > 0")
 
 
 class Requeuer(Struct):

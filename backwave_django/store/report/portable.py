@@ -57,7 +57,7 @@ SELECT l.id FROM {lease} l{index:PRIMARY} {join_in_order} {job} j{index:PRIMARY}
 WHERE l.id = %(lease)s {lock:l, j}
 """
 )
-_RELEASE: Final = Statement("{delete:lease PRIMARY} WHERE id {any:leases}")
+_RELEASE: Final = Statement("{delete:lease leases}")
 _APPLY: Final = Statement(
     """
 UPDATE {job} SET state = %(state)s, cause = %(cause)s, spent = spent + %(spends)s,

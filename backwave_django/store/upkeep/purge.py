@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.core.bounds import PURGE_BATCH, PURGE_INTERVAL
 from backwave_django.core.contract import SweepAnswer
@@ -10,7 +10,7 @@ from backwave_django.models.choices import TERMINAL_STATES
 from backwave_django.store.attempt_counts import forget_attempts
 from backwave_django.store.database.pauses import give_way
 from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import SkipScan, delete_found, in_turn
+from backwave_django.store.database.steps import SkipScan, delete_found, delete_where, in_turn
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -123,21 +123,15 @@ _LOCK: Final = Statement(
 )
 
 
-def _delete(table: str, condition: str) -> Statement[Any]:
-    """Return a DELETE. In steps it locks only its own rows, and none that the condition reads."""
-    rows = f"FROM {{{table}}} WHERE {condition}"
-    return Statement("DELETE " + rows, stepwise=in_turn("SELECT id " + rows, delete_found(table)))
-
-
 _DELETE_WITH_RELATED: Final = (
-    _delete("outcome", "job_id {any:jobs}"),
-    _delete("checkpoint", "job_id {any:jobs}"),
-    _delete("dependency", "parent_id {any:jobs}"),
-    _delete("dependency", "child_id {any:jobs}"),
-    _delete("settle", "parent_id {any:jobs}"),
-    Statement("{delete:job PRIMARY} WHERE id {any:jobs}"),
+    delete_where("outcome", "job_id {any:jobs}"),
+    delete_where("checkpoint", "job_id {any:jobs}"),
+    delete_where("dependency", "parent_id {any:jobs}"),
+    delete_where("dependency", "child_id {any:jobs}"),
+    delete_where("settle", "parent_id {any:jobs}"),
+    Statement("{delete:job jobs}"),
 )
-_WORKFLOWS: Final = _delete(
+_WORKFLOWS: Final = delete_where(
     "workflow",
     "id {any:flows} AND NOT EXISTS (SELECT 1 FROM {job} j WHERE j.workflow = {workflow}.id)",
 )
@@ -150,7 +144,7 @@ _RECORDS: Final = {
         f"DELETE FROM {{action}} WHERE id IN ({_OLD_ACTIONS})",  # noqa: S608 - a constant
         stepwise=in_turn(_OLD_ACTIONS, delete_found("action")),
     ),
-    "dead_pumps": _delete(
+    "dead_pumps": delete_where(
         "pump",
         "seen_at < %(horizon)s"
         " AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.pump_id = {pump}.id)",
@@ -174,7 +168,7 @@ DELETE FROM {bucket} WHERE full_at < %(horizon)s AND key IN (
     stepwise="DELETE FROM {bucket} WHERE full_at < %(horizon)s LIMIT %(most)s",
 )
 # As long as jobs fail like that, people want to know since when.
-_FAILURES: Final = _delete(
+_FAILURES: Final = delete_where(
     "failure",
     """last_at < %(horizon)s AND NOT EXISTS (
   SELECT 1 FROM {job} j{index:backwave_job_failing} WHERE j.wire_name = {failure}.wire_name

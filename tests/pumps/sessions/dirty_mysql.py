@@ -68,11 +68,12 @@ def look() -> dict[str, Any]:
 
 
 def _answer(query: str) -> Any:
+    # Not through Django, whose errors would go on holding the session, so that it is not kept.
     try:
-        with connection.cursor() as cursor:
+        with raw().cursor() as cursor:
             cursor.execute(query)
-            return cursor.fetchall()
-    except DatabaseError as error:
+            return [list(row) for row in cursor.fetchall()]
+    except raw().Error as error:
         if error.args[0] not in {1100, 1146, 1243}:  # not locked, no table, no statement
             raise
         return error.args[0]

@@ -11,8 +11,8 @@ pytestmark = pytest.mark.vendor("mysql")
 
 @pytest.mark.parametrize("way", list(WAYS))
 def test_nothing_reaches_the_next_attempt(slot, way):
-    clean = slot.output(look)
-    assert slot.output(look) == clean
+    first, clean = slot.output(number), slot.output(look)
+    assert (slot.output(look), slot.output(number)) == (clean, first)
     slot.ended(WAYS[way])
     assert slot.output(look) == clean
 
@@ -34,10 +34,10 @@ def test_nothing_reaches_the_next_attempt(slot, way):
 def test_options_outlive_the_reset(monkeypatch, slot, options, variable, value):
     values = {**connection.settings_dict, "OPTIONS": options}
     monkeypatch.setitem(connections.settings, "default", values)
-    first, new = slot.output(lambda: (number(), look()))
+    first, new = slot.output(lambda: [number(), look()])
     assert dict(new["variables"])[variable] == value
     slot.ended(WAYS["session variables"])
-    assert slot.output(lambda: (number(), look())) == [first, new]
+    assert slot.output(lambda: [number(), look()]) == [first, new]
 
 
 def test_session_is_kept_for_the_next_attempt(slots):
