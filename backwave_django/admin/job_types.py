@@ -15,7 +15,6 @@ from backwave_django.admin.base.actions import About, ActingAdmin, Action, Actio
 from backwave_django.admin.base.pages import OnePageAdmin
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
-from backwave_django.admin.display.charts import attempts_chart, clock_time, hours_chart
 from backwave_django.admin.run_form import RunForm, call_of
 from backwave_django.core.settings.fields import format_value
 from backwave_django.jobs.enqueue.limits import Limit
@@ -81,6 +80,8 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the types with the most failures first."""
+        from backwave_django.admin.display.charts import attempts_chart  # noqa: PLC0415
+
         views = monitor.type_views(clock=clock)
         rows = [
             (view, self.row_url(view.name), _figures(view.day), attempts_chart(view.hours))
@@ -102,6 +103,8 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
         self, request: HttpRequest, target: monitor.TypeView, *, clock: datetime
     ) -> dict[str, Any]:
         """Return the last day of a type, hour by hour."""
+        from backwave_django.admin.display.charts import clock_time, hours_chart  # noqa: PLC0415
+
         query = urlencode({"type": target.name})
         jobs = f"{self.url('changelist', model='job')}?{query}"
         return {

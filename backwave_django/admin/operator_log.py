@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin
 from django.utils.html import format_html
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from backwave_django.admin.base.changelist import KeysetChangeList
 from backwave_django.admin.base.pages import ReadOnlyAdmin
 from backwave_django.admin.display import cells
 from backwave_django.jobs.ids import as_id
@@ -19,27 +18,8 @@ if TYPE_CHECKING:
     from django.http import HttpRequest
     from django.utils.safestring import SafeString
 
+    from backwave_django.admin.base.changelist import KeysetChangeList
     from backwave_django.models import OperatorAction
-
-
-#: The parameter that names an entry on many jobs, to list those of each job.
-PART_OF: Final = "part_of"
-
-
-class LogChangeList(KeysetChangeList):
-    """Entries, newest first. An action on many jobs is one entry, which links to its parts."""
-
-    own_params = (*KeysetChangeList.own_params, PART_OF)
-
-    def get_queryset(
-        self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
-    ) -> QuerySet[OperatorAction]:
-        """Return whole actions, and also their parts if the request names a target or an entry."""
-        rows: QuerySet[OperatorAction] = super().get_queryset(request, exclude_parameters)
-        whole = self.params.get(PART_OF, "")
-        if whole:
-            return rows.filter(part_of=int(whole)) if whole.isdecimal() else rows.none()
-        return rows if self.query.strip() else rows.filter(part_of__isnull=True)
 
 
 class OperatorActionAdmin(ReadOnlyAdmin):
@@ -64,6 +44,8 @@ class OperatorActionAdmin(ReadOnlyAdmin):
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
         """Read pages by key."""
+        from backwave_django.admin.changelists import LogChangeList  # noqa: PLC0415
+
         return LogChangeList
 
     def get_search_results(
@@ -88,7 +70,7 @@ class OperatorActionAdmin(ReadOnlyAdmin):
         if entry.target_kind == "jobs":
             number = sum(entry.after.values())
             text = ngettext("%(count)s job", "%(count)s jobs", number) % {"count": f"{number:,}"}
-            url = f"{self.url('changelist')}?{PART_OF}={entry.pk}"
+            url = f"{self.url('changelist')}?part_of={entry.pk}"
             return format_html('<a href="{}">{}</a>', url, text)
         if entry.target_kind == "failure":
             url = f"{self.url('changelist', model='failuregroup')}#failure-{entry.target}"

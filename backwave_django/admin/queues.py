@@ -15,7 +15,6 @@ from backwave_django.admin.base.actions import About, ActingAdmin, Action, Actio
 from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
-from backwave_django.admin.display.charts import attempts_chart
 from backwave_django.admin.limits import SET_FOR_QUEUE
 from backwave_django.core import bounds
 from backwave_django.core.errors import InvalidOption
@@ -165,6 +164,8 @@ class QueueAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return every queue, the worst first, and the shares that wait."""
+        from backwave_django.admin.display.charts import attempts_chart  # noqa: PLC0415
+
         views = monitor.worst_first(monitor.queue_views(clock=clock))
         hour = monitor.last_hour_of_queues(clock=clock)
         rows = [

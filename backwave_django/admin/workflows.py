@@ -8,7 +8,7 @@ from django import forms
 from django.contrib import admin
 from django.utils.html import format_html_join
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy, ngettext_lazy
+from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import (
@@ -17,12 +17,11 @@ from backwave_django.admin.base.actions import (
     Action,
     ActionForm,
     ActionMessage,
+    Plural,
     unchanged,
 )
-from backwave_django.admin.base.changelist import KeysetChangeList
 from backwave_django.admin.base.permissions import has_perm, sees_sensitive
 from backwave_django.admin.display import cells
-from backwave_django.admin.display.graph import draw
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.jobs.workflows import RetryScope, WorkflowStatus, status_of
 from backwave_django.jobs.ids import as_id
@@ -37,8 +36,8 @@ if TYPE_CHECKING:
     from django.db.models import QuerySet
     from django.http import HttpRequest
     from django.utils.safestring import SafeString
-    from django_stubs_ext import StrPromise
 
+    from backwave_django.admin.base.changelist import KeysetChangeList
     from backwave_django.admin.display.graph import NodeGroup, Picture
     from backwave_django.core.actions import WorkflowAnswer
     from backwave_django.core.jobs.states import JobState
@@ -67,7 +66,7 @@ class RetryForm(ActionForm):
 
 
 def _make_runner(
-    operation: Callable[..., WorkflowAnswer], done: StrPromise
+    operation: Callable[..., WorkflowAnswer], done: Plural
 ) -> Callable[..., ActionMessage]:
     """Return the ``run`` function for an operation, whose options are the fields but the reason."""
 
@@ -75,7 +74,7 @@ def _make_runner(
         options = {name: value for name, value in values.items() if name != "reason"}
         answer = operation(found.record.id, **options, **by)
         if answer.jobs:
-            text = done % {"count": len(answer.jobs)}
+            text = done(len(answer.jobs)) % {"count": len(answer.jobs)}
             return ActionMessage(text, key=str(answer.restarted_as or ""))
         if answer.result is ActionResult.GONE:
             return unchanged(_("the workflow no longer exists"))
@@ -97,7 +96,7 @@ ACTIONS: Final[tuple[Action[WorkflowDetail], ...]] = (
         reason_required=True,
         run=_make_runner(
             operations.retry_workflow,
-            ngettext_lazy("Requeued %(count)d job.", "Requeued %(count)d jobs.", "count"),
+            lambda number: ngettext("Requeued %(count)d job.", "Requeued %(count)d jobs.", number),
         ),
     ),
     Action(
@@ -111,7 +110,7 @@ ACTIONS: Final[tuple[Action[WorkflowDetail], ...]] = (
         reason_required=True,
         run=_make_runner(
             operations.restart_workflow,
-            ngettext_lazy("Enqueued %(count)d job.", "Enqueued %(count)d jobs.", "count"),
+            lambda number: ngettext("Enqueued %(count)d job.", "Enqueued %(count)d jobs.", number),
         ),
     ),
     Action(
@@ -125,10 +124,10 @@ ACTIONS: Final[tuple[Action[WorkflowDetail], ...]] = (
         reason_required=True,
         run=_make_runner(
             operations.cancel_workflow,
-            ngettext_lazy(
+            lambda number: ngettext(
                 "Cancelled %(count)d job, or asked it to stop.",
                 "Cancelled %(count)d jobs, or asked them to stop.",
-                "count",
+                number,
             ),
         ),
         destructive=True,
@@ -137,17 +136,6 @@ ACTIONS: Final[tuple[Action[WorkflowDetail], ...]] = (
 
 
 _STATE_LABELS = dict(STATE_CHOICES)
-
-
-class WorkflowChangeList(KeysetChangeList):
-    """Newest first; the members of the workflows on the page are counted together."""
-
-    def get_results(self, request: HttpRequest) -> None:
-        """Read one page, and count the members of its workflows by state."""
-        super().get_results(request)
-        counts = monitor.member_counts([row.pk for row in self.page.rows])
-        for row in self.page.rows:
-            row.counts = counts.get(row.pk, {})
 
 
 class WorkflowAdmin(ActingAdmin):
@@ -162,6 +150,8 @@ class WorkflowAdmin(ActingAdmin):
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
         """Read pages by key."""
+        from backwave_django.admin.changelists import WorkflowChangeList  # noqa: PLC0415
+
         return WorkflowChangeList
 
     def get_search_results(
@@ -211,6 +201,8 @@ class WorkflowAdmin(ActingAdmin):
         }
 
     def _picture(self, graph: monitor.WorkflowGraph, request: HttpRequest) -> Picture:
+        from backwave_django.admin.display.graph import draw  # noqa: PLC0415
+
         def url(node_group: NodeGroup) -> str:
             if len(node_group.nodes) == 1:
                 return self._job_url(request, node_group.nodes[0].id)

@@ -14,9 +14,8 @@ Scheduled times are strictly increasing in UTC, whatever the zone does.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from functools import cache
+from functools import cache, cached_property
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
@@ -138,19 +137,24 @@ _WEEK_DAY = _Field(
 _FIELDS = (_MINUTE, _HOUR, _MONTH_DAY, _MONTH, _WEEK_DAY)
 
 
-@dataclass(frozen=True, slots=True)
-class Cron:
+class Cron(Struct, frozen=True, dict=True):
     """A cron rule in a time zone. Raises ``InvalidOption`` that names what is wrong with either."""
 
     expression: str
     timezone: str = "UTC"
-    _zone: tzinfo = field(init=False, repr=False, compare=False)
-    _fixed: bool = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        minute, hour, *_ = _fields(self.expression)
-        object.__setattr__(self, "_zone", zone_of(self.timezone))
-        object.__setattr__(self, "_fixed", not (minute.startswith("*") or hour.startswith("*")))
+        _fields(self.expression)
+        zone_of(self.timezone)
+
+    @cached_property
+    def _zone(self) -> tzinfo:
+        return zone_of(self.timezone)
+
+    @cached_property
+    def _fixed(self) -> bool:
+        minute, hour, *_ = self.expression.split()
+        return not (minute.startswith("*") or hour.startswith("*"))
 
     def next_after(self, instant: datetime) -> datetime | None:
         """Return the first scheduled time after ``instant``; ``None`` if 50 years have none."""

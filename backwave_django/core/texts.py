@@ -13,9 +13,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 _NUL: Final = "\0"
-_REFUSED: Final = re.compile("[\0\ud800-\udfff]")
+# These patterns are compiled at their first use, because wide ranges take a millisecond each.
+_REFUSED: Final = "[\0\ud800-\udfff]"
 #: Characters that move the cursor, end the line, or change the direction of the text after them.
-_CONTROLS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+_CONTROLS: Final = r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 
 
 def trim(text: str) -> str:
@@ -34,7 +35,7 @@ def same_word(text: str, words: Iterable[str]) -> str | None:
 
 def printable(text: str) -> str:
     r"""Return ``text`` for one line of a terminal or log, with controls spelled out: ``\x1b``."""
-    return _CONTROLS.sub(lambda found: ascii(found[0])[1:-1], text)
+    return re.sub(_CONTROLS, lambda found: ascii(found[0])[1:-1], text)
 
 
 def shell_word(text: str) -> str:
@@ -42,7 +43,8 @@ def shell_word(text: str) -> str:
     if printable(text) == text:
         return shlex.quote(text)
     quoted = text.replace("\\", "\\\\").replace("'", "\\'")
-    spelled = _CONTROLS.sub(
+    spelled = re.sub(
+        _CONTROLS,
         lambda found: "".join(f"\\x{byte:02x}" for byte in found[0].encode(errors="replace")),
         quoted,
     )
@@ -53,7 +55,7 @@ def flaw(text: str) -> str | None:
     """Return the first character in ``text`` that databases refuse, with its index, or ``None``."""
     if text.isascii() and _NUL not in text:
         return None  # nearly every text, and this is all it costs
-    found = _REFUSED.search(text)
+    found = re.search(_REFUSED, text)
     if found is None:
         return None
     what = "NUL character" if found[0] == _NUL else "lone surrogate"
@@ -67,7 +69,7 @@ def is_storable(text: str) -> bool:
 
 def make_storable(text: str) -> str:
     r"""Escape the characters in ``text`` that databases refuse, as ``\x00`` and ``\udcff``."""
-    return _REFUSED.sub(lambda found: ascii(found[0])[1:-1], text)
+    return re.sub(_REFUSED, lambda found: ascii(found[0])[1:-1], text)
 
 
 def object_in(value: object) -> dict[str, Any]:

@@ -11,13 +11,14 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Final,
-    NamedTuple,
     ParamSpec,
     Protocol,
     TypeAlias,
     TypeVar,
     overload,
 )
+
+from msgspec import Struct
 
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
 from backwave_django.core.jobs.observers import OutcomeEvent
@@ -46,7 +47,7 @@ MARK: Final = "backwave.observes"
 _MESSAGE_CHARS: Final = 1_000
 
 
-class DeclaredObserver(NamedTuple):
+class DeclaredObserver(Struct, frozen=True):
     """One declaration: which ends of which job types a job type observes."""
 
     states: frozenset[JobState]

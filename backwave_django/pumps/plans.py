@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Struct, field
 
 from backwave_django.core.bounds import NEWS_INTERVAL
+from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.errors import ConfigurationError, JobTimedOut
-from backwave_django.core.groups import DriverConfig, StopRule
+from backwave_django.core.groups import StopRule
 from backwave_django.jobs.declare.registry import declared_limits, registry
 
 if TYPE_CHECKING:

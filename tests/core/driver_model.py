@@ -12,8 +12,8 @@ from uuid import UUID
 from backwave_django.core.bounds import DRAIN_NOTICE, EXIT_GRACE
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
+from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.groups import DriverConfig
 from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.core.jobs.leases import LeaseHealth
 from backwave_django.core.jobs.outcomes import OutcomeKind, Verdict

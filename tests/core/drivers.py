@@ -9,8 +9,8 @@ from backwave_django.core.bounds import SWEEP_BATCH
 from backwave_django.core.contract import ClaimAnswer, ClaimRequest, ReportAnswer, SweepAnswer
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
+from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.groups import DriverConfig
 from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.core.jobs.leases import BeatAnswer, LeaseHealth, Renewal
 from backwave_django.core.jobs.outcomes import Failure, Outcome, OutcomeKind, Reported, Verdict

@@ -8,8 +8,8 @@ from uuid import UUID
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
+from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.groups import DriverConfig
 from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.core.jobs.leases import PumpInfo
 from backwave_django.core.jobs.retries import Retry, RetryTable

@@ -8,7 +8,7 @@ confirmation page was shown.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 from urllib.parse import urlencode
 
 from django import forms
@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from backwave_django.core.actions import Actor
 
 Target = TypeVar("Target")
+#: Returns the translated text for a number. ``ngettext_lazy`` would define two classes at import.
+Plural: TypeAlias = "Callable[[int], str]"
 
 
 class ActionMessage(Struct, frozen=True):

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from django import forms
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy, ngettext, ngettext_lazy
+from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django import monitor, operations, trials
-from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, unchanged
+from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, Plural, unchanged
 from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH, JobSelection
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.jobs.checkpoints import WaitKind
@@ -23,43 +23,36 @@ from backwave_django.store.database.time_limits import StatementTimeout
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
-    from django_stubs_ext import StrPromise
-
     from backwave_django.core.actions import ActionAnswer
 
 #: The form fields that are passed to the operation.
 _OPTIONS: Final = frozenset({"queue", "priority", "from_beginning"})
-_WAITING: Final = ngettext_lazy(
-    "If they succeed, %(count)s more job follows.",
-    "If they succeed, %(count)s more jobs follow.",
-    "number",
-)
-_DEPENDENTS: Final[dict[ActionResult, StrPromise]] = {
-    ActionResult.DONE: ngettext_lazy(
+_DEPENDENTS: Final[dict[ActionResult, Plural]] = {
+    ActionResult.DONE: lambda number: ngettext(
         "%(count)s dependent job is waiting again.",
         "%(count)s dependent jobs are waiting again.",
-        "number",
+        number,
     ),
-    ActionResult.CONFLICT: ngettext_lazy(
+    ActionResult.CONFLICT: lambda number: ngettext(
         "%(count)s dependent job stays cancelled, because another job has its unique key.",
         "%(count)s dependent jobs stay cancelled, because other jobs have their unique keys.",
-        "number",
+        number,
     ),
 }
-_OTHER_RESULTS: Final[dict[ActionResult, StrPromise]] = {
-    ActionResult.REQUESTED: ngettext_lazy(
-        "Asked %(count)s running job to stop.", "Asked %(count)s running jobs to stop.", "number"
+_OTHER_RESULTS: Final[dict[ActionResult, Plural]] = {
+    ActionResult.REQUESTED: lambda number: ngettext(
+        "Asked %(count)s running job to stop.", "Asked %(count)s running jobs to stop.", number
     ),
-    ActionResult.REFUSED: ngettext_lazy(
-        "%(count)s job could not be changed.", "%(count)s jobs could not be changed.", "number"
+    ActionResult.REFUSED: lambda number: ngettext(
+        "%(count)s job could not be changed.", "%(count)s jobs could not be changed.", number
     ),
-    ActionResult.CONFLICT: ngettext_lazy(
+    ActionResult.CONFLICT: lambda number: ngettext(
         "Skipped %(count)s job, because another job has its unique key.",
         "Skipped %(count)s jobs, because other jobs have their unique keys.",
-        "number",
+        number,
     ),
-    ActionResult.GONE: ngettext_lazy(
-        "%(count)s job no longer exists.", "%(count)s jobs no longer exist.", "number"
+    ActionResult.GONE: lambda number: ngettext(
+        "%(count)s job no longer exists.", "%(count)s jobs no longer exist.", number
     ),
 }
 
@@ -141,12 +134,12 @@ class DeleteForm(ActionForm):
             raise forms.ValidationError(text % {"number": self._number})
 
 
-def _format_count(text: StrPromise | str, number: int) -> str:
-    return text % {"number": number, "count": f"{number:,}"}
+def _format_count(text: str, number: int) -> str:
+    return text % {"count": f"{number:,}"}
 
 
 def _describe_results(
-    done: StrPromise, answers: Sequence[ActionAnswer], *, chosen: JobSelection, waiting: int = 0
+    done: Plural, answers: Sequence[ActionAnswer], *, chosen: JobSelection, waiting: int = 0
 ) -> ActionMessage:
     """Return each result of an action with its count. ``waiting`` jobs follow a trial."""
     if len(answers) == 1 and answers[0].detail and not answers[0].result.changed:
@@ -154,14 +147,19 @@ def _describe_results(
     if not answers:
         return unchanged(_("no job matches any more"))
     counts = operations.tally(answers)
-    texts = (
-        [_format_count(done, counts.pop(ActionResult.DONE))] if ActionResult.DONE in counts else []
-    )
-    texts += [_format_count(_OTHER_RESULTS[result], number) for result, number in counts.items()]
+    changed = counts.pop(ActionResult.DONE, 0)
     dependents = operations.tally(operations.dependents_of(answers))
-    texts += [_format_count(_DEPENDENTS[result], number) for result, number in dependents.items()]
+    parts = [(done, changed)] if changed else []
+    parts += [(_OTHER_RESULTS[result], number) for result, number in counts.items()]
+    parts += [(_DEPENDENTS[result], number) for result, number in dependents.items()]
+    texts = [_format_count(plural(number), number) for plural, number in parts]
     if waiting:
-        texts.append(_format_count(_WAITING, waiting))
+        text = ngettext(
+            "If they succeed, %(count)s more job follows.",
+            "If they succeed, %(count)s more jobs follow.",
+            waiting,
+        )
+        texts.append(_format_count(text, waiting))
     if len(answers) + waiting < chosen.total:
         texts.append(_("More jobs match: repeat the action to continue."))
     return ActionMessage(" ".join(texts), changed=any(answer.result.changed for answer in answers))
@@ -229,7 +227,7 @@ def _command(name: str, chosen: JobSelection, *more: str) -> str:
 
 def _make_action(
     name: str,
-    done: StrPromise,
+    done: Plural,
     *warnings: Callable[[JobSelection], Iterator[str]],
     **declared: Any,
 ) -> Action[JobSelection]:
@@ -294,7 +292,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     ),
     _make_action(
         "requeue",
-        ngettext_lazy("Requeued %(count)s job.", "Requeued %(count)s jobs.", "number"),
+        lambda number: ngettext("Requeued %(count)s job.", "Requeued %(count)s jobs.", number),
         _explain_dependents,
         _explain_skipped,
         _explain_blocked,
@@ -307,7 +305,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     ),
     _make_action(
         "cancel",
-        ngettext_lazy("Cancelled %(count)s job.", "Cancelled %(count)s jobs.", "number"),
+        lambda number: ngettext("Cancelled %(count)s job.", "Cancelled %(count)s jobs.", number),
         _explain_running,
         permission="cancel_job",
         label=gettext_lazy("Cancel job"),
@@ -320,7 +318,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     ),
     _make_action(
         "run_now",
-        ngettext_lazy("%(count)s job is due now.", "%(count)s jobs are due now.", "number"),
+        lambda number: ngettext("%(count)s job is due now.", "%(count)s jobs are due now.", number),
         _explain_blocked,
         permission="run_job_now",
         label=gettext_lazy("Run job now"),
@@ -329,7 +327,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     ),
     _make_action(
         "move",
-        ngettext_lazy("Changed %(count)s job.", "Changed %(count)s jobs.", "number"),
+        lambda number: ngettext("Changed %(count)s job.", "Changed %(count)s jobs.", number),
         permission="move_job",
         label=gettext_lazy("Change queue or priority"),
         plural=gettext_lazy("Change queue or priority"),
@@ -338,7 +336,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     ),
     _make_action(
         "delete",
-        ngettext_lazy("Deleted %(count)s job.", "Deleted %(count)s jobs.", "number"),
+        lambda number: ngettext("Deleted %(count)s job.", "Deleted %(count)s jobs.", number),
         _explain_unfinished,
         permission="delete_job",
         label=gettext_lazy("Delete job"),

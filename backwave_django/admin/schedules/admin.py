@@ -12,9 +12,7 @@ from backwave_django.admin.base.actions import About, ActingAdmin
 from backwave_django.admin.base.pages import OnePageAdmin
 from backwave_django.admin.base.permissions import has_perm, sees_sensitive
 from backwave_django.admin.display import cells
-from backwave_django.admin.display.charts import day_chart
 from backwave_django.admin.schedules.actions import ACTIONS, ADD
-from backwave_django.admin.schedules.pages import page_context, row_of
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -39,12 +37,17 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
 
     def about(self, target: ScheduleView, *, clock: datetime) -> About:
         """Return the state of the schedule, and when it runs."""
+        from backwave_django.admin.schedules.pages import row_of  # noqa: PLC0415
+
         row = row_of(target, clock=clock)
         owner = [IN_CODE] if target.of_code else []
         return About(target.schedule, [row.badge, f"{row.rule or '-'} · {row.raw}", *owner])
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return every schedule."""
+        from backwave_django.admin.display.charts import day_chart  # noqa: PLC0415
+        from backwave_django.admin.schedules.pages import row_of  # noqa: PLC0415
+
         views = monitor.schedule_views(clock=clock)
         return {
             "rows": [(row_of(view, clock=clock), self.row_url(view.schedule.pk)) for view in views],
@@ -56,6 +59,8 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
         self, request: HttpRequest, target: ScheduleView, *, clock: datetime
     ) -> dict[str, Any]:
         """Return a schedule with its next and its last runs."""
+        from backwave_django.admin.schedules.pages import page_context  # noqa: PLC0415
+
         name = target.schedule.name
         return {
             **page_context(target, clock=clock, sees_arguments=sees_sensitive(request)),

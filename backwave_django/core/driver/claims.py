@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from backwave_django.core.contract import ClaimAnswer
+    from backwave_django.core.driver.config import DriverConfig
     from backwave_django.core.driver.events import DueHinted
-    from backwave_django.core.groups import DriverConfig
 
 
 class QueueQuota(NamedTuple):

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.contract import ClaimAnswer, ReportAnswer
-    from backwave_django.core.groups import DriverConfig
+    from backwave_django.core.driver.config import DriverConfig
     from backwave_django.core.jobs.leases import BeatAnswer
     from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from backwave_django.core.contract import ClaimAnswer, ReportAnswer, SweepAnswer
     from backwave_django.core.driver.commands import Command
-    from backwave_django.core.groups import DriverConfig
+    from backwave_django.core.driver.config import DriverConfig
     from backwave_django.core.jobs.checkpoints import Setbacks
     from backwave_django.core.jobs.leases import BeatAnswer
     from backwave_django.core.jobs.outcomes import Failure, Unroutable

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from backwave_django.core.driver import events as e
     from backwave_django.core.driver.commands import CancelReason
-    from backwave_django.core.groups import DriverConfig
+    from backwave_django.core.driver.config import DriverConfig
     from backwave_django.core.jobs.checkpoints import Setbacks
     from backwave_django.core.jobs.job import LeasedJob
     from backwave_django.core.jobs.outcomes import Outcome

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from backwave_django.core.driver.commands import StoreCommand
-    from backwave_django.core.groups import DriverConfig
+    from backwave_django.core.driver.config import DriverConfig
     from backwave_django.core.schedules.schedule import SchedulesAnswer
 
 LOAD = LoadSchedules(limit=SCHEDULE_BATCH)

@@ -10,6 +10,8 @@ from __future__ import annotations
 from enum import Enum, StrEnum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from msgspec import Struct
+
 from backwave_django.core.jobs.states import Cause, JobState
 
 if TYPE_CHECKING:
@@ -190,7 +192,7 @@ class Verdict(StrEnum):
     BUSY = "busy"
 
 
-class Reported(NamedTuple):
+class Reported(Struct, frozen=True):
     """The answer for one reported outcome. ``state`` is the state applied, if any was."""
 
     lease_id: UUID

@@ -75,7 +75,7 @@ class RetryScope(StrEnum):
     FAILED_AND_BELOW = "failed_and_below"
 
 
-class Standing(NamedTuple):
+class Standing(Struct, frozen=True):
     """The state of a job and why it is in it."""
 
     state: JobState

@@ -13,7 +13,7 @@ for the key, the longest declared pattern.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple, TypedDict
 
 import msgspec
@@ -54,7 +54,7 @@ class CapChange(TypedDict, total=False):
     rate: Rate | None
 
 
-class Origin(NamedTuple):
+class Origin(Struct, frozen=True):
     """The source of a number or a rate: its key or pattern, and whether an operator set it."""
 
     key: str
@@ -72,17 +72,15 @@ class EffectiveLimit(NamedTuple):
     rate_from: Origin | None
 
 
-@dataclass(frozen=True, slots=True)
-class Limits:
+class Limits(Struct, frozen=True, dict=True):
     """The limits that either operators or the code give to keys and patterns."""
 
-    caps: Mapping[str, Cap] = field(default_factory=dict)
-    #: The longest first.
-    _patterns: tuple[str, ...] = field(init=False, repr=False, compare=False)
+    caps: Mapping[str, Cap] = {}
 
-    def __post_init__(self) -> None:
-        patterns = sorted(filter(is_pattern, self.caps), key=len, reverse=True)
-        object.__setattr__(self, "_patterns", tuple(patterns))
+    @cached_property
+    def _patterns(self) -> list[str]:
+        """The patterns, the longest first."""
+        return sorted(filter(is_pattern, self.caps), key=len, reverse=True)
 
     def concerning(self, key: str) -> Iterator[str]:
         """Iterate over the names whose limits may apply to ``key``, the first choice first."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 from datetime import timedelta
 from enum import StrEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
@@ -268,7 +268,7 @@ class RunResult(StrEnum):
     STALE = "stale"
 
 
-class RunRow(NamedTuple):
+class RunRow(Struct, frozen=True):
     """The answer for one decision. ``job_id`` is the job that was enqueued, if any."""
 
     name: str
@@ -296,7 +296,7 @@ class DeclareResult(StrEnum):
     REFUSED = "refused"
 
 
-class DeclareRow(NamedTuple):
+class DeclareRow(Struct, frozen=True):
     """The answer for one schedule; ``detail`` names what differs, or why it is refused."""
 
     name: str

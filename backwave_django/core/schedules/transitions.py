@@ -89,7 +89,7 @@ def declare(
     for spec in specs:
         moved, answer = apply_declaration(rows.get(spec.name), spec, owner=owner, now=now)
         if only_missing and answer.result is DeclareResult.UPDATED:
-            moved, answer = None, answer._replace(result=DeclareResult.DRIFTED)
+            moved, answer = None, replace(answer, result=DeclareResult.DRIFTED)
         answers.append(answer)
         if moved is not None:
             changed[spec.name] = moved

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-from dataclasses import dataclass, field
 from enum import StrEnum
 from operator import attrgetter
 from typing import (
@@ -18,6 +17,8 @@ from typing import (
     Unpack,
     cast,
 )
+
+from msgspec import Struct
 
 from backwave_django.compat.deprecation import old_attribute
 from backwave_django.core.errors import InvalidDeclaration, WrongArguments
@@ -86,8 +87,7 @@ class TimeoutMode(StrEnum):
     RAISE = "raise"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Declaration:
+class Declaration(Struct, frozen=True, kw_only=True):
     """The validated options that a decorator declares for a job type."""
 
     wire_name: str | None = None
@@ -101,7 +101,7 @@ class Declaration:
     timeout: timedelta | None = None
     limit: Limit | None = None
     share: Share | None = None
-    tags: Mapping[str, TagValue] = field(default_factory=dict)
+    tags: Mapping[str, TagValue] = {}
     version: int | None = None
     schedulable: bool = False
     timeout_mode: TimeoutMode = TimeoutMode.SIGNAL

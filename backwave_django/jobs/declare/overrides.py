@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from fnmatch import fnmatchcase
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
 
 from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.jobs.retries import Retry

@@ -6,9 +6,10 @@ import difflib
 import threading
 from contextlib import nullcontext
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from django.apps import apps
+from msgspec import Struct
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import (
@@ -266,7 +267,7 @@ async def aenqueue(wire_name: str, /, *args: Any, **kwargs: Any) -> JobHandle:
     return await registry.get(wire_name).aenqueue(*args, **kwargs)
 
 
-class CannotRun(NamedTuple):
+class CannotRun(Struct, frozen=True):
     """Why this code cannot run a call. ``reason`` is ``None`` if no other release can either."""
 
     reason: Unroutable | None

@@ -6,9 +6,10 @@ This module needs no task framework. Only a project that has tasks loads one.
 from __future__ import annotations
 
 import sys
-from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, ParamSpec, TypedDict, TypeVar, Unpack
+
+from msgspec.structs import replace
 
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.jobs.declare.decorators import build_declaration

@@ -42,7 +42,6 @@ from backwave_django.pumps.reporting import sentry
 from backwave_django.pumps.sessions.keepalives import limit_waits
 from backwave_django.pumps.sessions.memory_databases import memory_databases_in_files
 from backwave_django.pumps.supervisor.children import CHILD_OPTION, ParentProcess
-from backwave_django.pumps.supervisor.probes import Probes, serving
 from backwave_django.pumps.supervisor.reloader import Reloader, watch_files
 from backwave_django.pumps.supervisor.supervisor import Supervisor
 
@@ -200,9 +199,11 @@ class Command(BaseCommand):
             runner = self._node(plan, config)
         with memory_databases_in_files(plan.stop), ExitStack() as stack:
             if options["http_bind"] is not None:
+                from backwave_django.pumps.supervisor import probes  # noqa: PLC0415 - Few need it.
+
                 pumps = options["processes"] * sum(group.pumps for group in plan.groups)
-                probes = Probes(pids=runner.pids, pumps=pumps)
-                stack.enter_context(serving(probes, options["http_bind"]))
+                answers = probes.Probes(pids=runner.pids, pumps=pumps)
+                stack.enter_context(probes.serving(answers, options["http_bind"]))
             return runner.run(ends_process=self._is_whole_process())
 
     def _run_as_child(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:

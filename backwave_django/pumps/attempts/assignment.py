@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from threading import Thread
     from uuid import UUID
 
-    from backwave_django.core.groups import DriverConfig
+    from backwave_django.core.driver.config import DriverConfig
     from backwave_django.core.jobs.checkpoints import Setbacks
     from backwave_django.core.jobs.job import LeasedJob
     from backwave_django.pumps.event_loop.executor import SyncCallExecutor

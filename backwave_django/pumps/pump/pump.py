@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.groups import DriverConfig
+    from backwave_django.core.driver.config import DriverConfig
     from backwave_django.core.jobs.job import LeasedJob
     from backwave_django.core.jobs.leases import BeatAnswer, PumpInfo, PumpStatus
     from backwave_django.pumps.attempts.runner import AttemptRunner

@@ -12,8 +12,8 @@ import pytest
 from backwave_django.core.actions import Actor
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
+from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.groups import DriverConfig
 from backwave_django.core.jobs.leases import Beat, PumpInfo
 from backwave_django.core.jobs.states import TERMINAL
 from backwave_django.core.schedules.rules import Rule

@@ -1,0 +1,51 @@
+"""The configuration of one driver."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from backwave_django.core.durations import stored_duration
+from backwave_django.core.groups import GroupSettings, StopRule
+from backwave_django.core.jobs.retries import RetryTable
+from backwave_django.core.limits.keys import Declared
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import timedelta
+    from uuid import UUID
+
+    from backwave_django.core.jobs.job import LeasedJob
+
+
+@dataclass(frozen=True, kw_only=True)
+class DriverConfig(GroupSettings):
+    """The configuration of one driver: its group's settings, and values from its process.
+
+    ``declared`` has the limits and windows from code and settings. ``retries`` and ``timeouts`` are
+    those of the job types, by wire name; ``final_timeouts`` names the job types that are not tried
+    again after their timeout, ``own_process`` those whose attempts get a process each, and
+    ``on_loop`` those whose functions are async. ``job_versions`` maps the wire names of the job
+    types whose scheduled runs this pump enqueues to the newest payload version of each; ``None``:
+    it enqueues none. ``purges`` is false where everything is kept forever. ``news_interval`` is how
+    often the pump exchanges progress and cancellations of jobs that have been running for that
+    long; ``None``: only when it renews their leases.
+    """
+
+    pump_id: UUID
+    retries: RetryTable = field(default_factory=RetryTable)
+    declared: Declared = field(default_factory=Declared)
+    timeouts: Mapping[str, timedelta] = field(default_factory=dict)
+    final_timeouts: frozenset[str] = frozenset()
+    own_process: frozenset[str] = frozenset()
+    on_loop: frozenset[str] = frozenset()
+    job_versions: Mapping[str, int] | None = None
+    purges: bool = True
+    news_interval: timedelta | None = None
+    stop: StopRule = field(default_factory=StopRule)
+
+    def timeout_of(self, job: LeasedJob) -> timedelta | None:
+        """Return the attempt's timeout: that of the job, its type or the group, in this order."""
+        if job.own_timeout_seconds is not None:
+            return stored_duration(job.own_timeout_seconds)
+        return self.timeouts.get(job.wire_name, self.timeout)
