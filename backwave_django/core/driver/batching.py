@@ -29,7 +29,8 @@ RESERVE: Final = 3
 class Batching:
     """The held-back jobs of one pump. ``threads`` says how many keep a core busy, by job type."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, pool_size: int) -> None:
+        self._pool_size = pool_size
         self.threads: Mapping[str, int] = {}
         #: The end of the wait for outcomes; ``None`` while there is none.
         self.until: datetime | None = None
@@ -59,9 +60,13 @@ class Batching:
             self._held_back.update(held)
             threads = max(held.values())
             # One thread is done with its short jobs sooner than the database with a round trip.
-            self._reserve = 0 if threads == 1 else RESERVE * threads
+            self._reserve = 0 if threads == 1 else self._reserve_for(threads)
             self.until = self.until or now + (GATHER_SHORT if threads == 1 else GATHER)
         return held
+
+    def _reserve_for(self, threads: int) -> int:
+        """Leave two thirds of a small pool for the batch, or each job would cost a round trip."""
+        return max(threads, min(RESERVE * threads, self._pool_size // 3))
 
     def awaited(self) -> int:
         """Return how many more attempts should end before a report."""

@@ -115,7 +115,7 @@ class Slots:
         self._suspicion = SuspectTracker(config.own_process, on_loop=config.on_loop)
         self.look_at: datetime | None = None
         self.news_at: datetime | None = None
-        self.batching = Batching()
+        self.batching = Batching(pool_size=config.pool_size)
 
     def configure(self, config: DriverConfig) -> None:
         """Use the job types of ``config`` from now on."""

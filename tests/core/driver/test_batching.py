@@ -46,11 +46,14 @@ def test_jobs_that_a_wait_could_harm_are_not_held_back(change):
     assert execute.held_back == {lease(1): 2}
 
 
-def test_outcomes_wait_until_only_a_reserve_of_jobs_is_left():
-    driver, _ = begun(*many(10))
-    assert driver.awaited_ends == 4
-    assert end(driver, 1, 2, 3) == []
-    assert end(driver, 4) == [4]
+@pytest.mark.parametrize(
+    ("slots", "threads", "batch"), [(30, 2, 24), (20, 2, 14), (8, 2, 6), (8, 4, 4)]
+)
+def test_outcomes_wait_until_only_a_reserve_of_jobs_is_left(slots, threads, batch):
+    driver, _ = begun(*many(slots), threads=threads)
+    assert driver.awaited_ends == batch
+    assert end(driver, *range(1, batch)) == []
+    assert end(driver, batch) == [batch]
 
 
 def test_short_jobs_are_reported_all_together():
