@@ -6,6 +6,7 @@ from datetime import datetime, timedelta
 from itertools import repeat
 
 import pytest
+from django.core.exceptions import SynchronousOnlyOperation
 from django.db import transaction
 
 import backwave_django as backwave
@@ -299,3 +300,23 @@ def test_function_that_swallows_a_wait_does_not_succeed(is_async):
         harness.run_until_idle()
         assert handle.refresh().state == "dead_lettered"
         assert "'approval' was still waiting" in Outcome.objects.get().message
+
+
+@pytest.mark.parametrize(
+    ("call", "method"),
+    [
+        (lambda: ctx().snooze("pause", DAY), "asnooze"),
+        (lambda: ctx().wait_for("approval", timeout=DAY), "await_for"),
+        (lambda: ctx().gather("parts", [square.s(5)]), "agather"),
+        (lambda: ctx().remember("answer", int), "aremember"),
+        (lambda: ctx().position, "aposition"),
+    ],
+)
+def test_a_sync_call_in_an_async_job_names_the_async_one(harness, call, method):
+    async def body():
+        call()
+
+    with body_of(body) as job:
+        job.enqueue()
+        with pytest.raises(SynchronousOnlyOperation, match=rf"await ctx\.{method}\("):
+            harness.run_until_idle()

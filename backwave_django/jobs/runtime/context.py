@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Sized
+from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import timedelta
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast, overload
 
 from asgiref.sync import sync_to_async
+from django.core.exceptions import SynchronousOnlyOperation
 
 from backwave_django.compat.deprecation import old_keyword, warn
 from backwave_django.core.durations import as_timeout
@@ -61,7 +64,7 @@ class JobContext:
         checkpoints: Callable[[], Checkpoints],
     ) -> None:
         self._job = job
-        self._ancestors = StoredAncestors(job) if stored else NoAncestors(job)
+        self._is_stored = stored
         self._signals = signals
         self._open_services = services
         self._container: svcs.Container | None = None
@@ -227,7 +230,8 @@ class JobContext:
     @property
     def position(self) -> Any:
         """The position that was saved last, or ``None`` to start from the beginning."""
-        return self._checkpoints.position()
+        with _naming("aposition"):
+            return self._checkpoints.position()
 
     def checkpoint(self, position: object) -> AbstractContextManager[None]:
         """Save ``position`` together with what the ``with`` block writes to the jobs' database.
@@ -259,12 +263,14 @@ class JobContext:
         Later attempts get the stored answer instead of making the call. If the process dies after
         the call and before the answer is stored, the call is made again.
         """
-        saved = self._checkpoints.known_answer(name)
+        with _naming("aremember"):
+            saved = self._checkpoints.known_answer(name)
         if saved is not None:
             return cast("T", decode(saved.value))
         with self._checkpoints.calling(name):
             answer = call(*args, **kwargs)
-        self._checkpoints.keep_answer(name, answer)
+        with _naming("aremember"):
+            self._checkpoints.keep_answer(name, answer)
         return answer
 
     async def aposition(self) -> Any:
@@ -303,7 +309,8 @@ class JobContext:
         immediately. So put earlier side effects into ``remember``. The duration counts from when
         the job first reached ``name``. Raises ``InsideTransaction`` in ``transaction.atomic()``.
         """
-        self._waits.snooze(name, until)
+        with _naming("asnooze"):
+            self._waits.snooze(name, until)
 
     def wait_for(self, name: str, *, timeout: Duration | datetime) -> Any:
         """Return the value of the event ``name``, which ``JobHandle.send`` sends to this job.
@@ -311,7 +318,8 @@ class JobContext:
         Until the event comes, the job waits as in ``snooze``. After ``timeout``, this raises
         ``WaitTimeout``. Every later attempt gets the same result.
         """
-        return self._waits.wait_for(name, timeout)
+        with _naming("await_for"):
+            return self._waits.wait_for(name, timeout)
 
     def gather(self, name: str, calls: Iterable[Call[T]]) -> list[JobHandle[T]]:
         """Enqueue up to 10,000 ``calls`` once, and return their handles when all have ended.
@@ -319,7 +327,8 @@ class JobContext:
         Until then, the job waits as in ``snooze``. The handles have the order of the calls, and
         include jobs that failed. Raises ``JobGone`` if one of the jobs was deleted.
         """
-        return self._waits.gather(name, calls)
+        with _naming("agather"):
+            return self._waits.gather(name, calls)
 
     async def asnooze(self, name: str, until: Duration | datetime) -> None:
         """``snooze`` for async job functions."""
@@ -332,6 +341,10 @@ class JobContext:
     async def agather(self, name: str, calls: Iterable[Call[T]]) -> list[JobHandle[T]]:
         """``gather`` for async job functions."""
         return await self._signals.shield(sync_to_async(self.gather)(name, calls))
+
+    @cached_property
+    def _ancestors(self) -> StoredAncestors | NoAncestors:
+        return StoredAncestors(self._job) if self._is_stored else NoAncestors(self._job)
 
     @property
     def _waits(self) -> Waits:
@@ -389,7 +402,8 @@ class JobContext:
         step. You can also pass a job type, task or wire name if only one ancestor has it. Raises
         ``NotAnAncestor`` for other jobs, because they may not have ended.
         """
-        return self._ancestors.find(job).output
+        with _naming("aoutput_of"):
+            return self._ancestors.find(job).output
 
     def state_of(self, job: Ancestor) -> JobState:
         """Return the state of an ancestor. ``job`` is the same as for ``output_of``."""
@@ -408,6 +422,17 @@ current_context: Final[ContextVar[JobContext | None]] = ContextVar(
 def current() -> JobContext | None:
     """Return the context of the running job function, or ``None`` outside job functions."""
     return current_context.get()
+
+
+@contextmanager
+def _naming(method: str) -> Iterator[None]:
+    """Name the async ``method`` if Django refuses a query on the event loop."""
+    try:
+        yield
+    except SynchronousOnlyOperation as error:
+        raise SynchronousOnlyOperation(
+            f"In an async job, use `await ctx.{method}(...)`."
+        ) from error
 
 
 def _runs_event_loop() -> bool:
