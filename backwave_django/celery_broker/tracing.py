@@ -190,4 +190,6 @@ def _retry_here(message: Message, retry: Message, reason: Any, *, app: Any) -> N
         eta, cause = retry.instant("eta", app), reason.exc
         delay = timedelta(0) if eta is None else max(eta - timezone.now(), timedelta(0))
         text = "" if cause is None else f"{type(cause).__name__}: {cause}"
-        raise RetryAfter(delay, text) from (cause if isinstance(cause, BaseException) else None)
+        again = RetryAfter(delay, text)
+        again._is_logged = True  # noqa: SLF001 - not for the authors of jobs
+        raise again from (cause if isinstance(cause, BaseException) else None)

@@ -34,6 +34,9 @@ class RetryAfter(AttemptSignal):
     ``delay`` replaces the wait of the retry policy. It is a ``timedelta`` or a number of seconds.
     """
 
+    #: Celery logs the retries of its tasks itself, and they are no cause for a warning.
+    _is_logged = False
+
     def __init__(self, delay: Duration, reason: str = "") -> None:
         self.delay = as_wait(delay, option="delay")
         super().__init__(reason or f"retry after {self.delay}")

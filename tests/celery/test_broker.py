@@ -143,6 +143,15 @@ def test_a_retry_inside_a_transaction_is_the_same_job_again(harness):
     assert Job.objects.get().spent == 3
 
 
+def test_a_retry_is_logged_as_in_celery_and_only_the_last_failure_as_a_problem(harness, caplog):
+    caplog.set_level("INFO")
+    with pytest.raises(Jam):
+        work.stubborn.delay().get()
+    assert sum("retry: Retry in" in line for line in caplog.messages) == 2
+    problems = [each for each in caplog.records if each.name == "backwave.job" and each.exc_info]
+    assert [each.levelname for each in problems] == ["ERROR"]
+
+
 def test_a_retry_that_changes_the_message_is_a_new_job(harness):
     with pytest.raises(Jam):
         work.stubborn.delay(headers={"shift": "night"}).get()

@@ -5,7 +5,7 @@ The instant of an event comes with ``step``, not with the event.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
 
@@ -283,6 +283,8 @@ AttemptReported: TypeAlias = (
     | AttemptCrashed
     | AttemptLost
 )
+#: For ``isinstance``, which would otherwise build a union for each attempt.
+SUCCESSES: Final = (AttemptSucceeded, AttemptCommitted)
 AttemptEnded: TypeAlias = AttemptReported | AttemptCommitted
 #: Events other than store answers and the ends of attempts.
 Notification: TypeAlias = (

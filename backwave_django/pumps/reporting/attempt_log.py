@@ -21,6 +21,7 @@ from backwave_django.core.driver.verdicts import judge
 from backwave_django.core.durations import in_words
 from backwave_django.core.jobs.outcomes import OutcomeKind
 from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.signals import RetryAfter
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.reporting.tracebacks import is_printable
 from backwave_django.telemetry import trace_id
@@ -168,7 +169,8 @@ class AttemptLogger:
 
         Without a ``decision``, there is no further attempt. A broken log handler does no harm.
         """
-        if not self._problems.has_room():
+        is_logged = type(error) is RetryAfter and error._is_logged  # noqa: SLF001 - see there
+        if is_logged or not self._problems.has_room():
             return
         job, printable = end.job, is_printable(error)
         follows = _follows(job, decision)
@@ -244,7 +246,7 @@ class _LineLimiter:
 
 def kind_of(event: e.AttemptEnded, *, job: LeasedJob, signals: Signals) -> OutcomeKind:
     """Return how the driver will judge the end of an attempt that still has its lease."""
-    if isinstance(event, e.AttemptSucceeded | e.AttemptCommitted):
+    if isinstance(event, e.SUCCESSES):
         return OutcomeKind.SUCCEEDED
     signalled = signals.cancel_reason or (CancelReason.DRAIN if signals.stopping else None)
     return judge(event, job=job, signalled=signalled, now=event.started_at).kind
