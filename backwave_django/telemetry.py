@@ -10,9 +10,10 @@ import sys
 import threading
 import time
 from contextlib import suppress
-from dataclasses import replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
 
 from backwave_django.logs import SafeLogger
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from django.utils import timezone
 from kombu.exceptions import OperationalError
+from msgspec.structs import replace
 
 from backwave_django.celery_broker.apps import guess_priorities, main_app, queue_name
 from backwave_django.celery_broker.connections import here, in_harness, outside_transaction

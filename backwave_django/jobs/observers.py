@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import (
     TYPE_CHECKING,
@@ -19,6 +18,7 @@ from typing import (
 )
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
 from backwave_django.core.jobs.observers import OutcomeEvent

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
 from functools import partial
 from typing import (
     TYPE_CHECKING,
@@ -19,6 +18,7 @@ from typing import (
 
 from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
+from msgspec.structs import replace
 
 from backwave_django import telemetry
 from backwave_django.core.bounds import MAX_STEP_CHARS, MAX_WORKFLOW_CHARS

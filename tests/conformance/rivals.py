@@ -212,7 +212,7 @@ def anonymous(job: LeasedJob) -> tuple[object, ...]:
 
 def verdict(row: Reported) -> tuple[object, ...]:
     """A verdict without the id of its lease."""
-    return row[1:]
+    return (row.verdict, row.state)
 
 
 def swept(answer: Any) -> tuple[object, ...]:

@@ -1,6 +1,6 @@
 """Lines: jobs of one unique key that run in order, and debounced jobs."""
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from backwave_django.core.jobs.dependencies import is_over
 from backwave_django.core.jobs.job import EdgeMode, Enqueued

@@ -64,7 +64,7 @@ class Counts:
     """Adds up attempts. Thousands end each second, so each costs little."""
 
     def __init__(self) -> None:
-        self._sums: dict[CountKey, list[Any]] = {}
+        self._sums: dict[tuple[Any, ...], list[Any]] = {}
         self._period = ALL_TIME
 
     def add(
@@ -82,8 +82,16 @@ class Counts:
         ran = max((finished_at - started_at).total_seconds(), 0.0)
         if not self._period <= finished_at < self._period + PERIOD:
             self._period = finished_at - (finished_at - ALL_TIME) % PERIOD
-        steps = bisect_left(STEPS, waited), bisect_left(STEPS, ran)
-        self._add(CountKey(self._period, wire_name, queue, kind, *steps), 1, waited, ran)
+        # A plain tuple equals the ``CountKey``, and is made in a tenth of the time.
+        key = (
+            self._period,
+            wire_name,
+            queue,
+            kind,
+            bisect_left(STEPS, waited),
+            bisect_left(STEPS, ran),
+        )
+        self._add(key, 1, waited, ran)
 
     def put_back(self, counts: Iterable[AttemptCount]) -> None:
         """Add counts again that were taken but not stored."""
@@ -93,9 +101,9 @@ class Counts:
     def take(self) -> list[AttemptCount]:
         """Return and reset the counts that were added since the last call."""
         sums, self._sums = self._sums, {}
-        return [AttemptCount(key, *values) for key, values in sums.items()]
+        return [AttemptCount(CountKey(*key), *values) for key, values in sums.items()]
 
-    def _add(self, key: CountKey, number: int, waited: float, ran: float) -> None:
+    def _add(self, key: tuple[Any, ...], number: int, waited: float, ran: float) -> None:
         sums = self._sums.get(key)
         if sums is None:
             self._sums[key] = [number, waited, ran]

@@ -5,11 +5,11 @@ Payloads, outputs and tags are JSON texts here: the core never looks inside them
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import force_setattr
 
 from backwave_django.core.jobs.checkpoints import Setbacks
 from backwave_django.core.jobs.states import JobState
@@ -54,8 +54,7 @@ class Debounce(Struct, frozen=True):
         return due_at if self.max_wait is None else min(due_at, first + self.max_wait)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NewJob:
+class NewJob(Struct, frozen=True, kw_only=True):
     """A job to be inserted.
 
     ``due_at`` of ``None`` means now, by the database's clock. ``priority`` is what a caller
@@ -70,7 +69,7 @@ class NewJob:
     id: UUID
     wire_name: str
     queue: str
-    payload: str = field(repr=False)
+    payload: str
     payload_version: int = 1
     priority: int = 0
     due_at: datetime | None = None
@@ -93,7 +92,10 @@ class NewJob:
 
     def __post_init__(self) -> None:
         if self.share and self.limit_key is None:
-            object.__setattr__(self, "limit_key", NO_LIMIT)
+            force_setattr(self, "limit_key", NO_LIMIT)
+
+    def __repr__(self) -> str:
+        return f"NewJob(id={self.id!s}, wire_name={self.wire_name!r}, queue={self.queue!r})"
 
 
 class Enqueued(NamedTuple):

@@ -67,7 +67,8 @@ class JobFunction:
         """Call the job function, with ``current()`` returning ``ctx`` inside it."""
         token = current_context.set(ctx)
         try:
-            called = self._callable(ctx, args, kwargs)
+            is_plain = self.cls is None and self._first is None
+            called = self.code if is_plain else self._callable(ctx, args, kwargs)
             filled = self.parameters.fill(kwargs, ctx)
             if guard is None:
                 return called(*args, **filled)
@@ -105,7 +106,7 @@ class JobFunction:
         if self.is_async:
             return async_to_sync(self.acall)(args, kwargs, ctx, guard)
         result = self.call(args, kwargs, ctx, guard)
-        if inspect.iscoroutine(result):
+        if result is not None and inspect.iscoroutine(result):
             # An async function under a decorator that is not.
             return async_to_sync(_await_guarded)(result, guard)
         return result

@@ -6,12 +6,13 @@ top of the function, and finds each wait by its name.
 
 from __future__ import annotations
 
-from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar, cast, runtime_checkable
 from uuid import UUID
+
+from msgspec.structs import replace
 
 from backwave_django import telemetry
 from backwave_django.core.bounds import (

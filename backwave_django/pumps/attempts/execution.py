@@ -62,9 +62,7 @@ class Execution(Struct, kw_only=True, eq=False):
         try:
             if listener is not None:
                 listener.began(self.context, at=self.started_at)
-            self._value = self._call()
-            if self.context.begun_waits is not None:
-                self.context.begun_waits.refuse_return()
+            self._keep(self._call())
         except BaseException as error:  # every exception is an outcome
             return self.on_error(error)
         return self._on_return()
@@ -78,9 +76,7 @@ class Execution(Struct, kw_only=True, eq=False):
         try:
             if listener is not None:
                 await sync_to_async(listener.began)(self.context, at=self.started_at)
-            self._value = await self._acall()
-            if self.context.begun_waits is not None:
-                self.context.begun_waits.refuse_return()
+            self._keep(await self._acall())
         except BaseException as error:  # as above
             if listener is None and self.job_type.retry_delay is None:
                 return self.on_error(error)
@@ -88,6 +84,12 @@ class Execution(Struct, kw_only=True, eq=False):
         if listener is None:
             return self._on_return()
         return await sync_to_async(self._finish_and_notify)()
+
+    def _keep(self, value: object) -> None:
+        """Keep what the job function has returned, unless it has swallowed a wait."""
+        if self.context.begun_waits is not None:
+            self.context.begun_waits.refuse_return()
+        self._value = value
 
     def _finish_and_notify(self) -> e.AttemptReported:
         ended = self._on_return()

@@ -158,7 +158,7 @@ class AttemptRunner:
         *,
         last: bool = False,
     ) -> None:
-        now = self._clock.now()
+        now = event.finished_at if isinstance(event, e.AttemptSucceeded) else self._clock.now()
         end = AttemptEnd(assignment.job, kind, assignment.began_at or now, now, event, last)
         for observer in observers:
             observer.ended(end)
@@ -261,7 +261,7 @@ class AttemptRunner:
             ended = self._transactions.run(assignment, execution.run, failed=execution.on_error)
         else:
             ended = execution.run()
-        if isinstance(ended, e.AttemptSucceeded | e.AttemptCommitted):
+        if execution.job_type.listener is not None and isinstance(ended, e.SUCCESSES):
             execution.notify_success()
         return ended
 

@@ -74,7 +74,7 @@ class HealthTracker:
         if not isinstance(event, e.AttemptsEnded):
             return
         for one in event.ends:
-            if isinstance(one, e.AttemptSucceeded | e.AttemptCommitted):
+            if isinstance(one, e.SUCCESSES):
                 self._succeeded += 1
             elif isinstance(one, _FAILED):
                 self._failed += 1

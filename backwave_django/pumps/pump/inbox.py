@@ -44,16 +44,13 @@ class Inbox:
         get = self._events.popleft
         return [get() for _ in range(len(self._events))]
 
-    def wait(self, *, seconds: float, at_least: int = 1) -> list[Event]:
-        """Wait for one ``put``, or for ``at_least`` quiet events. Return all events.
-
-        The list may be empty after the timeout.
-        """
-        self.sleep(seconds=seconds, at_least=at_least)
+    def wait(self, *, seconds: float) -> list[Event]:
+        """Wait for an event, and return all events. The list may be empty after the timeout."""
+        self.sleep(seconds=seconds, at_least=1)
         return self.take()
 
     def sleep(self, *, seconds: float, at_least: int) -> bool:
-        """Wait like ``wait``, but leave the events. Return false after the timeout."""
+        """Wait for one ``put``, or ``at_least`` quiet events. Return false after the timeout."""
         # Set this before checking the length, so that any later event wakes the pump.
         self._wanted = at_least
         is_woken = len(self._events) >= at_least or self._wait_for_wakeup(seconds)

@@ -241,7 +241,8 @@ class Workers:
         lease_id = assignment.job.lease_id
         with self._ending:
             self._running.pop(lease_id, None)
-            self._replaced.pop(lease_id, None)
+            if assignment.replaced:
+                self._replaced.pop(lease_id, None)
         if not (assignment.void or assignment.committing):
             self._ended.append(assignment.job)
         self._inbox.put_quietly(event)

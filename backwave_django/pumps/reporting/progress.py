@@ -84,7 +84,8 @@ class ProgressBoard:
 
     def forget(self, lease_id: UUID) -> None:
         """Drop the progress and log lines that an ended job left for the next heartbeat."""
-        self._notes.pop(lease_id, None)
+        if self._notes:
+            self._notes.pop(lease_id, None)
         if self._logs:
             self._logs.pop(lease_id, None)
 

@@ -9,10 +9,10 @@ The key itself is not locked, because PostgreSQL has room for only a few thousan
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.jobs.job import EdgeMode, Enqueued, IfDuplicate

@@ -11,7 +11,8 @@ LONG = 20.0
 def test_event_that_is_put_ends_a_wait_for_many() -> None:
     inbox = Inbox()
     threading.Timer(0.01, lambda: inbox.put(e.DrainRequested())).start()
-    assert inbox.wait(seconds=LONG, at_least=20) == [e.DrainRequested()]
+    assert inbox.sleep(seconds=LONG, at_least=20)
+    assert inbox.take() == [e.DrainRequested()]
 
 
 def test_quiet_events_end_a_wait_once_there_are_enough() -> None:
@@ -27,9 +28,8 @@ def test_quiet_events_end_a_wait_once_there_are_enough() -> None:
             thread.start()
         found = 0
         while found < 2_000:
-            events = inbox.wait(seconds=LONG, at_least=min(20, 2_000 - found))
-            assert events
-            found += len(events)
+            assert inbox.sleep(seconds=LONG, at_least=min(20, 2_000 - found))
+            found += len(inbox.take())
         for thread in threads:
             thread.join()
 
@@ -38,4 +38,5 @@ def test_wait_returns_the_queued_events_after_its_timeout() -> None:
     inbox = Inbox()
     assert inbox.wait(seconds=0.001) == []
     inbox.put_quietly(e.Ticked())
-    assert inbox.wait(seconds=0.001, at_least=2) == [e.Ticked()]
+    assert not inbox.sleep(seconds=0.001, at_least=2)
+    assert inbox.wait(seconds=LONG) == [e.Ticked()]
