@@ -56,7 +56,6 @@ class _Keyed(NamedTuple):
 
 
 class _Unkeyed(NamedTuple):
-    queue: str
     priority: int
     first_due: datetime
 
@@ -79,19 +78,21 @@ WHERE q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s
     _Served,
 )
 _UNKEYED: Final = SkipScan(
-    "SELECT j.queue, j.priority, j.due_at AS first_due FROM {job} j{index:backwave_job_claim}"
-    " WHERE j.state = 'scheduled' AND j.limit_key IS NULL AND j.queue {any:queues}",
+    "SELECT j.priority, j.due_at AS first_due FROM {job} j{index:backwave_job_claim}"
+    " WHERE j.state = 'scheduled' AND j.limit_key IS NULL AND j.queue = %(name)s",
     _Unkeyed,
-    by=("queue", "priority"),
+    by=("priority",),
     then="due_at",
 )
 
 
 def _plain_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[_Served]:
-    served = {row.name: row for row in _SERVED(executor, parameters)}
-    lanes = _UNKEYED(executor, {"queues": list(served)}) if served else ()
-    rows = [served[queue]._replace(priority=each, first_due=at) for queue, each, at in lanes]
-    return [*rows, *served.values()]
+    served = _SERVED(executor, parameters)
+    return served + [
+        row._replace(**lane._asdict())
+        for row in served
+        for lane in _UNKEYED(executor, {"name": row.name})
+    ]
 
 
 PLAIN: Final = Statement(
@@ -167,7 +168,6 @@ def _keyed(bounds: str, further: str, *, simply: str) -> Statement[_Keyed]:
         " FROM {job} j{index:backwave_job_claim_shares} WHERE j.state = 'scheduled'"
         f" AND j.queue = %(queue)s AND j.limit_key IS NOT NULL AND {simply}",
         _Keyed,
-        # A constant column in the order makes the database sort.
         by=by if simply.startswith("j.share =") else ("share", *by),
         then="due_at",
     )

@@ -61,7 +61,8 @@ _MYSQL_TRANSIENT: Final = frozenset(
         *(1969, 3024),  # statement timeout
     }
 )
-_MYSQL_DATA: Final = frozenset({1264, 1292, 1300, 1366, 1406, 3140, 3141, 3157})
+#: The last one is any failed check of MariaDB, which also tests JSON that way.
+_MYSQL_DATA: Final = frozenset({1264, 1292, 1300, 1366, 1406, 3140, 3141, 3157, 4025})
 _MYSQL_UNMIGRATED: Final = frozenset({1054, 1146, 1176})
 _MYSQL_DUPLICATE, _MYSQL_DEADLOCK, _MYSQL_NO_SAVEPOINT = 1062, 1213, 1305
 

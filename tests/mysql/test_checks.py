@@ -1,0 +1,64 @@
+"""A setting that would break a promise gets a check that says what to set."""
+
+import pytest
+from django.core.checks import run_checks
+from django.db import connection, connections
+
+from backwave_django.checks.databases import check_databases, check_server
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.store import default_store
+from tests.mysql.sessions import sql
+
+pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
+
+
+def hints(messages):
+    return [(message.id, message.hint) for message in messages]
+
+
+def test_new_project_gets_no_message():
+    assert run_checks(tags=["models", "database"], databases=["default"]) == []
+    assert check_databases() == []
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "hint"),
+    [
+        ("OPTIONS", {"isolation_level": "repeatable read"}, 'Remove "isolation_level"'),
+        ("OPTIONS", {"isolation_level": None}, 'Remove "isolation_level"'),
+        ("OPTIONS", {"charset": "utf8mb3"}, 'Set "charset": "utf8mb4"'),
+        ("TIME_ZONE", "Europe/Zurich", 'Remove its "TIME_ZONE"'),
+    ],
+)
+def test_setting_is_refused_by_a_check_and_by_the_store(name, value, hint):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(connection.settings_dict, name, value)
+        (error,) = check_databases()
+        with pytest.raises(ConfigurationError, match=hint):
+            default_store()
+    assert (error.id, error.hint.startswith(hint)) == ("backwave.E062", True)
+
+
+def test_other_driver_is_refused(monkeypatch):
+    monkeypatch.setattr(connection.Database, "__name__", "pymysql")
+    assert [message.id for message in check_databases()] == ["backwave.E061"]
+
+
+def test_old_server_is_refused(monkeypatch):
+    old = (10, 11, 4) if connection.mysql_is_mariadb else (8, 0, 40)
+    monkeypatch.setitem(vars(connections["default"]), "mysql_version", old)
+    assert [message.id for message in check_server(databases=["default"])] == ["backwave.E063"]
+
+
+def test_other_storage_engine_is_refused():
+    sql("SET default_storage_engine = MyISAM")
+    found = check_server(databases=["default"])
+    connection.close()
+    assert hints(found) == [("backwave.E064", "Set default_storage_engine = InnoDB on the server.")]
+
+
+def test_changed_table_is_refused_until_its_hint_is_followed():
+    sql("ALTER TABLE backwave_queue CONVERT TO CHARSET utf8mb4 COLLATE utf8mb4_general_ci")
+    (error,) = check_server(databases=["default"])
+    sql(error.hint.removeprefix("Run: "))
+    assert (error.id, check_server(databases=["default"])) == ("backwave.E065", [])

@@ -1,0 +1,125 @@
+"""Pumps and pages read few rows of large tables, by the server's own count."""
+
+from functools import partial
+
+import pytest
+
+from backwave_django.core.jobs.job import IfDuplicate
+from backwave_django.core.jobs.states import JobState
+from backwave_django.core.limits.keys import Cap
+from backwave_django.jobs.ids import new_id
+from backwave_django.models import Job
+from backwave_django.monitor import pagination, worst_failures
+from backwave_django.monitor.jobs.selection import segments_of
+from backwave_django.monitor.queues import queues_in_use
+from backwave_django.monitor.schedules import last_runs
+from backwave_django.monitor.stats.shares import waiting_shares
+from backwave_django.store import default_store
+from backwave_django.store.schedules.runs import overlapping_schedules
+from tests.builders import (
+    ACTOR,
+    DAY,
+    SECOND,
+    T0,
+    beat,
+    claim_request,
+    declared,
+    failed,
+    new_job,
+    succeeded,
+)
+from tests.mysql.sessions import sql
+
+pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
+
+EACH = 3_000
+KINDS = (
+    {},
+    {"priority": -1},
+    {"limit_key": "a"},
+    {"limit_key": "b"},
+    {"limit_key": "a", "share": "x"},
+    {"limit_key": "a", "share": "y"},
+    {"queue": "other"},
+    {"wire_name": "ended", "schedule": "nightly", "deadline": T0},
+)
+
+
+@pytest.fixture(params=["without statistics", "analysed"])
+def _backlog(request):
+    for kind in KINDS:
+        times = (T0 - number * SECOND for number in range(EACH))
+        default_store().enqueue(
+            [new_job(0, id=new_id(), due_at=at, scheduled_for=at, **kind) for at in times]
+        )
+    ended = {"state": "succeeded", "cause": "succeeded", "terminal_at": T0, "unique_key": "k"}
+    Job.objects.filter(wire_name="ended").update(**ended)
+    if request.param == "analysed":
+        sql("ANALYZE TABLE backwave_job")
+
+
+def read():
+    counts = sql("SHOW SESSION STATUS WHERE Variable_name RLIKE '^Handler_(read|icp_attempts)'")
+    return sum(int(count) for _name, count in counts)
+
+
+def count_of(call):
+    before = read()
+    call()
+    return read() - before
+
+
+@pytest.mark.usefixtures("_backlog")
+def test_no_operation_walks_over_a_lane():
+    store, jobs = default_store(), []
+    limits = declared({"a": Cap(1_000, None)})
+
+    def claim(*queues, **options):
+        request = claim_request(*queues, declared=limits, **options)
+        return lambda: jobs.extend(store.claim(request, now=T0).jobs)
+
+    last = new_job(1, unique_key="k", if_duplicate=IfDuplicate.REJECT_AFTER_FAILURE)
+    calls = {
+        "claim of one lane": claim("other"),
+        "claim of all": claim("default", "other", "empty"),
+        "claim after cursors": claim(key_cursor="a", share_cursor="x"),
+        "claim inside a share": claim(share_cursor="x\0a"),
+        "heartbeat": lambda: store.heartbeat(beat(*(job.lease_id for job in jobs)), now=T0),
+        "report": lambda: store.report([failed(jobs[0]), *map(succeeded, jobs[1:])], now=T0),
+        "expire": lambda: store.expire_leases(limit=10, now=T0),
+        "settle": lambda: store.settle(limit=10, now=T0),
+        "purge": lambda: store.purge(limit=10, now=T0 + 400 * DAY),
+        "unroutable": lambda: store.retry_unroutable(["default"], now=T0 - DAY),
+        "last of a key": lambda: store.enqueue([last]),
+        "cancel": lambda: store.cancel([last.id], actor=ACTOR, now=T0),
+        "requeue": lambda: store.requeue([last.id], actor=ACTOR, now=T0),
+        "queues": queues_in_use,
+        "shares": lambda: waiting_shares(["default", "other"], now=T0),
+        "runs": lambda: last_runs(["nightly"]),
+        "overlap": lambda: overlapping_schedules(store, ["nightly"]),
+        "failures": worst_failures,
+    }
+    counts = {name: count_of(call) for name, call in calls.items()}
+    assert len(jobs) == 40
+    assert {name: count for name, count in counts.items() if count > EACH / 2} == {}
+
+
+@pytest.mark.usefixtures("_backlog")
+def test_each_page_of_a_list_begins_at_its_place_in_an_index():
+    counts = {}
+    for state in (None, *JobState):
+        for number, segment in enumerate(segments_of(state)):
+            rows = Job.objects.filter(segment.condition).order_by(*segment.order(backwards=False))
+            places = rows.values_list(*segment.columns)[EACH - 500 : EACH - 499]
+            for cursor in (None, *(pagination.Cursor(0, place) for place in places)):
+                page = {
+                    "rows": Job.objects.all(),
+                    "segments": [segment],
+                    "after": cursor,
+                    "size": 20,
+                }
+                name = (state, number, bool(cursor))
+                counts["read", *name] = count_of(partial(pagination.read_page, **page))
+                search = partial(pagination.search_page, among=Job.objects.all(), reach=50, **page)
+                counts["search", *name] = count_of(search)
+    assert {name: count for name, count in counts.items() if count > EACH / 2} == {}
