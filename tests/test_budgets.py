@@ -92,7 +92,7 @@ def test_statements_for_one_enqueue():
     with transaction.atomic(), CaptureQueriesContext(connection) as statements:
         nothing.enqueue()
     verbs = [each["sql"].split()[0] for each in statements]
-    assert verbs == {"postgresql": ["INSERT"], "sqlite": ["SELECT", "INSERT"]}[connection.vendor]
+    assert verbs == ["SELECT"] * (connection.vendor != "postgresql") + ["INSERT"]
 
 
 def test_modules_that_setup_loads():

@@ -21,7 +21,6 @@ INDEXES = {
     },
     "backwave_dependency": {"backwave_dependency_open": "settled, parent_id, child_id"},
     "backwave_limit": {"backwave_limit_pattern": "source"},
-    "backwave_operatoraction": {"backwave_action_whole": ""},
 }
 UNIQUE = {"backwave_job_one_tick"}
 #: The fixed rows of the table that ``store.mysql`` explains.

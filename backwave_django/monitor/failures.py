@@ -20,6 +20,7 @@ from backwave_django.monitor.labels import kind_label
 from backwave_django.monitor.stats.counts import CAP, Capped
 from backwave_django.store import default_store
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import for_each
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -135,23 +136,19 @@ _NAMES: Final = Statement("SELECT f.id, f.wire_name, f.fingerprint" + _GROUPS)
 _OF_ONE: Final = _NEWEST.replace("f.wire_name", "%(wire_name)s").replace(
     "f.fingerprint", "%(print)s"
 )
-_PARTS_OF_ONE: Final = Statement(
+_PARTS_OF_EACH: Final = for_each(
+    "groups",
     f"""
 SELECT %(id)s AS failure, {{hours_since:n.failed_at}} AS hour, {_COUNTS}
 FROM ({_OF_ONE}) n GROUP BY 2
 """,  # noqa: S608 - constants
     _Part,
+    fields=("id", "wire_name", "print"),
 )
 
 
 def _parts_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[_Part]:
-    return [
-        part
-        for key, name, fingerprint in executor.fetch(_NAMES, {})
-        for part in executor.fetch(
-            _PARTS_OF_ONE, {**parameters, "id": key, "wire_name": name, "print": fingerprint}
-        )
-    ]
+    return _PARTS_OF_EACH(executor, {**parameters, "groups": executor.fetch(_NAMES, {})})
 
 
 PARTS: Final = Statement(

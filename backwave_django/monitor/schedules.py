@@ -81,7 +81,8 @@ ORDER BY j.scheduled_for DESC
 def last_runs(schedules: Sequence[str]) -> Mapping[str, tuple[Run, ...]]:
     """Return the last runs of each schedule, newest first, in one statement."""
     found: defaultdict[str, list[Run]] = defaultdict(list)
-    for run in default_store().executor.fetch(_RUNS, {"names": list(schedules)}):
+    runs = default_store().executor.fetch(_RUNS, {"names": list(schedules)})
+    for run in sorted(runs, key=lambda run: run.scheduled_for, reverse=True):
         found[run.schedule].append(run)
     return {name: tuple(runs) for name, runs in found.items()}
 

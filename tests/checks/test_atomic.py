@@ -116,7 +116,7 @@ def test_on_sqlite_pumps_that_are_there_already_are_company():
 
 
 @pytest.mark.django_db
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 @pytest.mark.usefixtures("job_types")
 def test_on_postgresql_no_pump_blocks_another():
     PumpFactory.create(seen_at=database_clock())

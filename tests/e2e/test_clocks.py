@@ -17,7 +17,7 @@ from tests.fieldapp import jobs
 SHORT_LEASE = {"LEASE_DURATION": 2, "HEARTBEAT_INTERVAL": 0.4, "MAINTENANCE_INTERVAL": 0.5}
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 def test_f019_nodes_whose_clocks_differ_agree_on_the_databases(field, ledger, need_program):
     nodes = [
         field.runpumps(environ=environ, POOL_SIZE=4, **SHORT_LEASE)

@@ -21,7 +21,7 @@ HELD = (
 )
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 def test_a_transaction_that_holds_rows_holds_up_those_rows_only(
     field, ledger, closed, database_url
 ):

@@ -86,7 +86,7 @@ def test_import_that_a_deploy_stops_and_that_is_killed_writes_each_row_once_and_
     assert Job.objects.get(pk=handle.id).spent == 0
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 def test_process_that_was_frozen_in_a_chunk_writes_nothing_when_it_wakes_up(field):
     handle = field_jobs.import_rows.enqueue(ROWS, SIZE, saves=True)
     first = begun(field)

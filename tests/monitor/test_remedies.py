@@ -286,7 +286,7 @@ def test_jobs_in_a_queue_without_a_group_are_moved_or_get_one(admin_client, sett
 
 
 @follows("reason busy")
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 def test_second_pump_takes_a_job_that_waits_for_a_slot():
     later = timezone.now() + HOUR
     f.LeaseFactory.create(pump_id=a_pump(silent=1, pool_size=1).pk, expires_at=later)
@@ -343,7 +343,7 @@ def test_rate_and_window_that_cannot_be_read_are_replaced():
 
 
 @follows("alert halted", "alert gone")
-@pytest.mark.vendor("postgresql")  # SQLite takes only one pump if a job type is atomic
+@pytest.mark.vendor("postgresql", "mysql")  # SQLite takes only one pump if a job type is atomic
 @pytest.mark.parametrize("code", ["halted", "gone"])
 def test_group_is_degraded_until_a_lost_pump_is_replaced(code):
     step.enqueue()

@@ -158,7 +158,7 @@ def test_busy_file_is_unavailable(open_store: OpenStore) -> None:
         done.set()
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 def test_operator_action_on_a_pump_connection_waits_only_so_long(open_store: OpenStore) -> None:
     store = open_store(lease_duration=timedelta(seconds=6))
     default_store().enqueue([new_job(1)])
@@ -167,7 +167,7 @@ def test_operator_action_on_a_pump_connection_waits_only_so_long(open_store: Ope
     try:
         with other.cursor() as cursor:
             cursor.execute("SELECT 1 FROM backwave_job FOR UPDATE")
-        with pytest.raises(StoreUnavailable, match=r"\[(55P03|57014)\]"):
+        with pytest.raises(StoreUnavailable, match=r"\[(55P03|57014)\]|1205"):
             store.cancel([uid(1)], actor=ACTOR, now=T0)
     finally:
         other.rollback()
@@ -189,7 +189,7 @@ def test_ended_connection_is_unavailable_and_the_next_one_works(open_store: Open
     assert len(store.claim(claim_request(), now=T0).jobs) == 1
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 @pytest.mark.django_db(transaction=True)
 def test_refused_connection_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(connection.settings_dict, "PORT", "1")

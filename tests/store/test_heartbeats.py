@@ -9,7 +9,7 @@ from backwave_django.store import PumpStore
 from tests.builders import ACTOR, MINUTE, PUMP, T0, beat, claim_request, new_job, pump_info
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 def test_registry_row_that_an_operator_holds_stops_no_heartbeat(store: PumpStore) -> None:
     store.register(pump_info(), now=T0)
     store.enqueue([new_job(1)])

@@ -142,7 +142,7 @@ def test_f131_one_key_goes_to_one_of_many_enqueuers(transactional_db: None) -> N
         assert sorted(each.created for each in found) == [False] * (ENQUEUERS - 1) + [True]
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 def test_enqueuer_that_waited_for_a_key_finds_its_holder(transactional_db: None) -> None:
     answers: list[Enqueued] = []
     inserted, begun = threading.Event(), threading.Event()
@@ -166,7 +166,7 @@ def test_enqueuer_that_waited_for_a_key_finds_its_holder(transactional_db: None)
     assert [(answer.id, answer.created) for answer in answers] == [(uid(1), False)]
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 def test_rows_of_an_open_transaction_stop_no_pump(store: PumpStore) -> None:
     store.enqueue([new_job(number) for number in range(1, 5)])
     first = store.claim(claim_request(limit=2), now=T0).jobs
@@ -174,10 +174,11 @@ def test_rows_of_an_open_transaction_stop_no_pump(store: PumpStore) -> None:
     other.set_autocommit(False)
     try:
         with other.cursor() as cursor:
-            cursor.execute(
-                "SELECT 1 FROM backwave_job WHERE id IN (%s, %s) FOR SHARE", [uid(1), uid(3)]
-            )
-            cursor.execute("SELECT 1 FROM backwave_lease WHERE job_id = %s FOR SHARE", [uid(2)])
+            share = "LOCK IN SHARE MODE" if connection.vendor == "mysql" else "FOR SHARE"
+            for row in (uid(1), uid(3)):
+                cursor.execute(f"SELECT * FROM backwave_job WHERE id = %s {share}", [row.hex])  # noqa: S608
+            lease = first[1].lease_id.hex
+            cursor.execute(f"SELECT * FROM backwave_lease WHERE id = %s {share}", [lease])  # noqa: S608
         rows = store.report([succeeded(job) for job in first], now=T0).rows
         assert [row.verdict for row in rows] == [Verdict.BUSY, Verdict.BUSY]
         claimed = store.claim(claim_request(), now=T0)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import nullcontext
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from backwave_django.store.database.faults import database_errors, is_duplicate
@@ -80,14 +82,29 @@ def delete_where(table: str, condition: str) -> Statement[Any]:
     return Statement("DELETE " + rows, stepwise=in_turn("SELECT id " + rows, delete_found(table)))
 
 
-def for_each(name: str, text: str, rows: type[Any]) -> Steps:
-    """Run a text for each ``%(value)s`` of the list ``name``."""
-    statement = Statement(text, rows)
-    return lambda executor, parameters: [
-        row
-        for value in parameters[name]
-        for row in executor.fetch(statement, {**parameters, "value": value})
-    ]
+def for_each(name: str, text: str, rows: type[Any], *, fields: tuple[str, ...] = ()) -> Steps:
+    """Repeat a SELECT for each ``%(value)s`` of the list ``name``, in one statement.
+
+    With ``fields``, the list has tuples, and these are the names of their parts.
+    """
+    names = fields or ("value",)
+
+    @cache
+    def statement(count: int) -> Statement[Any]:
+        own = re.compile(rf"%\(({'|'.join(names)})\)s")
+        parts = (own.sub(rf"%(\g<1>_{place})s", text) for place in range(count))
+        return Statement("(" + ") UNION ALL (".join(parts) + ")", rows)
+
+    def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
+        values = {
+            f"{field}_{place}": value
+            for place, item in enumerate(parameters[name])
+            for field, value in zip(names, item if fields else [item], strict=True)
+        }
+        count = len(parameters[name])
+        return executor.fetch(statement(count), {**parameters, **values}) if count else []
+
+    return run
 
 
 def unless_taken(insert: str) -> Steps:
@@ -122,7 +139,8 @@ class SkipScan(Generic[R]):
     """The first job of each group in an index, however many jobs a group has.
 
     ``select`` ends in its conditions, and calls the table ``j``. In the index, the columns ``by``
-    make a group, and ``then`` follows them.
+    make a group, and ``then`` follows them. None of them may be a constant, or the
+    database sorts.
     """
 
     def __init__(self, select: str, rows: type[R], *, by: tuple[str, ...], then: str) -> None:

@@ -167,11 +167,11 @@ def test_an_enqueue_writes_its_job_and_nothing_else(job):
         job.enqueue(7)
     statements = [query["sql"].split()[0] for query in captured if "SAVEPOINT" not in query["sql"]]
     # SQLite is asked for its clock first.
-    assert statements == ["SELECT"] * (connection.vendor == "sqlite") + ["INSERT"]
+    assert statements == ["SELECT"] * (connection.vendor != "postgresql") + ["INSERT"]
     assert not Limit.objects.exists()
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 @pytest.mark.django_db(transaction=True)
 def test_enqueues_under_new_keys_do_not_wait():
     others, failures = [], []

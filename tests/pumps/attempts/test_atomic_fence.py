@@ -16,7 +16,7 @@ from tests.pumps.marks import BEGUN, GO
 from tests.pumps.running import RunningNode
 from tests.pumps.waiting import until
 
-pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.vendor("postgresql", "mysql"), pytest.mark.django_db(transaction=True)]
 
 
 @backwave.job("atomic.poison", **ATOMIC)

@@ -61,7 +61,7 @@ def test_window_of_the_settings_holds_when_pumps_run(settings):
 @pytest.mark.django_db(transaction=True)
 def test_limit_of_the_settings_holds_when_pumps_run(settings):
     # Not more of them on SQLite: types of other tests are atomic.
-    group = {"PUMPS": 2 if connection.vendor == "postgresql" else 1}
+    group = {"PUMPS": 1 if connection.vendor == "sqlite" else 2}
     settings.BACKWAVE = {"GROUPS": {"default": group}, "LIMITS": {"default": 1}}
     handles = count_leases.enqueue_many([()] * 12)
     call_command("runpumps", "--drain")
@@ -69,7 +69,7 @@ def test_limit_of_the_settings_holds_when_pumps_run(settings):
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 def test_pumps_start_and_work_while_others_keep_their_transactions_open(settings):
     settings.BACKWAVE = {"LIMITS": {"default": 1}}
     Limit.objects.create(key="queue:default", rate="1000/second", source="operator")
