@@ -221,8 +221,10 @@ def _walk(
 ) -> list[tuple[int, Any]]:
     """Return up to ``maximum`` rows from ``start`` on, each with the number of its segment."""
     found: list[tuple[int, Any]] = []
-    for number, condition in _stretches(segments, start, backwards=backwards):
+    for number, condition, fixed in _stretches(segments, start, backwards=backwards):
         order = segments[number].order(backwards=backwards)
+        if load_database(rows.db).is_stepwise:  # It sorts if the order names a constant column.
+            order = order[fixed:]
         left = maximum - len(found)
         found.extend((number, row) for row in rows.filter(condition).order_by(*order)[:left])
         if len(found) >= maximum:
@@ -232,17 +234,18 @@ def _walk(
 
 def _stretches(
     segments: Sequence[Segment], start: Cursor | None, *, backwards: bool
-) -> Iterator[tuple[int, Q]]:
+) -> Iterator[tuple[int, Q, int]]:
+    """Yield each segment's number with a condition, and how many columns that makes constant."""
     numbers = range(len(segments))
     for number in reversed(numbers) if backwards else numbers:
         segment = segments[number]
         if start is None:
-            yield number, segment.condition
+            yield number, segment.condition, 0
         elif number == start.segment:
             for beyond in segment.beyond(start.values, backwards=backwards):
-                yield number, segment.condition & beyond
+                yield number, segment.condition & beyond, len(beyond) - 1
         elif (number < start.segment) is backwards:
-            yield number, segment.condition
+            yield number, segment.condition, 0
 
 
 def _page(

@@ -18,7 +18,7 @@ GROUPS = "print(*Group.objects.order_by('name'))"
 def project(wheel, tmp_path_factory):
     """The project has the database of this run, and otherwise the settings that Django wrote."""
     place = tmp_path_factory.mktemp("startproject")
-    extra = "[postgres]" if connection.vendor == "postgresql" else ""
+    extra = {"postgresql": "[postgres]", "mysql": "[mysql]"}.get(connection.vendor, "")
     python = create_environment(place / ".venv", f"{wheel}{extra}", "pytest-django", "pytest-xdist")
     run(python, "-m", "django", "startproject", "site_", ".", cwd=place)
     shutil.copytree(Path(__file__).parent / "notes", place / "notes")
@@ -30,7 +30,7 @@ def project(wheel, tmp_path_factory):
         return
     server = {key: connection.settings_dict[key] for key in ("USER", "PASSWORD", "HOST", "PORT")}
     name = f"project_{place.parent.name}".replace("-", "_")
-    database = {"ENGINE": "django.db.backends.postgresql", "NAME": name, **server}
+    database = {"ENGINE": connection.settings_dict["ENGINE"], "NAME": name, **server}
     project.append("site_/settings.py", f"DATABASES = {{'default': {database!r}}}")
     on_server = "from django.db import connection as c\nwith c._nodb_cursor() as it: it.execute"
     project.shell(f"{on_server}('CREATE DATABASE {name}')")
