@@ -48,7 +48,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _belongs_here(item: pytest.Item) -> bool:
-    vendors = {name for mark in item.iter_markers("vendor") for name in mark.args}
+    marks = list(item.iter_markers("vendor"))
+    # Several marks of one name each add up. A mark of several names yields to a closer one.
+    vendors = {
+        name for mark in marks if mark is marks[0] or len(mark.args) == 1 for name in mark.args
+    }
     if POSTGRES_ONLY_FIXTURES & set(getattr(item, "fixturenames", ())):
         vendors.add("postgresql")
     if vendors or SHARES not in os.environ:

@@ -54,6 +54,7 @@ _NAMES = SkipScan(
     _Name,
     by=("queue",),
     then="share",
+    page=MAX_QUEUES,
 )
 _WITH_JOBS = Statement(
     "UNION".join(_HALF.format(null=null, maximum=MAX_QUEUES) for null in ("NULL", "NOT NULL")),

@@ -94,8 +94,10 @@ def insert(
         rows = [row for row in rows if row["unique_live"] not in held]
     # The driver joins rows into statements of a safe size, if all their values are parameters.
     complete = [{**row, "share": row["share"] or "", **_COUNTERS} for row in rows]
-    if complete:
-        with session.executor.transaction() if len(rows) > 1 else nullcontext():
+    if len(complete) == 1:
+        session.executor.execute(_insert(tuple(complete[0])), complete[0])
+    elif complete:
+        with session.executor.transaction():
             session.executor.execute_many(_insert(tuple(complete[0])), complete)
     return {row["id"]: row["created_at"] for row in rows}
 

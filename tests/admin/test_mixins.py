@@ -15,6 +15,7 @@ from backwave_django.monitor.jobs import about as subjects
 from testproject.shop.models import Customer, Order
 from tests.admin.conftest import text_of
 from tests.factories import JobFactory, LeaseFactory, OutcomeFactory, PumpFactory, QueueFactory
+from tests.tables import analyze
 
 pytestmark = pytest.mark.django_db
 
@@ -107,11 +108,11 @@ def test_page_reads_as_much_for_many_jobs_as_for_a_few(supporter, order):
     assert counts[0] == counts[1]
 
 
+@pytest.mark.django_db(transaction=True)
 def test_jobs_of_an_order_are_found_by_an_index_among_all_others(order):
     Job.objects.bulk_create(JobFactory.build_batch(1_000, state="succeeded"))
     about(order)
-    with connection.cursor() as cursor:
-        cursor.execute("ANALYZE")
+    analyze()
     with CaptureQueriesContext(connection) as captured:
         assert len(monitor.jobs_about(f"shop.order:{order.pk}", clock=timezone.now())) == 1
     explain = "EXPLAIN QUERY PLAN" if connection.vendor == "sqlite" else "EXPLAIN"
@@ -120,7 +121,7 @@ def test_jobs_of_an_order_are_found_by_an_index_among_all_others(order):
             cursor.execute(f"{explain} {query['sql']}")
             plan = str(cursor.fetchall())
         assert "backwave_job_about" in plan
-        assert "Sort" not in plan
+        assert "sort" not in plan.lower()
         assert "TEMP B-TREE" not in plan
 
 

@@ -11,7 +11,7 @@ from django.db import connection
 import backwave_django as backwave
 from backwave_django.models import Schedule
 
-pytestmark = pytest.mark.django_db
+pytestmark = pytest.mark.django_db(transaction=True)
 
 TABLES = """
 CREATE TABLE django_celery_beat_intervalschedule (id integer, every integer, period varchar(24));
@@ -19,10 +19,10 @@ CREATE TABLE django_celery_beat_crontabschedule (
     id integer, minute varchar(240), hour varchar(96), day_of_week varchar(64),
     day_of_month varchar(124), month_of_year varchar(64), timezone varchar(63));
 CREATE TABLE django_celery_beat_periodictask (
-    name varchar(200), task varchar(200), enabled bool, args text DEFAULT '[]',
-    kwargs text DEFAULT '{}', interval_id integer, crontab_id integer, one_off bool DEFAULT false,
+    name varchar(200), task varchar(200), enabled bool, args text DEFAULT ('[]'),
+    kwargs text DEFAULT ('{}'), interval_id integer, crontab_id integer, one_off bool DEFAULT false,
     queue varchar(200), exchange varchar(200), routing_key varchar(200), expires timestamp,
-    expire_seconds integer, start_time timestamp, priority integer, headers text DEFAULT '{}');
+    expire_seconds integer, start_time timestamp, priority integer, headers text DEFAULT ('{}'));
 INSERT INTO django_celery_beat_intervalschedule VALUES (1, 10, 'minutes');
 INSERT INTO django_celery_beat_crontabschedule VALUES
     (1, '0', '2', 'mon', '*', '*', 'Europe/Zurich'), (2, '0', '2', '1', '1', '*', 'UTC');
@@ -48,6 +48,10 @@ def beat_tables():
     with connection.cursor() as cursor:
         for statement in TABLES.split(";"):
             cursor.execute(statement)
+    yield
+    with connection.cursor() as cursor:
+        for name in ("intervalschedule", "crontabschedule", "periodictask"):
+            cursor.execute(f"DROP TABLE django_celery_beat_{name}")
 
 
 def run(*options):

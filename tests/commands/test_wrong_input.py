@@ -3,7 +3,9 @@
 import pytest
 from django.core.management import call_command
 from django.core.management.base import CommandError
-from django.db import connection, transaction
+from django.db import transaction
+
+from tests.tables import without_jobs_table
 
 
 @pytest.mark.django_db
@@ -40,10 +42,10 @@ def test_a_wrong_argument_says_what_to_write(arguments, told):
     ("arguments", "code"),
     [(["backwave_status"], 2), (["backwave_metrics"], 1), (["backwave_why", "0" * 32], 1)],
 )
-def test_a_database_error_is_one_line(db, arguments, code):
-    with connection.cursor() as cursor:
-        cursor.execute("ALTER TABLE backwave_job RENAME TO elsewhere")
+@pytest.mark.django_db(transaction=True)
+def test_a_database_error_is_one_line(arguments, code):
     with (
+        without_jobs_table(),
         pytest.raises(CommandError, match=r"^Cannot use .*migrate`$") as caught,
         transaction.atomic(),
     ):

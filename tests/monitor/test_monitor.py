@@ -206,9 +206,16 @@ def test_record_is_the_job_without_its_payload():
 
 def _run_for_ever():
     with connection.cursor() as cursor:
-        cursor.execute(
-            "WITH RECURSIVE t(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t) SELECT max(n) FROM t"
-        )
+        if connection.vendor == "mysql":  # Recursion ends after 1,000 steps there.
+            cursor.execute(
+                "SELECT sum(a.id % 7 + b.id % 7 + c.id % 7 > 3)"
+                " FROM backwave_lock a, backwave_lock b, backwave_lock c"
+            )
+        else:
+            cursor.execute(
+                "WITH RECURSIVE t(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t)"
+                " SELECT max(n) FROM t"
+            )
         cursor.fetchall()
 
 

@@ -104,7 +104,7 @@ def test_output_that_the_database_refuses_is_a_failure(
     store: PumpStore, database_vendor: str
 ) -> None:
     (job,) = start(store, 1)
-    refused = '"\ud800"' if database_vendor == "sqlite" else '"\0"'
+    refused = '"\ud800"' if database_vendor != "postgresql" else '"\0"'
     store.report([succeeded(job, output=refused)], now=T0)
     assert counts() == [("backwave_django.RefusedByDatabase", 1, 0)]
 

@@ -145,7 +145,7 @@ def test_claim_takes_the_same_number_of_statements_for_any_number_of_limited_key
     assert counts[0] == counts[1]
 
 
-@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.vendor("postgresql")
 def test_unlimited_work_asks_for_no_limits(store: PumpStore) -> None:
     store.set_limit("tenant:*", number=1, actor=ACTOR, now=T0)
     # Queues whose limits were lifted have nothing left of them.

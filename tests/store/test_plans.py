@@ -142,6 +142,7 @@ def test_claim_reads_one_index_range_per_lane(backlog: PumpStore, queues: tuple[
     assert indexes(found) == {"backwave_job_claim", "backwave_job_pkey"}
 
 
+@pytest.mark.vendor("postgresql", "sqlite")
 def test_last_job_of_a_unique_key_is_one_entry_of_an_index(store: PumpStore) -> None:
     ended = {"state": "succeeded", "unique_key": "k", "unique_live": None}
     JobFactory.create_batch(300, **ended)

@@ -64,7 +64,7 @@ def test_turn_cascades_a_failure(store: PumpStore) -> None:
 
 
 def test_turn_isolates_a_refused_row(store: PumpStore, database_vendor: str) -> None:
-    refused = '"\ud800"' if database_vendor == "sqlite" else '"\0"'
+    refused = '"\ud800"' if database_vendor != "postgresql" else '"\0"'
     store.enqueue([new_job(number) for number in range(1, 9)])
     first = store.claim(claim_request(limit=4), now=T0)
     bad, *good = first.jobs
@@ -116,7 +116,7 @@ def test_claim_that_is_cut_short_answers_what_it_leased(
         calls.append(1)
         raise _transient(database_vendor)
 
-    if database_vendor == "sqlite":
+    if database_vendor != "postgresql":
         return  # a survey comes first there: nothing is leased before it
     monkeypatch.setattr(claims_module, "survey", broken)
     answer = store.claim(claim_request(limit=9), now=T0)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.store import default_store
 from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import SkipScan
+from backwave_django.store.database.steps import SkipScan, for_each
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -44,12 +44,18 @@ _PLACES: Final = SkipScan(
     by=("share", "limit_key", "priority"),
     then="due_at",
 )
+_WITH_SHARES: Final = for_each(
+    "queues",
+    "SELECT j.queue FROM {job} j{index:backwave_job_claim_shares}"
+    " WHERE j.state = 'scheduled' AND j.queue = %(value)s AND j.share > '' LIMIT 1",
+    tuple,
+)
 
 
 def _waiting_in_steps(executor: Executor, given: Mapping[str, Any]) -> list[WaitingShare]:
     due = sorted(
         (place.due_at, queue, place.share)
-        for queue in given["queues"]
+        for (queue,) in _WITH_SHARES(executor, given)
         for place in islice(_PLACES(executor, {"queue": queue}), given["places"])
         if place.due_at <= given["now"]
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from contextlib import nullcontext
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from backwave_django.store.database.faults import database_errors, is_duplicate
 from backwave_django.store.database.statements import Statement
@@ -18,9 +18,6 @@ if TYPE_CHECKING:
     from backwave_django.store.database.statements import Id, Steps
 
 R = TypeVar("R", bound=tuple[Any, ...])
-
-#: Index entries that one step of a skip scan reads, so that small groups share a round trip.
-_PAGE: Final = 32
 
 
 def in_turn(*texts: str, rows: type[Any] = tuple) -> Steps:
@@ -140,11 +137,13 @@ class SkipScan(Generic[R]):
 
     ``select`` ends in its conditions, and calls the table ``j``. In the index, the columns ``by``
     make a group, and ``then`` follows them. None of them may be a constant, or the
-    database sorts.
+    database sorts. A step reads ``page`` entries, so that small groups share a round trip.
     """
 
-    def __init__(self, select: str, rows: type[R], *, by: tuple[str, ...], then: str) -> None:
-        self._by = by
+    def __init__(
+        self, select: str, rows: type[R], *, by: tuple[str, ...], then: str, page: int = 32
+    ) -> None:
+        self._by, self._page = by, page
         # As a comparison of rows, this would read all entries before the one that it wants.
         beyond = " OR ".join(
             " AND ".join(
@@ -152,7 +151,7 @@ class SkipScan(Generic[R]):
             )
             for at, one in enumerate(by)
         )
-        order = f" ORDER BY {', '.join(f'j.{name}' for name in (*by, then))} LIMIT {_PAGE}"
+        order = f" ORDER BY {', '.join(f'j.{name}' for name in (*by, then))} LIMIT {page}"
         self._first = Statement(select + order, rows)
         self._next = Statement(f"{select} AND ({beyond}){order}", rows)
 
@@ -167,6 +166,6 @@ class SkipScan(Generic[R]):
                 if group != last:
                     last = group
                     yield row
-            if len(page) < _PAGE:
+            if len(page) < self._page:
                 return
             statement = self._next

@@ -64,9 +64,7 @@ def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
     if connection.mysql_is_mariadb:
         name, value = "max_statement_time", seconds
     with connection.cursor() as cursor:
-        cursor.execute(f"SELECT @@{name}")
-        (before,) = cursor.fetchone()
-        cursor.execute(f"SET {name} = {value:g}")
+        cursor.execute(f"SET @backwave_limit = @@{name}, {name} = {value:g}")
     try:
         yield
     except OperationalError as error:
@@ -76,7 +74,7 @@ def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
     finally:
         # On the driver's connection, because Django refuses statements in a broken transaction.
         with suppress(connection.Database.Error):
-            connection.connection.query(f"SET {name} = {before}")
+            connection.connection.query(f"SET {name} = @backwave_limit")
 
 
 @contextmanager

@@ -1,10 +1,11 @@
 """Mistakes of the first hour are answered with what to do."""
 
 import pytest
-from django.db import connection, transaction
+from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django.jobs.enqueue.enqueue import _warn_of_queue
+from tests.tables import changed, without_jobs_table
 
 
 @backwave.job("first.greet")
@@ -12,11 +13,15 @@ def greet() -> None:
     """A function that never runs here."""
 
 
-@pytest.mark.parametrize("change", ["RENAME TO elsewhere", "RENAME COLUMN payload TO other"])
-def test_enqueue_before_migrate_says_to_migrate(db, change):
-    with connection.cursor() as cursor:
-        cursor.execute(f"ALTER TABLE backwave_job {change}")
+def without_payload():
+    rename = "ALTER TABLE backwave_job RENAME COLUMN {} TO {}".format
+    return changed(rename("payload", "other"), rename("other", "payload"))
+
+
+@pytest.mark.parametrize("change", [without_jobs_table, without_payload])
+def test_enqueue_before_migrate_says_to_migrate(transactional_db, change):
     with (
+        change(),
         pytest.raises(backwave.StoreError, match=r"run `manage\.py migrate`"),
         transaction.atomic(),
     ):

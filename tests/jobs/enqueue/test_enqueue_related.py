@@ -175,11 +175,15 @@ def test_an_enqueue_writes_its_job_and_nothing_else(job):
 @pytest.mark.django_db(transaction=True)
 def test_enqueues_under_new_keys_do_not_wait():
     others, failures = [], []
+    impatient = {
+        "postgresql": "SET LOCAL lock_timeout = '100ms'",
+        "mysql": "SET innodb_lock_wait_timeout = 1",
+    }
 
     def enqueue():
         try:
             with transaction.atomic(), connection.cursor() as cursor:
-                cursor.execute("SET LOCAL lock_timeout = '100ms'")
+                cursor.execute(impatient[connection.vendor])
                 others.extend(pay.enqueue_many([(n,) for n in (3, 2, 1)]))
         except Exception as error:
             failures.append(error)

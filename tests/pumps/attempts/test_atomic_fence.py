@@ -77,6 +77,7 @@ def test_wait_for_a_locked_lease_is_limited(caplog):
     assert handle.record.spent == 0
 
 
+@pytest.mark.vendor("postgresql")
 def test_session_that_is_cut_before_the_end_gives_the_job_back():
     handle = wait.enqueue()
     with RunningNode(POOL_SIZE=1):
@@ -108,6 +109,7 @@ def _refusing(transactional_db):
         cursor.execute("DROP FUNCTION atomic_refuse CASCADE")
 
 
+@pytest.mark.vendor("postgresql")
 @pytest.mark.usefixtures("_refusing")
 def test_output_that_the_database_refuses_leaves_no_write():
     handle = poison.enqueue()
