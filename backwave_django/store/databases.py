@@ -257,7 +257,8 @@ def _json_table(parameter: str, columns: str) -> str:
 
 # Each of the two servers reads one of these comments.
 _EXACT: Final = "CHARSET utf8mb4 COLLATE /*!80000 utf8mb4_0900_bin */ /*M! utf8mb4_nopad_bin */"
-_IDS: Final = f"id char(32) {_EXACT} PATH '$', place FOR ORDINALITY"
+#: MariaDB returns IDs with dashes.
+_IDS: Final = f"id varchar(36) {_EXACT} PATH '$', place FOR ORDINALITY"
 _INSTANTS: Final = "until datetime(6) PATH '$', place FOR ORDINALITY"
 
 

@@ -10,6 +10,7 @@ from backwave_django.models import Job
 from backwave_django.monitor.jobs.claim_context import ClaimContext
 from backwave_django.monitor.jobs.details import SENSITIVE_JOB
 from backwave_django.monitor.jobs.explain import headline, iter_reasons
+from backwave_django.store import load_database
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,7 +31,9 @@ def jobs_about(text: str, *, clock: datetime, pauses: bool = True) -> Sequence[J
     """Return the jobs about a subject that have not ended, then those that ended last."""
     jobs = Job.objects.using(get_config().database).filter(about=text).defer(*SENSITIVE_JOB)
     ordered = jobs.order_by("-terminal_at", "-pk")  # the index has this order, also for NULL
-    alive = list(ordered.filter(terminal_at__isnull=True)[:MAX_SHOWN])
+    # Some databases sort if the order names a constant column.
+    newest = jobs.order_by("-pk") if load_database(jobs.db).is_stepwise else ordered
+    alive = list(newest.filter(terminal_at__isnull=True)[:MAX_SHOWN])
     ended = ordered.filter(terminal_at__isnull=False)
     found = [*alive, *ended[: MAX_SHOWN - len(alive)]]
     around = ClaimContext(alive, clock=clock, pauses=pauses)
