@@ -130,7 +130,7 @@ def test_cancel_ends_what_waits(person, harness):
 def test_action_that_comes_too_late_says_so(person, failed):
     client = person(*LOOK, "cancel_workflow")
     response = confirm(client, url("cancel", failed.id), reason="too late")
-    assert told(response) == ["Nothing was changed: every job of it has ended."]
+    assert told(response) == ["Nothing was changed: all jobs of the workflow have ended."]
 
 
 @pytest.mark.parametrize("name", ["cancel", "retry", "restart"])

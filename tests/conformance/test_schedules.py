@@ -170,7 +170,7 @@ def test_a_schedule_of_somebody_else_is_refused(store: Store, observe: Observe) 
     for sync in (False, True):
         assert declare(store, *specs, sync=sync) == (
             DeclareRow("a", DeclareResult.REFUSED, "it belongs to 'crm'"),
-            DeclareRow("b", DeclareResult.REFUSED, "a person made it"),
+            DeclareRow("b", DeclareResult.REFUSED, "an operator created it"),
         )
     assert observe().schedules == before
 

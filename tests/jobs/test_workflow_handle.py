@@ -66,7 +66,7 @@ def test_retrying_continues_where_it_failed(harness):
     harness.run_until_idle()
     assert RAN == ["a", "b", "b", "c"]
     assert handle.refresh().status == "succeeded"
-    assert handle.retry(actor="ada").detail == "no job of it failed"
+    assert handle.retry(actor="ada").detail == "no job of the workflow has failed"
 
 
 def test_restarting_runs_it_all_under_new_ids(harness):

@@ -78,7 +78,7 @@ def test_projects_that_share_a_database_leave_each_other_alone():
         declare("a", "by hand")
         assert migrate() == [
             "Schedule a: refused (it belongs to 'crm')",
-            "Schedule by hand: refused (a person made it)",
+            "Schedule by hand: refused (an operator created it)",
             "Schedule b: retired",
         ]
 

@@ -32,11 +32,11 @@ class NewWorkflow(Struct, frozen=True, kw_only=True):
 
 
 class WorkflowStatus(StrEnum):
-    """The status that follows from the states of a workflow's members.
+    """The status of a workflow, which follows from the states of its jobs.
 
-    ``FAILING``: something failed or was cancelled, and something is still to come. ``FAILED``:
-    all is over and at least one member was dead-lettered, quarantined or expired. ``CANCELLED``:
-    all is over, nothing failed, and at least one member was cancelled.
+    ``FAILING``: a job failed or was cancelled, and others have not ended. ``FAILED``: all jobs have
+    ended, and one was dead-lettered, quarantined or expired. ``CANCELLED``: all jobs have ended,
+    none failed, and one was cancelled.
     """
 
     RUNNING = "running"
@@ -64,11 +64,10 @@ def status_of(counts: Mapping[JobState, int]) -> WorkflowStatus | None:
 
 
 class RetryScope(StrEnum):
-    """The members that a retry in place requeues.
+    """The jobs that a retry of a workflow requeues.
 
-    ``FAILED``: the failures, and the members that were cancelled because of a parent and can run
-    again.
-    ``FAILED_AND_BELOW``: also whatever ran after them, successes included.
+    ``FAILED``: the failed jobs, and those that were cancelled because of them.
+    ``FAILED_AND_BELOW``: also all jobs after them, including successful ones.
     """
 
     FAILED = "failed"
@@ -158,9 +157,9 @@ def tally(states: Iterable[JobState]) -> dict[JobState, int]:
 
 
 #: Messages for an action that had nothing to do, or could not be done.
-NOTHING_TO_CANCEL = "every job of it has ended"
-NOTHING_TO_RETRY = "no job of it failed"
-STILL_ALIVE = "it is not over; cancel what is left of it first"
+NOTHING_TO_CANCEL = "all jobs of the workflow have ended"
+NOTHING_TO_RETRY = "no job of the workflow has failed"
+STILL_ALIVE = "the workflow has not ended: cancel its remaining jobs first"
 
 
 def partly_purged(count: int, size: int) -> str:

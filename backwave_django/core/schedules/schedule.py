@@ -234,8 +234,8 @@ def _describe_clock_problem(cursor: datetime, *, now: datetime) -> str:
     if cursor - now <= LATE:
         return ""
     return (
-        f"it has ticked until {cursor:%Y-%m-%d %H:%M:%S} UTC, which is still to come: the clock "
-        "was set back; pause and resume it to begin anew from now"
+        f"the clock was set back, and runs until {cursor:%Y-%m-%d %H:%M:%S} UTC are already "
+        "handled: pause and resume the schedule to continue from now"
     )
 
 

@@ -60,7 +60,7 @@ def apply_declaration(
         made = ScheduleRow(spec=spec, owner=owner, created_at=now)
         return restart(made, now=now), DeclareRow(spec.name, DeclareResult.CREATED)
     if row.owner != owner:
-        whose = "a person made it" if row.owner is None else f"it belongs to {row.owner!r}"
+        whose = "an operator created it" if row.owner is None else f"it belongs to {row.owner!r}"
         return None, DeclareRow(spec.name, DeclareResult.REFUSED, whose)
     differs = differences(row, spec)
     if not differs:

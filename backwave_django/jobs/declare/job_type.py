@@ -274,7 +274,7 @@ class JobType(Generic[P, R]):
     def enqueue_many(
         self, calls: Iterable[tuple[Any, ...] | list[Any] | Mapping[str, Any]]
     ) -> list[JobHandle[R]]:
-        """Enqueue many jobs at once. See ``BoundOptions.enqueue_many``."""
+        """Enqueue many jobs together. See ``BoundOptions.enqueue_many``."""
         return self._plain.enqueue_many(calls)
 
     async def aenqueue_many(

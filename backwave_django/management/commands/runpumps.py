@@ -141,7 +141,7 @@ class Command(BaseCommand):
             "--health-file",
             type=Path,
             metavar="PATH",
-            help="deprecated, use --http-bind; touch this file every second while pumps are well",
+            help="deprecated, use --http-bind; touch this file every second while healthy",
         )
         parser.add_argument(CHILD_OPTION, type=int, dest="child_of", help=argparse.SUPPRESS)
         parser.add_argument(FORKSERVER_OPTION, type=int, help=argparse.SUPPRESS)

@@ -214,7 +214,7 @@ def test_f088_a_clock_set_back_enqueues_nothing_twice():
 def test_a_clock_set_far_back_is_a_problem_that_ends_by_itself():
     row = applied(decided(schedule(Rule(cron="* * * * *")), now=T0 + 90 * MINUTE))
     told = decided(row, now=T0 + 30 * MINUTE)
-    assert "it has ticked until 2027-01-01 01:30:00 UTC" in told.problem
+    assert "runs until 2027-01-01 01:30:00 UTC" in told.problem
     assert (told.cursor, told.next_at, told.tick) == (row.cursor, row.next_at, None)
     assert decide(applied(told), now=T0 + 40 * MINUTE) is None
     assert decided(applied(told), now=T0 + 89 * MINUTE).problem == ""
