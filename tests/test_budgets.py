@@ -21,9 +21,9 @@ from tests.pumps.running import RunningNode
 
 PACKAGE = str(Path(backwave.__file__).parent)
 #: Calls of Backwave's functions on a worker's thread, for one attempt at an empty job.
-CALLS = 63
+CALLS = 57
 #: Backwave's modules after ``django.setup()``, with the admin.
-MODULES = 153
+MODULES = 143
 #: Only pumps, commands and pages load these.
 NOT_AT_SETUP = (
     "backwave_django.celery",

@@ -9,7 +9,6 @@ from backwave_django.core.bounds import MAX_CAP, MAX_QUEUE_CHARS
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import Cap
 from backwave_django.core.limits.rates import Rate
-from backwave_django.core.limits.windows import Window
 from backwave_django.core.settings.validators import by_name, refusal, text, whole
 
 _NUMBER: Final = whole(minimum=0, maximum=MAX_CAP)
@@ -17,6 +16,8 @@ _QUEUE: Final = text(maximum=MAX_QUEUE_CHARS)
 
 
 def _window(value: object, name: str) -> str:
+    from backwave_django.core.limits.windows import Window  # noqa: PLC0415 - Few need it.
+
     try:
         return str(Window.parse(value))
     except InvalidOption as error:

@@ -4,6 +4,8 @@ A pump runs for long. After a deploy in place, it would otherwise load them from
 """
 
 import backwave_django.jobs.operators
+import backwave_django.jobs.runtime.ancestors
+import backwave_django.jobs.runtime.chunks
 import backwave_django.jobs.runtime.waits
 import backwave_django.monitor.health.status
 import backwave_django.monitor.queries

@@ -27,7 +27,7 @@ MINUTE = 60
 HOUR = 60 * MINUTE
 DAY = 24 * HOUR
 #: A date and time, and then the name of a time zone.
-_ZONED: Final = re.compile(r"(.*\d) ([a-z][\w/+-]{2,})", re.IGNORECASE)
+_ZONED: Final = r"(?i)(.*\d) ([a-z][\w/+-]{2,})"
 #: From here on tenths of a second are noise.
 WHOLE_FROM = 10
 
@@ -54,7 +54,7 @@ def read_time(text: str, *, option: str) -> datetime | None:
     Raises ``InvalidOption`` for a time zone that does not exist.
     """
     plain = " ".join(trim(text).split())
-    zoned = _ZONED.fullmatch(plain)
+    zoned = re.fullmatch(_ZONED, plain)
     try:
         found = parse_datetime((zoned[1] if zoned else plain).upper())
     except ValueError:

@@ -34,7 +34,7 @@ _UNITS: Final = {
     "day": timedelta(days=1),
 }
 _NAMES: Final = {length: name for name, length in _UNITS.items()}
-_SHAPE: Final = re.compile(rf"({DIGITS})\s*(?:/|per\b)\s*(?:({DIGITS})\s*)?([a-z]+)", re.I | re.A)
+_SHAPE: Final = rf"(?ai)({DIGITS})\s*(?:/|per\b)\s*(?:({DIGITS})\s*)?([a-z]+)"
 _HINT: Final = 'use starts and a period: "10/second", "100/minute", "500/hour" or "1/30 seconds"'
 _TICK: Final = timedelta(microseconds=1)
 _ZERO: Final = timedelta(0)
@@ -61,7 +61,7 @@ class Rate(Struct, frozen=True):
     @classmethod
     def parse(cls, text: object) -> Rate:
         """Parse ``text``. Raises ``InvalidOption`` with the valid format."""
-        found = _SHAPE.fullmatch(trim(text)) if isinstance(text, str) else None
+        found = re.fullmatch(_SHAPE, trim(text)) if isinstance(text, str) else None
         unit = None if found is None else unit_of(found[3])
         if found is None or unit is None or unit < _UNITS["second"]:
             raise InvalidOption("rate", text, _HINT)

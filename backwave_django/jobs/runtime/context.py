@@ -19,8 +19,6 @@ from backwave_django.core.durations import as_timeout
 from backwave_django.core.signals import Cancelled
 from backwave_django.core.texts import object_in
 from backwave_django.jobs.payload.codec import decode, encode_output
-from backwave_django.jobs.runtime.ancestors import NoAncestors, StoredAncestors
-from backwave_django.jobs.runtime.chunks import ChunkLoops
 from backwave_django.jobs.tags import encode_tags, validate_tags
 
 if TYPE_CHECKING:
@@ -36,9 +34,15 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs.states import JobState
     from backwave_django.jobs.framework import Task, TaskResult
     from backwave_django.jobs.handles import JobHandle
-    from backwave_django.jobs.runtime.ancestors import Ancestor, OfType
+    from backwave_django.jobs.runtime.ancestors import (
+        Ancestor,
+        NoAncestors,
+        OfType,
+        StoredAncestors,
+    )
     from backwave_django.jobs.runtime.cancellation import Signals
     from backwave_django.jobs.runtime.checkpoints import Checkpoints
+    from backwave_django.jobs.runtime.chunks import ChunkLoops
     from backwave_django.jobs.runtime.waits import Call, Waits
     from backwave_django.jobs.tags import TagValue
 
@@ -254,6 +258,8 @@ class JobContext:
         Each loop has its own position. Give loops a ``name`` if a later attempt may run other
         loops, or the same ones in another order.
         """
+        from backwave_django.jobs.runtime.chunks import ChunkLoops  # noqa: PLC0415
+
         self._loops = self._loops or ChunkLoops(self._checkpoints)
         return self._loops.begin(rows, size, name=name)
 
@@ -344,7 +350,10 @@ class JobContext:
 
     @cached_property
     def _ancestors(self) -> StoredAncestors | NoAncestors:
-        return StoredAncestors(self._job) if self._is_stored else NoAncestors(self._job)
+        from backwave_django.jobs.runtime import ancestors  # noqa: PLC0415
+
+        kind = ancestors.StoredAncestors if self._is_stored else ancestors.NoAncestors
+        return kind(self._job)
 
     @property
     def _waits(self) -> Waits:

@@ -9,7 +9,6 @@ from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.jobs.ids import instant_of, new_id
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.cancellation import Signals
-from backwave_django.jobs.runtime.checkpoints import Checkpoints, NoCheckpointStore
 from backwave_django.jobs.runtime.context import JobContext, current
 from backwave_django.jobs.tags import NO_TAGS
 
@@ -25,6 +24,8 @@ def local_attempt(wire_name: str, *, queue: str) -> Iterator[JobContext]:
 
     Inside another job, it shares that job's signals, so a stop request reaches both.
     """
+    from backwave_django.jobs.runtime import checkpoints  # noqa: PLC0415 - Few need it.
+
     opened: list[svcs.Container] = []
 
     def open_services() -> svcs.Container:
@@ -41,7 +42,7 @@ def local_attempt(wire_name: str, *, queue: str) -> Iterator[JobContext]:
             services=open_services,
             progress=_ignore_progress,
             stored=False,
-            checkpoints=lambda: Checkpoints(NoCheckpointStore(), signals),
+            checkpoints=lambda: checkpoints.Checkpoints(checkpoints.NoCheckpointStore(), signals),
         )
     finally:
         for container in opened:
