@@ -13,15 +13,24 @@ import subprocess
 import sys
 import tempfile
 import threading
+from argparse import ArgumentParser
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Self
+from urllib.parse import urlsplit
+
+import environ  # type: ignore[import-untyped]  # it ships no types
+from django.db.utils import ConnectionHandler, DatabaseError
 
 from testproject.devpostgres import free_port
 
 PROGRAMS = {"mariadb": "mariadbd", "mysql": "mysqld"}
 #: For tests. Commits outlive a crash of the server, but not of the machine.
 WITHOUT_SYNC = {"innodb-flush-log-at-trx-commit": "2"}
+#: Lets a session count to millions. Each of the two servers reads one of these comments.
+LONG_RECURSION = (
+    "SET /*!80000 cte_max_recursion_depth */ /*M! max_recursive_iterations */ = 99999999"
+)
 _HOW = {
     "mariadb": "Run: apt-get install mariadb-server-core mariadb-client-core",
     "mysql": "Run: micromamba create -p DIRECTORY -c conda-forge mysql-server=8.4, and add "
@@ -160,6 +169,61 @@ class PrivateMySQL:
 
     def _log_tail(self) -> str:
         return "\n".join(self.log_path.read_text(errors="replace").splitlines()[-20:])
+
+
+class GivenMySQL:
+    """The server of a URL. Only new databases are used on it, and they are dropped at the end."""
+
+    pid = None
+
+    def __init__(self, url: str) -> None:
+        self._url = urlsplit(url)
+        self.port = self._url.port or 3306
+        self._created: list[str] = []
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for name in self._created:
+            self._run(f"DROP DATABASE `{name}`")
+
+    def create_database(self, name: str) -> str:
+        """Create an empty database whose name begins with ``name``, and return its URL."""
+        name = f"{name}_{os.getpid()}"
+        self._run(f"CREATE DATABASE `{name}` CHARACTER SET utf8mb4")
+        self._created.append(name)
+        return self._url._replace(path=f"/{name}").geturl()
+
+    def _run(self, statement: str) -> None:
+        given = environ.Env.db_url_config(self._url._replace(path="/").geturl())
+        handler = ConnectionHandler({"default": given})
+        try:
+            with (
+                contextlib.closing(handler["default"]) as connection,
+                connection.cursor() as cursor,
+            ):
+                cursor.execute(statement)
+        except DatabaseError as error:
+            raise MySQLUnavailable(f"The server of DATABASE_URL cannot be used: {error}") from error
+
+
+def add_options(parser: ArgumentParser) -> None:
+    """Declare ``--postgres``, ``--mariadb`` and ``--mysql``."""
+    group = parser.add_mutually_exclusive_group()
+    for flag, name in (("postgres", "PostgreSQL"), ("mariadb", "MariaDB"), ("mysql", "MySQL")):
+        group.add_argument(f"--{flag}", action="store_true", help=f"use a private {name}")
+
+
+def chosen_mysql(
+    options: Mapping[str, Any], *, settings: Mapping[str, str] | None = None
+) -> PrivateMySQL | GivenMySQL | None:
+    """Return the server that the options or a ``DATABASE_URL`` with ``mysql://`` ask for."""
+    for kind in PROGRAMS:
+        if options[kind]:
+            return PrivateMySQL(kind, settings=settings)
+    url = os.environ.get("DATABASE_URL", "")
+    return GivenMySQL(url) if url.startswith("mysql://") and not options["postgres"] else None
 
 
 def main() -> None:

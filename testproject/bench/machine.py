@@ -43,7 +43,7 @@ def memory_mib(pid: int) -> float:
 
 
 def server_pid() -> int | None:
-    """The postmaster's process id, when it runs on this machine and says so."""
+    """The server's process id, when it runs on this machine and says so."""
     given = os.environ.get("BENCH_SERVER_PID")
     return int(given) if given else None
 
@@ -65,6 +65,10 @@ def _database() -> dict[str, str]:
         if connection.vendor == "sqlite":
             cursor.execute("SELECT sqlite_version()")
             return {"name": "SQLite", "version": str(cursor.fetchone()[0])}
+        if connection.vendor == "mysql":
+            names = ("version", "innodb_flush_log_at_trx_commit", "innodb_buffer_pool_size")
+            cursor.execute("SHOW VARIABLES WHERE variable_name IN %s", [names])
+            return {"name": connection.display_name, **dict(cursor.fetchall())}
         found = {"name": "PostgreSQL"}
         for name in ("server_version", "fsync", "synchronous_commit", "shared_buffers"):
             cursor.execute(f"SHOW {name}")

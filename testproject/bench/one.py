@@ -39,6 +39,7 @@ FLAT = (
     "flat-future",
     "flat-sleeping",
     "flat-finished",
+    "flat-history",
     "flat-snapshot",
     "flat-stale",
 )

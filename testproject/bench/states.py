@@ -27,6 +27,7 @@ from backwave_django.store.database.statements import Statement
 from testproject.bench.ledger import END, START
 from testproject.bench.workers import wait_until
 from testproject.bench.workloads import Bench
+from testproject.devmysql import LONG_RECURSION
 
 #: Queues of the backlog; the worker serves all of them.
 QUEUES: Final = ("bench", "bench-b", "bench-c")
@@ -35,19 +36,30 @@ CLAIM_SIZE: Final = 20
 _WATCHED: Final = ("job", "lease", "outcome", "dependency")
 _LEASE: Final = timedelta(minutes=1)
 
-_ID: Final = {"postgresql": "gen_random_uuid()", "sqlite": "lower(hex(randomblob(16)))"}
+_ID: Final = {
+    "postgresql": "gen_random_uuid()",
+    "sqlite": "lower(hex(randomblob(16)))",
+    # In the order of time, as real ones are, because the table is kept in the order of its IDs.
+    "mysql": "CONCAT(LEFT(t.id, 20), LPAD(LOWER(HEX(g)), 12, '0'))",
+}
+_RECURSIVE: Final = (
+    "(WITH RECURSIVE s(g) AS (SELECT 0 UNION ALL SELECT g + 1 FROM s WHERE g + 1 < %s)"
+    " SELECT g FROM s) AS s"
+)
 _NUMBERS: Final = {
     "postgresql": "generate_series(0, %s - 1) AS s(g)",
-    "sqlite": "(WITH RECURSIVE s(g) AS (SELECT 0 UNION ALL SELECT g + 1 FROM s WHERE g + 1 < %s)"
-    " SELECT g FROM s) AS s",
+    "sqlite": _RECURSIVE,
+    "mysql": _RECURSIVE,
 }
 _AGO: Final = {
     "postgresql": "t.due_at - interval '1 hour'",
     "sqlite": "datetime(t.due_at, '-1 hour')",
+    "mysql": "t.due_at - INTERVAL 1 HOUR",
 }
 _LATER: Final = {
     "postgresql": "t.due_at + interval '1 year'",
     "sqlite": "datetime(t.due_at, '+1 year')",
+    "mysql": "t.due_at + INTERVAL 1 YEAR",
 }
 
 
@@ -57,10 +69,13 @@ def _copies(bench: Bench, rows: int, **values: str) -> None:
     template = Job.objects.order_by("-id").values_list("pk", flat=True)[0]
     values = {"id": _ID[connection.vendor], **values}
     names = [str(field.column) for field in Job._meta.concrete_fields]
-    chosen = ", ".join(values.get(name, f't."{name}"') for name in names)
-    listed = ", ".join(f'"{name}"' for name in names)
+    quote = connection.ops.quote_name
+    chosen = ", ".join(values.get(name, f"t.{quote(name)}") for name in names)
+    listed = ", ".join(map(quote, names))
     written = template if connection.vendor == "postgresql" else template.hex
     with connection.cursor() as cursor:
+        if connection.vendor == "mysql":
+            cursor.execute(LONG_RECURSION)
         cursor.execute(
             f"INSERT INTO backwave_job ({listed}) SELECT {chosen}"
             f" FROM backwave_job t, {_NUMBERS[connection.vendor]} WHERE t.id = %s",
@@ -97,7 +112,15 @@ def _sleeping(bench: Bench, rows: int) -> None:
 
 
 def _finished(bench: Bench, rows: int) -> None:
-    rows = 4 * rows if connection.vendor == "postgresql" else rows * 23 // 100
+    _ended(bench, rows * 23 // 100 if connection.vendor == "sqlite" else 4 * rows)
+
+
+def _history(bench: Bench, rows: int) -> None:
+    _ended(bench, rows)
+    _backlog(bench, rows // 5)
+
+
+def _ended(bench: Bench, rows: int) -> None:
     _copies(bench, rows, state="'succeeded'", cause="'succeeded'", terminal_at="t.due_at", run="1")
     with connection.cursor() as cursor:
         cursor.execute(
@@ -125,6 +148,7 @@ STATES: Final[dict[str, Callable[[Bench, int], None]]] = {
     "future": _future,
     "sleeping": _sleeping,
     "finished": _finished,
+    "history": _history,
     "snapshot": _nothing,
     "stale": _never_analysed,
 }
@@ -159,7 +183,7 @@ def flat(bench: Bench, state: str, *, rows: int, explain: bool) -> dict[str, Any
         stack.callback(_look_after_tables)
         if state == "snapshot":
             stack.enter_context(_open_snapshot())
-        fill = state not in {"backlog", "stale"}
+        fill = state not in {"backlog", "history", "stale"}
         rate = _drained(bench, jobs, fill=fill)
         found = _claims(bench, fill=fill, explain=explain)
     return {"rows": rows, "rate_empty": empty, "rate": rate, "flatness": rate / empty, **found}
@@ -173,8 +197,10 @@ def _look_after_tables() -> None:
 
 
 def _settled() -> None:
+    tables = ", ".join(f"backwave_{name}" for name in _WATCHED)
+    how = {"postgresql": "VACUUM ANALYZE", "sqlite": "ANALYZE", "mysql": f"ANALYZE TABLE {tables}"}
     with connection.cursor() as cursor:
-        cursor.execute("VACUUM ANALYZE" if connection.vendor == "postgresql" else "ANALYZE")
+        cursor.execute(how[connection.vendor])
 
 
 def _drained(bench: Bench, jobs: int, *, fill: bool) -> float:

@@ -12,16 +12,18 @@ from django.contrib.auth import get_user_model
 from django.core.management import call_command
 from django.test import Client
 
+from testproject.devmysql import PROGRAMS, WITHOUT_SYNC, PrivateMySQL
 from testproject.devpostgres import PrivatePostgres
 from tests.__main__ import DATABASES
 
 _SERVER = {"fsync": "off", "shared_buffers": "1GB"}
+_MYSQL = {**WITHOUT_SYNC, "innodb-buffer-pool-size": "1G"}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.console", description=__doc__)
     parser.add_argument("task", choices=("pictures", "times"))
-    parser.add_argument("--database", choices=DATABASES, default="sqlite")
+    parser.add_argument("--database", choices=(*DATABASES, *PROGRAMS), default="sqlite")
     parser.add_argument("--jobs", type=int, default=200_000, help="Default: 200,000.")
     parser.add_argument("--explain", action="store_true", help="Print the slowest plan of a page.")
     parser.add_argument("--folder", type=Path, default=Path("testproject/var/pictures"))
@@ -31,6 +33,9 @@ def main() -> None:
         url = f"sqlite:///{home / 'db.sqlite3'}"
         if options.database == "postgresql":
             url = stack.enter_context(PrivatePostgres(settings=_SERVER)).create_database("shop")
+        elif options.database in PROGRAMS:
+            server = PrivateMySQL(options.database, settings=_MYSQL)
+            url = stack.enter_context(server).create_database("shop")
         os.environ.update(DATABASE_URL=url, SHOP_VAR_DIR=str(home), DEBUG="0")
         os.environ.setdefault("DJANGO_SETTINGS_MODULE", "testproject.settings")
         django.setup()

@@ -1,8 +1,12 @@
 """A week of ordinary work, written in SQL because there are millions of jobs."""
 
+from collections.abc import Iterable
+
 from django.db import connection
+from django.db.backends.utils import CursorWrapper
 from django.utils import timezone
 
+from testproject.devmysql import LONG_RECURSION
 from tests.console.incident import TYPES
 from tests.factories import current_period
 
@@ -23,6 +27,13 @@ _WORDS = {
         " SELECT n FROM s",
         "instant": "datetime({}, 'unixepoch')",
         "id": "printf('%012x70009%015x', {}, n)",
+        "json": "{}",
+    },
+    "mysql": {
+        "numbers": "WITH RECURSIVE s(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM s"
+        " WHERE n + 1 < {}) SELECT n FROM s",
+        "instant": "TIMESTAMPADD(SECOND, {}, '1970-01-01')",
+        "id": "LOWER(CONCAT(LPAD(HEX({}), 12, '0'), '70009', LPAD(HEX(n), 15, '0')))",
         "json": "{}",
     },
 }
@@ -62,7 +73,7 @@ def add_history(jobs: int) -> None:
             id=word["id"]("s * 1000"),
             at=word["instant"]("s"),
             later=word["instant"](f"s + {2 * WEEK_SECONDS}"),
-            tags=word["json"]("""'{"tenant": "t' || n % 5000 || '"}'"""),
+            tags=word["json"]("""'{"tenant": "t' || (n % 5000) || '"}'"""),
             second=f"{first} + n * {WEEK_SECONDS} / {jobs}",
             numbers=word["numbers"](jobs),
             **kinds,
@@ -75,8 +86,20 @@ def add_history(jobs: int) -> None:
         ),
     )
     with connection.cursor() as cursor:
-        for statement in statements:
-            cursor.execute(statement)
+        if connection.vendor == "mysql":
+            _fill_mysql(cursor, statements)
+        else:
+            for statement in statements:
+                cursor.execute(statement)
+
+
+def _fill_mysql(cursor: CursorWrapper, statements: Iterable[str]) -> None:
+    """Let ``||`` join texts, and ``/`` divide whole numbers, as on the other databases."""
+    cursor.execute(LONG_RECURSION)
+    cursor.execute("SET @mode = @@sql_mode, sql_mode = 'STRICT_ALL_TABLES,PIPES_AS_CONCAT'")
+    for statement in statements:
+        cursor.execute(statement.replace(" / ", " DIV "))
+    cursor.execute("SET sql_mode = @mode")
 
 
 def _in_turn(*names: str) -> str:

@@ -16,7 +16,7 @@ from tests.console.history import add_history
 from tests.console.incident import Incident
 
 REPEATS = 7
-_NOT_COUNTED = re.compile(r'^(BEGIN|COMMIT|SAVEPOINT|RELEASE)|FROM "(django_session|auth_user)"')
+_NOT_COUNTED = re.compile(r"^(BEGIN|COMMIT|SAVEPOINT|RELEASE)|FROM .(django_session|auth_user).")
 
 
 def queries_of(request: Callable[[], Any]) -> list[dict[str, str]]:
@@ -45,6 +45,9 @@ def fill(jobs: int) -> None:
     if connection.vendor == "postgresql":
         with connection.cursor() as cursor:
             cursor.execute("VACUUM ANALYZE")  # In production, autovacuum does this.
+    elif connection.vendor == "mysql":
+        with connection.cursor() as cursor:
+            cursor.execute(f"ANALYZE TABLE {', '.join(connection.introspection.table_names())}")
 
 
 def table(client: Client, *, explain: bool) -> Iterator[str]:
@@ -55,7 +58,8 @@ def table(client: Client, *, explain: bool) -> Iterator[str]:
         queries = queries_of(request)
         yield f"| {name} | {len(queries)} | {seconds * 1000:.0f} |"
         if explain:
-            yield from _plan(max(queries, key=lambda query: float(query["time"]))["sql"])
+            reads = [query for query in queries if not query["sql"].startswith("SET ")]
+            yield from _plan(max(reads, key=lambda query: float(query["time"]))["sql"])
 
 
 def _timed(request: Callable[[], Any]) -> float:
@@ -65,7 +69,8 @@ def _timed(request: Callable[[], Any]) -> float:
 
 
 def _plan(sql: str) -> list[str]:
-    how = "ANALYZE" if connection.vendor == "postgresql" else "QUERY PLAN"
+    how = "EXPLAIN QUERY PLAN" if connection.vendor == "sqlite" else "EXPLAIN ANALYZE"
+    is_table = getattr(connection, "mysql_is_mariadb", False)
     with connection.cursor() as cursor:
-        cursor.execute(f"EXPLAIN {how} {sql}")
-        return [f"    {row[-1]}" for row in cursor.fetchall()]
+        cursor.execute(f"{'ANALYZE' if is_table else how} {sql}")
+        return ["    " + " ".join(map(str, row if is_table else row[-1:])) for row in cursor]

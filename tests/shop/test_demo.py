@@ -4,6 +4,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from django.db import connection
 
 MANAGE = Path(__file__).resolve().parents[2] / "testproject" / "manage.py"
 SECONDS = 150
@@ -47,6 +48,17 @@ def test_demo_works_off_its_orders_on_postgresql(tmp_path):
     assert "60 of 60 jobs have ended" in done.stdout
     assert "succeeded" in done.stdout
     assert "dead_lettered" in done.stdout
+
+
+@pytest.mark.vendor("mysql")
+@pytest.mark.django_db
+def test_demo_uses_a_database_of_its_own_on_the_server_of_the_url(tmp_path):
+    done = demo(tmp_path, "--orders", "20")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert connection.display_name in done.stdout
+    assert "60 of 60 jobs have ended" in done.stdout
+    with connection.cursor() as cursor:
+        assert cursor.execute("SHOW DATABASES WHERE `Database` REGEXP '^shop_[0-9]+$'") == 0
 
 
 def test_demo_refuses_to_keep_a_private_server(tmp_path):

@@ -13,7 +13,7 @@ TABLES = ("outcome", "lease", "dependency", "settlequeue", "checkpoint", "workfl
 class Contestant:
     """One ``runpumps`` process per worker; all settings from the benchmark's."""
 
-    vendors = ("postgresql", "sqlite")
+    vendors = ("postgresql", "sqlite", "mysql")
 
     def prepare(self) -> None:
         """Migrations were all there is to do."""
@@ -25,8 +25,9 @@ class Contestant:
                 names = ", ".join(f"backwave_{table}" for table in TABLES)
                 cursor.execute(f"TRUNCATE {names}")
                 return
+            verb = "TRUNCATE" if connection.vendor == "mysql" else "DELETE FROM"
             for table in TABLES:
-                cursor.execute(f"DELETE FROM backwave_{table}")
+                cursor.execute(f"{verb} backwave_{table}")
 
     def enqueue(self, body: str, number: int) -> None:
         """Enqueue one job."""

@@ -23,7 +23,7 @@ TASKS = {name: app.task(body, name=f"bench.{name}") for name, body in bodies.BOD
 class Contestant:
     """``celery worker`` at its defaults, with a private Redis at its defaults."""
 
-    vendors = ("postgresql", "sqlite")
+    vendors = ("postgresql", "sqlite", "mysql")
     sent = 0
 
     def prepare(self) -> None:

@@ -44,7 +44,7 @@ TASKS = {"noop": noop, "sleep": sleep, "orm": orm, "mail": mail, "nap": nap}
 class DjangoTasks:
     """Enqueues through ``django.tasks``; ``table`` holds its results."""
 
-    vendors: tuple[str, ...] = ("postgresql", "sqlite")
+    vendors: tuple[str, ...] = ("postgresql", "sqlite", "mysql")
     table = ""
     ended: tuple[str, ...] = ("SUCCESSFUL", "FAILED")
 

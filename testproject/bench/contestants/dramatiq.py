@@ -20,7 +20,7 @@ ACTORS = {
 class Contestant:
     """``rundramatiq`` with one process."""
 
-    vendors = ("postgresql", "sqlite")
+    vendors = ("postgresql", "sqlite", "mysql")
 
     def prepare(self) -> None:
         """Make sure that Redis answers; say how to get one if not."""

@@ -7,7 +7,7 @@ from typing import Protocol
 class Contestant(Protocol):
     """A job system that runs the bodies of ``testproject.bench.bodies``.
 
-    ``vendors`` names the databases it can use; a system on a broker lists both.
+    ``vendors`` names the databases it can use; a system on a broker lists all.
     """
 
     vendors: tuple[str, ...]

@@ -16,6 +16,7 @@ from django.core.management.base import BaseCommand, CommandError
 from testproject.bench.contestants.catalogue import PEERS
 from testproject.bench.one import ASYNC, DRAINS, FLAT, OURS, WORKLOADS
 from testproject.bench.report import HEADLINE, medians, ratio, table
+from testproject.devmysql import add_options, chosen_mysql
 from testproject.devpostgres import PrivatePostgres
 
 if TYPE_CHECKING:
@@ -43,11 +44,7 @@ class Command(BaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Declare the options."""
-        parser.add_argument(
-            "--postgres",
-            action="store_true",
-            help="use a private PostgreSQL with durable settings instead of SQLite",
-        )
+        add_options(parser)
         parser.add_argument(
             "--workload",
             action="append",
@@ -76,7 +73,7 @@ class Command(BaseCommand):
             help="whose figures the ratios compare with the peers' (default: backwave)",
         )
         parser.add_argument(
-            "--delay", type=float, default=0, metavar="MS", help="delay each answer of PostgreSQL"
+            "--delay", type=float, default=0, metavar="MS", help="delay each answer of the server"
         )
         parser.add_argument("--json", action="store_true", help="print the JSON lines only")
         parser.add_argument("--repeat", type=int, default=9, help="rounds (default: 9)")
@@ -182,11 +179,13 @@ def _environments(
     stack: ExitStack, contestants: list[str], directory: Path, options: dict[str, Any]
 ) -> dict[str, dict[str, str]]:
     """Give each contestant a database and a ledger of its own."""
-    server = None
+    server: Any = chosen_mysql(options, settings={"innodb-buffer-pool-size": "512M"})
     if options["postgres"]:
-        server = stack.enter_context(PrivatePostgres(settings=SERVER_SETTINGS))
-    elif options["delay"]:
-        raise CommandError("--delay needs --postgres.")
+        server = PrivatePostgres(settings=SERVER_SETTINGS)
+    if server is not None:
+        stack.enter_context(server)
+    if options["delay"] and not (server and server.pid):
+        raise CommandError("--delay needs --postgres, --mariadb or --mysql.")
     port = server and server.port
     if port and options["delay"]:
         port = _delayed_port(stack, port, options["delay"])
@@ -212,7 +211,7 @@ def _environments(
         if server is not None:
             url = server.create_database(f"bench_{slug}")
             found[name]["DATABASE_URL"] = url.replace(f":{server.port}/", f":{port}/")
-            found[name]["BENCH_SERVER_PID"] = str(server.pid)
+            found[name]["BENCH_SERVER_PID"] = str(server.pid or "")
     return found
 
 

@@ -1,4 +1,4 @@
-"""``demo``: from nothing to a shop whose orders were worked off, on either database."""
+"""``demo``: from nothing to a shop whose orders were worked off, on any database."""
 
 import os
 import shlex
@@ -14,6 +14,7 @@ from typing import Any
 from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
+from testproject.devmysql import MySQLUnavailable, add_options, chosen_mysql
 from testproject.devpostgres import PostgresUnavailable, PrivatePostgres
 from testproject.shop.children import MANAGE, ask_to_stop, interrupt_on_signals, start_command
 
@@ -26,15 +27,13 @@ class Command(BaseCommand):
 
     help = (
         "Set up a demo database, import the shop's orders, run pumps until idle and tell what "
-        "happened. DATABASE_URL is not used."
+        "happened. It uses SQLite, unless an option or a DATABASE_URL with mysql:// names a server."
     )
     requires_system_checks = []
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Where, how much, and what is left afterwards."""
-        parser.add_argument(
-            "--postgres", action="store_true", help="use a private PostgreSQL instead of SQLite"
-        )
+        add_options(parser)
         parser.add_argument(
             "--orders", type=int, metavar="N", help="import the first N orders (default: all)"
         )
@@ -56,18 +55,11 @@ class Command(BaseCommand):
     def handle(self, *_args: Any, **options: Any) -> None:
         """Go through the demo; a step that fails ends it with that step's exit code."""
         interrupt_on_signals()
-        if options["keep"] and options["postgres"]:
-            raise CommandError(
-                "--keep goes with SQLite: the private PostgreSQL does not outlive it"
-            )
-        place = settings.VAR_DIR / "demo"
-        if not options["keep"]:
-            shutil.rmtree(place, ignore_errors=True)
-        place.mkdir(parents=True, exist_ok=True)
         try:
-            with _database(place, postgres=options["postgres"]) as url:
-                self._go_through(_environ(url, place), options)
-        except PostgresUnavailable as error:
+            server = PrivatePostgres() if options["postgres"] else chosen_mysql(options)
+            with _database(server, keep=options["keep"]) as environ:
+                self._go_through(environ, options)
+        except (PostgresUnavailable, MySQLUnavailable) as error:
             raise CommandError(str(error)) from error
         except KeyboardInterrupt:
             raise CommandError("interrupted", returncode=130) from None
@@ -80,8 +72,8 @@ class Command(BaseCommand):
             self._serve(environ, options)
             return
         self._work(environ, options)
-        if options["postgres"]:
-            self._say("The private PostgreSQL ends with the demo. To log in to the admin, append")
+        if not environ["DATABASE_URL"].startswith("sqlite:"):
+            self._say("The database ends with the demo. To log in to the admin, append")
             self._say("  --serve")
         elif os.name == "nt":  # its shells have different ways to set a variable
             self._say("To log in to the admin, append --keep --serve")
@@ -114,13 +106,19 @@ class Command(BaseCommand):
 
 
 @contextmanager
-def _database(place: Path, *, postgres: bool) -> Iterator[str]:
-    """The demo's ``DATABASE_URL``, while its database is there."""
-    if not postgres:
-        yield f"sqlite:///{(place / 'db.sqlite3').as_posix()}"
+def _database(server: Any, *, keep: bool) -> Iterator[dict[str, str]]:
+    """The environment of the demo's commands, while its database is there."""
+    if keep and server is not None:
+        raise CommandError("--keep goes with SQLite: a database on a server ends with the demo")
+    place = settings.VAR_DIR / "demo"
+    if not keep:
+        shutil.rmtree(place, ignore_errors=True)
+    place.mkdir(parents=True, exist_ok=True)
+    if server is None:
+        yield _environ(f"sqlite:///{(place / 'db.sqlite3').as_posix()}", place)
         return
-    with PrivatePostgres() as server:
-        yield server.create_database("shop")
+    with server:
+        yield _environ(server.create_database("shop"), place)
 
 
 @contextmanager
