@@ -21,7 +21,12 @@ _EXPECTED = re.compile(
 _ON_PURPOSE = re.compile(
     r"ERROR: .*\n(.* CONTEXT: .*\n)?.* STATEMENT:  (SELECT 1 / 0|COPY copied FROM STDIN)\n"
 )
-_ERROR = re.compile(r"(?:ERROR|PANIC):\s+|\[ERROR\]|Transactions deadlock detected")
+_ERROR = re.compile(r"(?:ERROR|PANIC):\s+|\[ERROR\]")
+_INNODB_DEADLOCK = re.compile(r"Transactions deadlock detected(.*?)(?:WE ROLL BACK|\Z)", re.DOTALL)
+_AWAITED = re.compile(r"index \S+ of table .* waiting$", re.MULTILINE)
+#: When a transaction rolls back an inserted key, InnoDB gives the gap to all who wait for the key,
+#: and two of them then wait for each other. An enqueue repeats that, or raises in a transaction.
+_AFTER_ROLLBACK = re.compile(r"`backwave_lock` .* insert intention waiting")
 
 
 def watching(evidence: Evidence) -> Found:
@@ -51,4 +56,25 @@ def server(evidence: Evidence) -> Found:
             yield "server-has-no-complaint", line
 
 
-CHECKS = (watching, processes, server)
+def innodb(evidence: Evidence) -> Found:
+    """No deadlock in MySQL or MariaDB, but the one that any unique key has there."""
+    for waits in _deadlocks(evidence):
+        if not _is_after_rollback(waits):
+            yield "no-deadlock", "; ".join(waits)
+
+
+def figures(evidence: Evidence) -> dict[str, int]:
+    """Count the deadlocks that are allowed, if there were any."""
+    allowed = sum(map(_is_after_rollback, _deadlocks(evidence)))
+    return {"deadlocks on keys after a rollback": allowed} if allowed else {}
+
+
+def _deadlocks(evidence: Evidence) -> list[list[str]]:
+    return [_AWAITED.findall(report) for report in _INNODB_DEADLOCK.findall(evidence.server_log)]
+
+
+def _is_after_rollback(waits: list[str]) -> bool:
+    return bool(waits) and all(map(_AFTER_ROLLBACK.search, waits))
+
+
+CHECKS = (watching, processes, server, innodb)

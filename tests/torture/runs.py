@@ -20,7 +20,7 @@ from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.models import Job, Lease, Outcome, SettleQueue
 from backwave_django.monitor import database_clock
 from backwave_django.pumps.clock import SystemClock
-from tests.torture import evidence, jobs, reactions
+from tests.torture import evidence, jobs, logs, reactions
 from tests.torture.audit import Violation, audit
 from tests.torture.children import runpumps, runpumps_on
 from tests.torture.crew import Crew
@@ -230,6 +230,7 @@ class Run:
                 "edges": len(found.edges),
                 "operator actions": len(found.actions),
                 **reactions.figures(found),
+                **logs.figures(found),
                 "pumps": len(found.pumps),
                 "processes": sum(place.lives for place in self._crew.everybody),
             },

@@ -317,6 +317,16 @@ def _deadlock(scene):
     scene.server_log += "2040-01-01 ERROR:  deadlock detected\n"
 
 
+def innodb_deadlock(scene, tables=("backwave_lock", "backwave_lease")):
+    scene.server_log += "[Note] InnoDB: Transactions deadlock detected, dumping information.\n"
+    for table in tables:
+        scene.server_log += (
+            f"RECORD LOCKS index PRIMARY of table `shop`.`{table}` trx id 7"
+            " lock_mode X locks gap before rec insert intention waiting\n"
+        )
+    scene.server_log += "*** WE ROLL BACK TRANSACTION (1)\n"
+
+
 def _server_complains(scene):
     scene.server_log += "2040-01-01 ERROR:  division by zero\n"
 
@@ -391,6 +401,6 @@ SPOILT = {
     "limit-never-exceeded": (_seen_by_the_watcher,),
     "pumps-go-on": (_pump_halted,),
     "clients-see-outages-only": (_enqueue_raised,),
-    "no-deadlock": (_deadlock,),
+    "no-deadlock": (_deadlock, innodb_deadlock),
     "server-has-no-complaint": (_server_complains,),
 }

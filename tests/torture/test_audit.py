@@ -3,7 +3,7 @@
 import pytest
 
 from tests.builders import SECOND, T0
-from tests.torture import spoiling
+from tests.torture import logs, spoiling
 from tests.torture.audit import CHECKS, audit, summary
 from tests.torture.scenes import (
     Scene,
@@ -60,6 +60,13 @@ def test_summary_says_how_often_and_shows_cases():
     lines = summary(audit(scene.evidence()))
     assert lines[0] == "every-job-terminates: 1"
     assert "deadlock detected" in lines[-1]
+
+
+def test_deadlock_on_a_key_after_a_rollback_is_only_counted():
+    scene = healthy()
+    spoiling.innodb_deadlock(scene, tables=["backwave_lock"] * 2)
+    assert broken(scene) == set()
+    assert logs.figures(scene.evidence()) == {"deadlocks on keys after a rollback": 1}
 
 
 def test_a_job_may_end_by_its_deadline_after_it_has_run():
