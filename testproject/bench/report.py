@@ -29,6 +29,7 @@ HEADLINE = {
     "flat-future": "flatness",
     "flat-sleeping": "flatness",
     "flat-finished": "flatness",
+    "flat-history": "flatness",
     "flat-snapshot": "flatness",
     "flat-stale": "flatness",
 }

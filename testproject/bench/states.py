@@ -40,7 +40,7 @@ _ID: Final = {
     "postgresql": "gen_random_uuid()",
     "sqlite": "lower(hex(randomblob(16)))",
     # In the order of time, as real ones are, because the table is kept in the order of its IDs.
-    "mysql": "CONCAT(LEFT(t.id, 20), LPAD(LOWER(HEX(g)), 12, '0'))",
+    "mysql": "CONCAT(LEFT(REPLACE(t.id, '-', ''), 20), LPAD(LOWER(HEX(g)), 12, '0'))",
 }
 _RECURSIVE: Final = (
     "(WITH RECURSIVE s(g) AS (SELECT 0 UNION ALL SELECT g + 1 FROM s WHERE g + 1 < %s)"

@@ -52,7 +52,7 @@ class MySQLSession(ServerSession):
             cursor.execute(f"SET NAMES {given['charset']}{collate}")
         if mode := given.get("sql_mode"):
             raw.set_sql_mode(mode)
-        return raw.character_set_name() == given["charset"] and vars(raw) == self._of_driver
+        return bool(raw.character_set_name() == given["charset"] and vars(raw) == self._of_driver)
 
 
 def open_mysql(
