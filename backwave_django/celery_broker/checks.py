@@ -20,7 +20,7 @@ from backwave_django.celery_broker.worker import boot_steps
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.store.databases import DATABASES
+from backwave_django.store.databases import behind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -71,7 +71,7 @@ def _errors(app: Any) -> Iterator[CheckMessage]:
     problems = []
     try:
         options = BrokerOptions.read(app.conf.broker_transport_options)
-        database = DATABASES.get(jobs_connection().vendor)
+        database = behind(jobs_connection())
         if options.outside_transaction and database is not None and database.has_one_writer:
             problems.append("outside_transaction needs a second writer, which SQLite does not have")
     except InvalidOption as error:

@@ -6,9 +6,10 @@ runs the hot operations in one statement each. ``MySQL`` needs more steps, and l
 
 from __future__ import annotations
 
+import socket
 from abc import abstractmethod
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from django.db import connections, transaction
 
@@ -18,7 +19,7 @@ from backwave_django.store import checkpoints, insert, mysql
 from backwave_django.store.claim import lease, limited
 from backwave_django.store.claim import postgresql as claim_postgresql
 from backwave_django.store.database import time_limits
-from backwave_django.store.database.mysql import VALUES, MySQLPump, job_transaction
+from backwave_django.store.database.mysql import VALUES, MySQLPump, has_begun, job_transaction
 from backwave_django.store.database.session import Operations, Session
 from backwave_django.store.database.sqlite import SqlitePump, sqlite_values
 from backwave_django.store.database.statements import Delete, Statement, Word, table
@@ -27,7 +28,7 @@ from backwave_django.store.report import portable
 from backwave_django.store.report import postgresql as report_postgresql
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Sequence
+    from collections.abc import Collection, Iterator, Mapping, Sequence
     from contextlib import AbstractContextManager
     from datetime import datetime, timedelta, tzinfo
 
@@ -53,6 +54,10 @@ _COMMON: Final = {
     "varchar": "varchar",
     "length": "length",
 }
+#: libpq's states of a transaction: active, open, failed.
+_BEGUN: Final = range(1, 4)
+#: How long PostgreSQL may take to end a session; it takes a millisecond.
+_CLOSE_SECONDS: Final = 0.25
 _TRY_LOCKS: Final = Statement("SELECT k.key FROM {locked:keys}")
 
 
@@ -68,6 +73,16 @@ class Database(Operations):
     apply = staticmethod(portable.apply)
     lock_lease = staticmethod(portable.lock_lease)
     save = staticmethod(checkpoints.save_at_once)
+
+    #: Options that keep a connection from waiting forever in a network outage.
+    timeouts: ClassVar[Mapping[str, int]] = {}
+
+    def has_begun(self, raw: Any) -> bool:
+        """Return whether a driver's connection is in a transaction."""
+        return bool(getattr(raw, "in_transaction", False))
+
+    def end_session(self, raw: Any) -> None:
+        """Close a driver's connection before Django does, if the server's side takes a while."""
 
     def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
         """Do nothing, because unique indexes keep keys apart."""
@@ -175,6 +190,30 @@ class PostgreSQL(Database):
     lock_lease = staticmethod(report_postgresql.lock_lease)
     time_limit = staticmethod(time_limits.by_timeout)
     turn = staticmethod(claim_postgresql.turn)
+    # Nothing here limits how long a statement takes: a server that works on it answers.
+    timeouts = {
+        "connect_timeout": 10,
+        "keepalives": 1,
+        "keepalives_idle": 30,
+        "keepalives_interval": 10,
+        "keepalives_count": 3,
+        "tcp_user_timeout": 30_000,
+    }
+
+    def has_begun(self, raw: Any) -> bool:
+        """Return whether a driver's connection is in a transaction."""
+        return raw.info.transaction_status in _BEGUN
+
+    def end_session(self, raw: Any) -> None:
+        """Close a driver's connection, and wait a moment for the server's side of it."""
+        if not raw.closed:
+            with socket.socket(fileno=socket.dup(raw.fileno())) as other_end:
+                # Closed here, because Django would give it back to its pool as it is.
+                raw.close()
+                other_end.settimeout(_CLOSE_SECONDS)
+                with suppress(OSError):
+                    while other_end.recv(4096):
+                        continue
 
     def values(self, zone: tzinfo | None) -> Values:  # noqa: ARG002 - instants know their own
         """Return how values pass through Django's connection."""
@@ -318,6 +357,8 @@ class MySQL(Database):
     save = staticmethod(mysql.save)
     job_transaction = staticmethod(job_transaction)
     time_limit = staticmethod(time_limits.by_variable)
+    has_begun = staticmethod(has_begun)
+    timeouts = {"connect_timeout": 10}
 
     def exact_collation(self, connection: Any) -> str:
         """Return the collation that a computed text needs to equal only itself."""
@@ -364,10 +405,15 @@ _DJANGOS_VALUES: Final = DjangosValues()
 DATABASES: Final = {database.name: database for database in (PostgreSQL(), SQLite(), MySQL())}
 
 
+def behind(connection: BaseDatabaseWrapper) -> Database | None:
+    """Return the database behind any of the project's connections, if it is a known one."""
+    return DATABASES.get(connection.vendor)
+
+
 def database_of(using: str) -> Database:
     """Return the database behind an alias. Raises ``ConfigurationError`` if it is unsupported."""
     connection = connections[using]
-    database = DATABASES.get(connection.vendor)
+    database = behind(connection)
     if database is None:
         raise ConfigurationError(
             f"DATABASES[{using!r}] is {connection.vendor}.",

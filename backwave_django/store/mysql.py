@@ -37,6 +37,11 @@ _SLOTS: Final = "SELECT id FROM backwave_lock{index:PRIMARY} WHERE id {any:ids}"
 _THERE: Final = Statement(_SLOTS)
 _TRY: Final = Statement(_SLOTS + " {skip_locked}")
 _HELD: Final = Statement("SELECT unique_live FROM {job} WHERE unique_live {any:keys}")
+# This finds and locks nothing, unless the caller has set its transaction to read from a snapshot.
+_HELD_NOW: Final = Statement(
+    "SELECT j.unique_live FROM {texts:keys} STRAIGHT_JOIN {job} j{index:backwave_job_live_key}"
+    " ON j.unique_live = s.value LOCK IN SHARE MODE"
+)
 _COUNTERS: Final = {"run": 0, "spent": 0, "pending_parents": 0}
 _LIMIT_WAITS: Final = Statement(LIMIT_WAITS)
 _JOB_OF_LEASE: Final = "SELECT job_id AS id FROM {lease} WHERE id = %(lease)s"
@@ -91,6 +96,7 @@ def insert(
     if keyed and (keys := {row["unique_live"] for row in rows} - {None}):
         lock_keys(session.executor, keys)
         held = {key for (key,) in session.executor.fetch(_HELD, {"keys": list(keys)})}
+        held |= {key for (key,) in session.executor.fetch(_HELD_NOW, {"keys": list(keys - held)})}
         rows = [row for row in rows if row["unique_live"] not in held]
     # The driver joins rows into statements of a safe size, if all their values are parameters.
     complete = [{**row, "share": row["share"] or "", **_COUNTERS} for row in rows]

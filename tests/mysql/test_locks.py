@@ -272,3 +272,22 @@ def test_job_is_recovered_from_a_process_that_is_frozen_before_its_commit(store,
         freeze()
     connection.close()
     assert Job.objects.get().state == "scheduled"
+
+
+def test_transaction_that_django_does_not_know_is_noticed():
+    database = default_store().database
+    found = []
+    for statement in ("SELECT 1", "BEGIN", "SELECT 1 FROM backwave_job", "ROLLBACK"):
+        sql(statement)
+        found.append(database.has_begun(connection.connection))
+    assert found == [False, True, True, False]
+
+
+def test_transaction_that_reads_from_a_snapshot_gets_no_taken_key(store):
+    sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+    with transaction.atomic():
+        assert not Job.objects.exists()
+        store.enqueue([new_job(1, unique_key="k")])
+        with pytest.raises(StoreUnavailable):
+            default_store().enqueue([new_job(2, unique_key="k")])
+    assert [job.pk for job in Job.objects.all()] == [uid(1)]

@@ -16,8 +16,8 @@ from django.db import connections
 
 from backwave_django.jobs.ids import new_id
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.sessions.keepalives import TIMEOUTS
 from backwave_django.store.database.faults import database_errors
+from backwave_django.store.databases import PostgreSQL
 from backwave_django.store.hints import CHANNEL, Hint, decode, is_probe, probe
 
 if TYPE_CHECKING:
@@ -198,7 +198,7 @@ def _connect(using: str, *, url: str | None = None) -> psycopg.Connection[Any]:
 
     name = {"application_name": f"backwave:hints:{os.getpid()}"}
     if url is not None:
-        parameters: dict[str, Any] = {**TIMEOUTS, **_FAST_KEEPALIVES, **name}
+        parameters: dict[str, Any] = {**PostgreSQL.timeouts, **_FAST_KEEPALIVES, **name}
         return psycopg.connect(url, autocommit=True, **parameters)
     options = connections[using].settings_dict["OPTIONS"]
-    return connect(using, {**TIMEOUTS, **options, **_FAST_KEEPALIVES, **name})
+    return connect(using, {**PostgreSQL.timeouts, **options, **_FAST_KEEPALIVES, **name})

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import threading
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from django.db import connections
@@ -20,16 +20,13 @@ from backwave_django.pumps.sessions.connections import (
     this_thread,
 )
 from backwave_django.store.database.connecting import log_fallback
+from backwave_django.store.databases import behind
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
 
     from backwave_django.pumps.sessions.connections import AttemptConnections
     from backwave_django.pumps.sessions.pool import Source
-
-#: libpq's states of a session that works, or is in a transaction, broken or not.
-_ACTIVE: Final = 1
-_IN_ERROR: Final = 3
 
 
 class AsyncAttemptConnections:
@@ -114,9 +111,8 @@ class _AsyncBorrowedConnection(BorrowedConnection):
 
 def _is_in_transaction(wrapper: Any) -> bool:
     """Return whether code has sent a BEGIN without Django's knowledge."""
-    if wrapper.vendor == "postgresql":
-        return bool(_ACTIVE <= wrapper.connection.info.transaction_status <= _IN_ERROR)
+    database = behind(wrapper)
     try:
-        return bool(getattr(wrapper.connection, "in_transaction", False))
+        return database is not None and database.has_begun(wrapper.connection)
     except wrapper.Database.Error:  # the job function has closed it
         return False

@@ -6,7 +6,6 @@ reaches the next: no transaction, hook or query log, and no tenant that a job fu
 
 from __future__ import annotations
 
-import socket
 import threading
 from contextlib import suppress
 from functools import cache, partial
@@ -20,6 +19,7 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.sessions.backoff import acquire_with_backoff
 from backwave_django.pumps.sessions.pool import NewSessions
 from backwave_django.store.database.connecting import log_fallback
+from backwave_django.store.databases import behind
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -30,10 +30,6 @@ if TYPE_CHECKING:
     from backwave_django.pumps.sessions.session import Parameters, ServerSession
 
 logger = SafeLogger("backwave.job")
-
-#: How long a server may take to end a session; it takes a millisecond.
-_CLOSE_SECONDS: Final = 0.25
-_CLOSE_BYTES: Final = 4096
 
 
 class AttemptConnections:
@@ -159,15 +155,8 @@ def _end_session(wrapper: BaseDatabaseWrapper) -> None:
     Without that the next attempt would open a session beside one that is still closing, and a
     server would see more of them than there are workers.
     """
-    raw = wrapper.connection
-    if raw is not None and wrapper.vendor == "postgresql" and not raw.closed:
-        with socket.socket(fileno=socket.dup(raw.fileno())) as other_end:
-            # Closed here, because Django would give it back to its pool as it is.
-            raw.close()
-            other_end.settimeout(_CLOSE_SECONDS)
-            with suppress(OSError):
-                while other_end.recv(_CLOSE_BYTES):
-                    continue
+    if wrapper.connection is not None and (database := behind(wrapper)):
+        database.end_session(wrapper.connection)
     wrapper.close()
 
 

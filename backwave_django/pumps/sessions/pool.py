@@ -139,16 +139,17 @@ def _new_source(wrapper: Any) -> Source:
     is_pooled = wrapper.settings_dict["OPTIONS"].get("pool")
     if not is_pooled and not _is_opened_by_django(wrapper):
         return NewSessions()
-    if wrapper.vendor == "sqlite" and not wrapper.is_in_memory_db():
+    # Sessions are connections of a driver, on any of the project's databases.
+    driver = getattr(getattr(wrapper, "Database", None), "__name__", "")
+    if driver == "sqlite3.dbapi2" and not wrapper.is_in_memory_db():
         from backwave_django.pumps.sessions.sqlite import open_sqlite  # noqa: PLC0415 - as below
 
         return SessionPool(open_sqlite)
-    driver = getattr(wrapper.Database, "__name__", "")
     if driver == "MySQLdb" and not is_pooled:
         from backwave_django.pumps.sessions.mysql import open_mysql  # noqa: PLC0415 - as below
 
         return SessionPool(open_mysql)
-    if wrapper.vendor != "postgresql" or driver != "psycopg":
+    if driver != "psycopg":
         return NewSessions()
     # Here, because a project on SQLite has no psycopg.
     from backwave_django.pumps.sessions.postgresql import (  # noqa: PLC0415

@@ -29,6 +29,7 @@ _SERVERS_SHARE: Final = 0.8
 #: How long a pump's session may be idle outside of transactions.
 _IDLE_SECONDS: Final = 28_800
 _NO_SAVEPOINT: Final = 1305
+_IN_TRANSACTION: Final = 1568
 
 
 class MySQLValues(TextValues):
@@ -54,6 +55,17 @@ class MySQLValues(TextValues):
 
 
 VALUES: Final = MySQLValues()
+
+
+def has_begun(raw: Any) -> bool:
+    """Return whether a connection is in a transaction. The driver does not tell."""
+    try:
+        # The server refuses this inside a transaction. Otherwise the COMMIT takes it back.
+        raw.query("SET TRANSACTION READ WRITE")
+    except raw.Error as error:
+        return error_number(error) == _IN_TRANSACTION
+    raw.commit()
+    return False
 
 
 def whole_seconds(seconds: float) -> int:
