@@ -58,7 +58,11 @@ class PrivateMySQL:
         self.kind = kind
         self.port = free_port()
         self._program = program
-        self._settings = {"max-connections": "300", **(settings or {})}
+        self._settings = {
+            "max-connections": "300",
+            "character-set-server": "utf8mb4",
+            **(settings or {}),
+        }
         self._base = Path(tempfile.mkdtemp(prefix=f"{kind}-"))
         self.log_path = self._base / "log"
         self._server: subprocess.Popen[bytes] | None = None
