@@ -119,7 +119,7 @@ class Hub:
             try:
                 listener(hint)
             except Exception:
-                logger.exception("a listener for hints failed on %r", hint)
+                logger.exception("a listener for notifications failed on %r", hint)
 
     def may_send(self, using: str, hint: Hint) -> bool:
         """Return whether no hint for the same queue of ``using`` went out a moment ago."""
@@ -195,6 +195,6 @@ def _send(session: Session, notify: Statement[Any], hint: Hint) -> None:
         session.executor.fetch(notify, {"channel": CHANNEL, "payload": encode(hint)})
     except database_errors() as error:
         # The jobs are committed, so this error must not reach the caller.
-        logger.warning("a hint was not sent, pumps of other processes will poll: %s", error)
+        logger.warning("could not notify other processes, their pumps will poll: %s", error)
     else:
         hub.sent(session.executor.using, hint)

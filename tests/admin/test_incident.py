@@ -3,6 +3,7 @@
 import pytest
 from django.core.management import call_command
 from django.core.serializers import serialize
+from django.db import connection
 
 from backwave_django.jobs.observers import MARK
 from backwave_django.models import Checkpoint, Job, OperatorAction, Outcome
@@ -19,7 +20,8 @@ def test_every_page_keeps_to_its_number_of_queries(admin_client):
     Incident(dead=12)
     numbers = {name: len(times.queries_of(e)) for name, e in times.requests(admin_client).items()}
     assert numbers.pop(pages.FIRST) <= 30
-    assert {name: number for name, number in numbers.items() if number > 12} == {}
+    most = 12 + (connection.vendor == "mysql")  # It follows dependents in steps.
+    assert {name: number for name, number in numbers.items() if number > most} == {}
 
 
 @pytest.mark.django_db(transaction=True)

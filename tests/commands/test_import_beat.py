@@ -21,8 +21,8 @@ CREATE TABLE django_celery_beat_crontabschedule (
 CREATE TABLE django_celery_beat_periodictask (
     name varchar(200), task varchar(200), enabled bool, args text DEFAULT ('[]'),
     kwargs text DEFAULT ('{}'), interval_id integer, crontab_id integer, one_off bool DEFAULT false,
-    queue varchar(200), exchange varchar(200), routing_key varchar(200), expires timestamp,
-    expire_seconds integer, start_time timestamp, priority integer, headers text DEFAULT ('{}'));
+    queue varchar(200), exchange varchar(200), routing_key varchar(200), expires INSTANT,
+    expire_seconds integer, start_time INSTANT, priority integer, headers text DEFAULT ('{}'));
 INSERT INTO django_celery_beat_intervalschedule VALUES (1, 10, 'minutes');
 INSERT INTO django_celery_beat_crontabschedule VALUES
     (1, '0', '2', 'mon', '*', '*', 'Europe/Zurich'), (2, '0', '2', '1', '1', '*', 'UTC');
@@ -46,7 +46,8 @@ def report(days, title=""):
 @pytest.fixture
 def beat_tables():
     with connection.cursor() as cursor:
-        for statement in TABLES.split(";"):
+        instant = "datetime" if connection.vendor == "mysql" else "timestamp"
+        for statement in TABLES.replace("INSTANT", instant).split(";"):
             cursor.execute(statement)
     yield
     with connection.cursor() as cursor:

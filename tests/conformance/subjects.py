@@ -115,7 +115,7 @@ def held_row(model: type[Model], **which: UUID | str) -> Iterator[None]:
         other.set_autocommit(False)
         with other.cursor() as cursor:
             table = other.ops.quote_name(model._meta.db_table)
-            cursor.execute(f"SELECT 1 FROM {table} WHERE {where} = %s FOR UPDATE", [stored])  # noqa: S608 - names of ours
+            cursor.execute(f"SELECT 1 FROM {table} WHERE {table}.{where} = %s FOR UPDATE", [stored])  # noqa: S608 - names of ours
             yield
         other.rollback()
     finally:

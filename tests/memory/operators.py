@@ -210,7 +210,7 @@ class Desk:
         if lease is None:
             return _refused(job, "cancelled")
         lease.cancel_requested = True
-        return ActionResult.REQUESTED, "it runs; its body was asked to stop"
+        return ActionResult.REQUESTED, "it is running, and was asked to stop"
 
     def _requeue(self, job: JobRow) -> tuple[ActionResult, str]:
         if job.state not in REQUEUEABLE:

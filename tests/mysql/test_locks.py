@@ -31,6 +31,7 @@ from tests.builders import (
     succeeded,
     uid,
 )
+from tests.conformance.subjects import held_row
 from tests.factories import JobFactory
 from tests.mysql.sessions import beside, sql, until_blocked
 from tests.pumps.waiting import until
@@ -291,3 +292,11 @@ def test_transaction_that_reads_from_a_snapshot_gets_no_taken_key(store):
         with pytest.raises(StoreUnavailable):
             default_store().enqueue([new_job(2, unique_key="k")])
     assert [job.pk for job in Job.objects.all()] == [uid(1)]
+
+
+def test_report_does_not_wait_for_the_lease_of_another_job(store):
+    store.enqueue([new_job(number) for number in range(1, 5)])
+    other, *ours = store.claim(claim_request(), now=T0).jobs
+    with held_row(Lease, id=other.lease_id):
+        rows = store.report([succeeded(job) for job in ours], now=T0).rows
+    assert [row.verdict for row in rows] == [Verdict.APPLIED] * 3

@@ -3,6 +3,7 @@
 from functools import partial
 
 import pytest
+from django.db.models import F
 
 from backwave_django.core.jobs.job import IfDuplicate
 from backwave_django.core.jobs.states import JobState
@@ -45,17 +46,14 @@ KINDS = (
 )
 
 
-@pytest.fixture(params=["without statistics", "analysed"])
-def _backlog(request):
+def fill():
     for kind in KINDS:
         times = (T0 - number * SECOND for number in range(EACH))
         default_store().enqueue(
             [new_job(0, id=new_id(), due_at=at, scheduled_for=at, **kind) for at in times]
         )
-    ended = {"state": "succeeded", "cause": "succeeded", "terminal_at": T0, "unique_key": "k"}
-    Job.objects.filter(wire_name="ended").update(**ended)
-    if request.param == "analysed":
-        sql("ANALYZE TABLE backwave_job")
+    ended = {"state": "succeeded", "cause": "succeeded", "unique_key": "k"}
+    Job.objects.filter(wire_name="ended").update(terminal_at=F("due_at"), **ended)
 
 
 def read():
@@ -69,8 +67,7 @@ def count_of(call):
     return read() - before
 
 
-@pytest.mark.usefixtures("_backlog")
-def test_no_operation_walks_over_a_lane():
+def counts_of_operations():
     store, jobs = default_store(), []
     limits = declared({"a": Cap(1_000, None)})
 
@@ -78,7 +75,7 @@ def test_no_operation_walks_over_a_lane():
         request = claim_request(*queues, declared=limits, **options)
         return lambda: jobs.extend(store.claim(request, now=T0).jobs)
 
-    last = new_job(1, unique_key="k", if_duplicate=IfDuplicate.REJECT_AFTER_FAILURE)
+    last = new_job(0, id=new_id(), unique_key="k", if_duplicate=IfDuplicate.REJECT_AFTER_FAILURE)
     calls = {
         "claim of one lane": claim("other"),
         "claim of all": claim("default", "other", "empty"),
@@ -101,11 +98,10 @@ def test_no_operation_walks_over_a_lane():
     }
     counts = {name: count_of(call) for name, call in calls.items()}
     assert len(jobs) == 40
-    assert {name: count for name, count in counts.items() if count > EACH / 2} == {}
+    return counts
 
 
-@pytest.mark.usefixtures("_backlog")
-def test_each_page_of_a_list_begins_at_its_place_in_an_index():
+def counts_of_pages():
     counts = {}
     for state in (None, *JobState):
         for number, segment in enumerate(segments_of(state)):
@@ -125,4 +121,12 @@ def test_each_page_of_a_list_begins_at_its_place_in_an_index():
     # The first page with limit keys passes the index entries of the queue's jobs without one.
     for how in ("read", "search"):
         counts[how, JobState.SCHEDULED, 1, False] -= 2 * EACH
-    assert {name: count for name, count in counts.items() if count > EACH / 2} == {}
+    return counts
+
+
+def test_no_operation_and_no_page_walks_over_a_lane():
+    fill()
+    for _ in ("without statistics", "with them"):
+        counts = counts_of_pages() | counts_of_operations()
+        assert {name: count for name, count in counts.items() if count > EACH / 2} == {}
+        sql("ANALYZE TABLE backwave_job")

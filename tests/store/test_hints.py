@@ -174,7 +174,7 @@ def test_failure_to_send_is_logged_and_arms_nothing(
     with caplog.at_level(logging.WARNING, "backwave.store"):
         (answer,) = default_store().enqueue([new_job(1, **NOW)])
     assert answer.created
-    assert "a hint was not sent" in caplog.text
+    assert "could not notify other processes" in caplog.text
     assert hub._sent == {}
 
 

@@ -77,7 +77,8 @@ _OF_QUEUES: Final = Statement(
     """
 SELECT c.queue, c.period AS at, CAST(sum(c.number) AS {bigint}) AS number,
   CAST(sum(CASE WHEN c.kind IN {failing} THEN c.number ELSE 0 END) AS {bigint}) AS failed
-FROM {attempt_count} c WHERE c.period >= %(since)s AND c.kind NOT IN {bodiless}
+FROM {attempt_count} c{index:backwave_attempt_count_key}
+WHERE c.period >= %(since)s AND c.kind NOT IN {bodiless}
   AND c.number BETWEEN 0 AND %(most)s
 GROUP BY c.queue, c.period
 """,

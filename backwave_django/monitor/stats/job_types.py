@@ -49,7 +49,7 @@ _DAY: Final = """
 SELECT c.wire_name, {hours_since:c.period} AS hour,
   CASE WHEN c.kind IN {failing} THEN 1 ELSE 0 END AS failed, c.wait_step, c.run_step,
   CAST(sum(c.number) AS {bigint}) AS number
-FROM {attempt_count} c
+FROM {attempt_count} c{index:backwave_attempt_count_key}
 WHERE c.period >= %(since)s AND c.period <= %(now)s AND c.kind NOT IN {bodiless}
   AND c.number BETWEEN 0 AND %(most)s"""
 _GROUPED: Final = "\nGROUP BY 1, 2, 3, 4, 5"

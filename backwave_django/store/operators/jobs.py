@@ -168,7 +168,7 @@ def _answer_cancel(job_id: UUID, job: Locked | None, asked: set[UUID]) -> Action
             job_id=job_id,
             result=ActionResult.REQUESTED,
             state=JobState.LEASED,
-            detail="it runs; its body was asked to stop",
+            detail="it is running, and was asked to stop",
         )
     if job is None:
         return answer_not_found(job_id)

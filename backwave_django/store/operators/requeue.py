@@ -160,7 +160,7 @@ class Requeuer(Struct):
             except Exception as error:
                 if not is_duplicate(error):
                     raise
-                return self.holder(job) or "that is gone again"
+                return self.holder(job) or "that has just ended"
         self._edges_left += [
             {"parent": e.parent, "child": job.id, "over": is_over(self.states.get(e.parent))}
             for e in edges
