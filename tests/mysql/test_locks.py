@@ -13,9 +13,11 @@ from backwave_django.core.jobs.checkpoints import POSITION, Checkpoint
 from backwave_django.core.jobs.job import IfDuplicate
 from backwave_django.core.jobs.outcomes import Verdict
 from backwave_django.core.limits.keys import Cap
-from backwave_django.models import Job, Lease
+from backwave_django.models import Job, Lease, Pump, Schedule
+from backwave_django.monitor import database
 from backwave_django.store import default_store
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.time_limits import StatementTimeout
 from backwave_django.store.opening import project_transaction
 from tests.builders import (
     ACTOR,
@@ -28,6 +30,8 @@ from tests.builders import (
     claim_request,
     declared,
     new_job,
+    pump_info,
+    schedule_spec,
     succeeded,
     uid,
 )
@@ -276,11 +280,11 @@ def test_job_is_recovered_from_a_process_that_is_frozen_before_its_commit(store,
 
 
 def test_transaction_that_django_does_not_know_is_noticed():
-    database = default_store().database
+    has_begun = default_store().database.has_begun
     found = []
     for statement in ("SELECT 1", "BEGIN", "SELECT 1 FROM backwave_job", "ROLLBACK"):
         sql(statement)
-        found.append(database.has_begun(connection.connection))
+        found.append(has_begun(connection.connection))
     assert found == [False, True, True, False]
 
 
@@ -300,3 +304,33 @@ def test_report_does_not_wait_for_the_lease_of_another_job(store):
     with held_row(Lease, id=other.lease_id):
         rows = store.report([succeeded(job) for job in ours], now=T0).rows
     assert [row.verdict for row in rows] == [Verdict.APPLIED] * 3
+
+
+def test_declaring_schedules_waits_for_no_other_schedule(store):
+    store.save_schedule(schedule_spec("of an operator"), actor=ACTOR, now=T0)
+    with held_row(Schedule, name="of an operator"):
+        for result in ("created", "unchanged"):
+            (row,) = store.declare_schedules(
+                [schedule_spec()], owner="", only_missing=False, now=T0
+            )
+            assert row.result == result
+
+
+def test_purge_keeps_a_pump_that_is_beating_again(store):
+    store.register(pump_info(), now=T0)
+    later = T0 + 30 * DAY
+    with transaction.atomic():
+        Pump.objects.update(seen_at=later)
+        store.purge(limit=10, now=later)
+    assert Pump.objects.count() == 1
+
+
+def test_transaction_continues_after_a_read_of_the_store_has_timed_out(monkeypatch):
+    monkeypatch.setattr(database, "TIMEOUT_SECONDS", 0.05)
+    tables = ", ".join(f"backwave_lock {name}" for name in "abc")
+    endless = Statement(f"SELECT sum(a.id < b.id + 0 * c.id) FROM {tables}")  # noqa: S608
+    with transaction.atomic():
+        with pytest.raises(StatementTimeout), database.statement_timeout():
+            default_store().executor.fetch(endless, {})
+        Group.objects.create(name="after")
+    assert Group.objects.exists()

@@ -13,6 +13,7 @@ from backwave_django import monitor, operations, trials
 from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, Plural, unchanged
 from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH, JobSelection
 from backwave_django.core.actions import ActionResult
+from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.jobs.checkpoints import WaitKind
 from backwave_django.core.jobs.states import TERMINAL, JobState
 from backwave_django.core.texts import shell_word
@@ -188,7 +189,7 @@ def _explain_dependents(chosen: JobSelection) -> Iterator[str]:
     try:
         with statement_timeout():
             number = operations.count_dependents(chosen.ids())
-    except StatementTimeout:
+    except (StatementTimeout, StoreUnavailable):  # The store calls a timeout unavailable.
         yield _("Dependent jobs that were cancelled as a result are requeued too.")
         return
     if number:

@@ -73,10 +73,15 @@ def delete_found(table: str) -> str:
     return f"{{delete:{table} found}}"
 
 
-def delete_where(table: str, condition: str) -> Statement[Any]:
-    """Return a DELETE. In steps it locks only its own rows, and none that the condition reads."""
+def delete_where(table: str, condition: str, *, still: str = "") -> Statement[Any]:
+    """Return a DELETE. In steps it locks only its own rows, and none that the condition reads.
+
+    ``still`` repeats, for ``t``, the part of the condition that others may change meanwhile.
+    """
     rows = f"FROM {{{table}}} WHERE {condition}"
-    return Statement("DELETE " + rows, stepwise=in_turn("SELECT id " + rows, delete_found(table)))
+    lock = [lock_found(table, still=f"AND {still}")] if still else []
+    steps = in_turn("SELECT id " + rows, *lock, delete_found(table))
+    return Statement("DELETE " + rows, stepwise=steps)
 
 
 def for_each(name: str, text: str, rows: type[Any], *, fields: tuple[str, ...] = ()) -> Steps:

@@ -66,7 +66,9 @@ def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
     with connection.cursor() as cursor:
         cursor.execute(f"SET @backwave_limit = @@{name}, {name} = {value:g}")
     try:
-        yield
+        # With a savepoint, a caller's transaction continues after a timeout.
+        with transaction.atomic(using=connection.alias):
+            yield
     except OperationalError as error:
         if error.args[0] not in _TIMED_OUT:
             raise

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
 from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import unless_taken
+from backwave_django.store.database.steps import in_turn, unless_taken
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -51,10 +51,16 @@ _VALUES: Final = {name: f"%({name})s" for name in _Stored._fields} | {"tags": "{
 _SELECT: Final = "SELECT " + ", ".join(
     "{text:s.tags} AS tags" if name == "tags" else f's."{name}"' for name in _Stored._fields
 )
+_OWN: Final = " FROM {schedule} s WHERE s.name {any:names} OR s.owner = %(owner)s"
 _LOCKED: Final = Statement(
-    _SELECT + " FROM {schedule} s{index:PRIMARY} WHERE s.name {any:names} OR s.owner = %(owner)s"
-    " ORDER BY s.name {lock:s}",
+    _SELECT + _OWN + " ORDER BY s.name {lock:s}",
     _Stored,
+    stepwise=in_turn(
+        "SELECT s.name" + _OWN,
+        _SELECT + " FROM {schedule} s{index:PRIMARY} WHERE s.name {any:found}"
+        " ORDER BY s.name {lock:s}",
+        rows=_Stored,
+    ),
 )
 _FREE: Final = Statement(
     _SELECT + " FROM {schedule} s WHERE s.name {any:names} ORDER BY s.name {skip_locked:s}", _Stored

@@ -148,6 +148,7 @@ _RECORDS: Final = {
         "pump",
         "seen_at < %(horizon)s"
         " AND NOT EXISTS (SELECT 1 FROM {lease} l WHERE l.pump_id = {pump}.id)",
+        still="t.seen_at < %(horizon)s",
     ),
 }
 
@@ -173,6 +174,7 @@ _FAILURES: Final = delete_where(
     """last_at < %(horizon)s AND NOT EXISTS (
   SELECT 1 FROM {job} j{index:backwave_job_failing} WHERE j.wire_name = {failure}.wire_name
     AND j.fingerprint = {failure}.fingerprint AND j.state IN {may_fail})""",
+    still="t.last_at < %(horizon)s",
 )
 
 
