@@ -39,8 +39,9 @@ _TRY: Final = Statement(_SLOTS + " {skip_locked}")
 _HELD: Final = Statement("SELECT unique_live FROM {job} WHERE unique_live {any:keys}")
 # This finds and locks nothing, unless the caller has set its transaction to read from a snapshot.
 _HELD_NOW: Final = Statement(
-    "SELECT j.unique_live FROM {texts:keys} STRAIGHT_JOIN {job} j{index:backwave_job_live_key}"
-    " ON j.unique_live = s.value LOCK IN SHARE MODE"
+    # With only the index's own columns, the server might scan all of it.
+    "SELECT unique_live FROM {job}{index:backwave_job_live_key}"
+    " WHERE unique_live {any:keys} AND run >= 0 LOCK IN SHARE MODE"
 )
 _COUNTERS: Final = {"run": 0, "spent": 0, "pending_parents": 0}
 _LIMIT_WAITS: Final = Statement(LIMIT_WAITS)

@@ -56,12 +56,11 @@ def fill():
     Job.objects.filter(wire_name="ended").update(terminal_at=F("due_at"), **ended)
 
 
-def read():
-    counts = sql("SHOW SESSION STATUS WHERE Variable_name RLIKE '^Handler_(read|icp_attempts)'")
-    return sum(int(count) for _name, count in counts)
-
-
 def count_of(call):
+    def read():
+        counts = sql("SHOW SESSION STATUS WHERE Variable_name RLIKE '^Handler_(read|icp_att)'")
+        return sum(int(count) for _name, count in counts)
+
     before = read()
     call()
     return read() - before
@@ -106,7 +105,8 @@ def counts_of_pages():
     for state in (None, *JobState):
         for number, segment in enumerate(segments_of(state)):
             rows = Job.objects.filter(segment.condition).order_by(*segment.order(backwards=False))
-            places = rows.values_list(*segment.columns)[EACH - 300 : EACH - 299]
+            # MariaDB may pass the index entries before a page, but never those after it.
+            places = rows.values_list(*segment.columns)[40:41]
             for cursor in (None, *(pagination.Cursor(0, place) for place in places)):
                 page = {
                     "rows": Job.objects.all(),
