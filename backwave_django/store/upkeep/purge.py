@@ -40,9 +40,9 @@ class _First(NamedTuple):
 
 _FIRST_JOBS: Final = SkipScan(
     "SELECT j.state, j.queue, j.terminal_at AS at, {clock} AS clock"
-    " FROM {job} j{index:backwave_job_retention} WHERE j.state IN {terminal}",
+    " FROM {job} j{index:backwave_job_retention} WHERE j.state = %(state)s",
     _First,
-    by=("state", "queue"),
+    by=("queue",),
     then="terminal_at",
 )
 _FIRST_RECORDS: Final = Statement(
@@ -77,7 +77,11 @@ UNION ALL SELECT 'dead_pumps', '', (SELECT min(p.seen_at) FROM {{pump}} p), {{cl
 """,  # noqa: S608 - constants
     _Oldest,
     stepwise=lambda executor, none: [
-        *map(_Oldest._make, _FIRST_JOBS(executor, none)),
+        *(
+            _Oldest(*row)
+            for one in TERMINAL_STATES
+            for row in _FIRST_JOBS(executor, {"state": one})
+        ),
         *executor.fetch(_FIRST_RECORDS, none),
     ],
 )

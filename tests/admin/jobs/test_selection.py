@@ -9,10 +9,11 @@ from django.urls import reverse
 from django.utils import timezone
 
 from backwave_django.admin.jobs import admin, selection
+from backwave_django.core.errors import StoreUnavailable
 from backwave_django.models import Job, OperatorAction, Outcome
 from backwave_django.store.database.time_limits import StatementTimeout
 from tests.admin.conftest import VIEW, text_of, told
-from tests.factories import JobFactory, OutcomeFactory, PumpFactory, QueueFactory
+from tests.factories import DependencyFactory, JobFactory, OutcomeFactory, PumpFactory, QueueFactory
 
 pytestmark = pytest.mark.django_db
 
@@ -160,6 +161,16 @@ def test_selection_that_takes_too_long_to_find_changes_nothing(admin_client, mon
     assert told(response) == [
         "Nothing was changed: finding the jobs took longer than 3 seconds. Add conditions."
     ]
+
+
+def test_dependents_that_take_too_long_to_count_get_no_number(admin_client, monkeypatch):
+    def give_up(*args):
+        raise StoreUnavailable("canceling statement due to statement timeout")
+
+    monkeypatch.setattr("backwave_django.operations.count_dependents", give_up)
+    DependencyFactory.create(parent=JobFactory.create(state="dead_lettered"))
+    response = admin_client.post(LIST, {"action": "requeue", "everything": "1"})
+    assert "Dependent jobs that were cancelled as a result are requeued too." in text_of(response)
 
 
 def test_queue_and_priority_of_all_that_match_are_changed(person):
