@@ -119,8 +119,8 @@ def counts_of_pages():
                 search = partial(pagination.search_page, among=Job.objects.all(), reach=50, **page)
                 counts["search", *name] = count_of(search)
     # The first page with limit keys passes the index entries of the queue's jobs without one.
-    for how in ("read", "search"):
-        counts[how, JobState.SCHEDULED, 1, False] -= 2 * EACH
+    for how, statements in (("read", 1), ("search", 2)):
+        counts[how, JobState.SCHEDULED, 1, False] -= statements * 2 * EACH
     return counts
 
 
