@@ -1,6 +1,6 @@
 """Database connections of attempts, over reused server sessions. Start with ``connections``.
 
 ``connections`` gives every attempt its own Django connections, and takes them back. ``pool`` holds
-the idle sessions. ``postgresql`` and ``mysql`` reset a session, and ``sqlite`` checks that it needs
-no reset. A session that is not clean is closed: nothing is rolled back or repaired.
+the idle sessions. ``postgresql`` resets a session, and ``sqlite`` checks that it needs no reset. A
+session that is not clean is closed: nothing is rolled back or repaired.
 """

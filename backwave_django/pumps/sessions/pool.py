@@ -145,10 +145,8 @@ def _new_source(wrapper: Any) -> Source:
         from backwave_django.pumps.sessions.sqlite import open_sqlite  # noqa: PLC0415 - as below
 
         return SessionPool(open_sqlite)
-    if driver == "MySQLdb" and not is_pooled:
-        from backwave_django.pumps.sessions.mysql import open_mysql  # noqa: PLC0415 - as below
-
-        return SessionPool(open_mysql)
+    # MySQL has no safe reset: change_user() of MariaDB's client library writes to freed memory if
+    # the connection is lost, and mysqlclient lacks the protocol's own command.
     if driver != "psycopg":
         return NewSessions()
     # Here, because a project on SQLite has no psycopg.
