@@ -12,7 +12,7 @@ from backwave_django.models.choices import (
     STATES,
     TERMINAL_STATES,
 )
-from backwave_django.models.shapes import ObjectField, PartlyIndexed
+from backwave_django.models.shapes import ObjectField, PartialUnique, PartlyIndexed
 
 
 class Job(PartlyIndexed):
@@ -108,12 +108,12 @@ class Job(PartlyIndexed):
                 condition=Q(unique_live__isnull=True) | Q(unique_live=F("unique_key")),
             ),
             # Most jobs have neither, and each index that lists them costs every insert and update.
-            models.UniqueConstraint(
+            PartialUnique(
                 name="backwave_job_live_key",
                 fields=["unique_live"],
                 condition=Q(unique_live__isnull=False),
             ),
-            models.UniqueConstraint(
+            PartialUnique(
                 name="backwave_job_one_tick",
                 fields=["schedule", "scheduled_for"],
                 condition=Q(schedule__isnull=False),

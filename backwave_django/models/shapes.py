@@ -62,3 +62,19 @@ class PartlyIndexed(models.Model):
         """Return Django's messages, without those about conditions that the database ignores."""
         ignored = {"models.W036", "models.W037"}
         return [message for message in super().check(**kwargs) if message.id not in ignored]
+
+
+class PartialUnique(models.UniqueConstraint):
+    """A unique constraint with a condition, on a model that has database defaults.
+
+    If such a table is made without migrations, Django sends "None" to MySQL in its place.
+    """
+
+    def create_sql(self, model: Any, schema_editor: Any) -> Any:
+        """Return the statement, or one that does nothing where the database has no conditions."""
+        return super().create_sql(model, schema_editor) or "DO 0"
+
+    def deconstruct(self) -> tuple[str, Sequence[Any], dict[str, Any]]:
+        """Return a plain constraint, because migrations import none of our code."""
+        _path, args, kwargs = super().deconstruct()
+        return "django.db.models.UniqueConstraint", args, kwargs

@@ -85,7 +85,9 @@ def test_tables_are_removed_and_created_again(project):
 @pytest.mark.parametrize(
     ("arguments", "tests"), [(["--parallel", "2"], 9), (["notes.serialized"], 2)], ids=str
 )
-def test_users_tests_pass(project, arguments, tests):
+def test_users_tests_pass(project, need_program, arguments, tests):
+    if connection.vendor == "mysql" and "--parallel" in arguments:
+        need_program("mysqldump")  # Django copies test databases with it.
     assert f"Ran {tests} tests" in project.manage("test", "--no-input", *arguments)
 
 
