@@ -125,14 +125,20 @@ class _Timings(NamedTuple):
     retrying: int
 
 
+def _by(index: str) -> str:
+    return _SCHEDULED.replace("{job}", f"{{job}}{{index:{index}}}")
+
+
 def _count_halves(condition: str) -> str:
     # The order is that of an index, which keeps the planner from scanning the table.
+    indexes = ("backwave_job_claim", "backwave_job_claim_keyed")
     return " + ".join(
-        _count(f"{_SCHEDULED}{half} AND {condition} ORDER BY queue") for half in _HALVES
+        _count(f"{_by(index)}{half} AND {condition} ORDER BY queue")
+        for index, half in zip(indexes, _HALVES, strict=True)
     )
 
 
-_RETRYING: Final = _SCHEDULED + "state IN {may_fail} AND fingerprint IS NOT NULL"
+_RETRYING: Final = _by("backwave_job_failing") + "state IN {may_fail} AND fingerprint IS NOT NULL"
 TIMINGS: Final = Statement(
     f"""
 SELECT {_count_halves("due_at <= %(now)s")} AS due,
