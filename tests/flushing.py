@@ -23,6 +23,14 @@ def empty_databases(case: TransactionTestCase) -> None:
 def empty(connection: BaseDatabaseWrapper) -> None:
     """Delete all rows that no migration made."""
     filled = _filled(connection)
+    if connection.vendor == "mysql":
+        # Deleted rows stay in unique indexes for a while. The next test has the same IDs, and an
+        # insert that meets such an entry locks the gap beside it.
+        ours = {name for name in filled if name.startswith("backwave_")}
+        with connection.cursor() as cursor:
+            for name in {"backwave_lease", *ours}:
+                cursor.execute(f"TRUNCATE {name}")
+        filled = [name for name in filled if name not in ours]
     if not filled:
         return
     names = [connection.ops.quote_name(name) for name in filled]
