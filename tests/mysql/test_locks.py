@@ -334,3 +334,14 @@ def test_transaction_continues_after_a_read_of_the_store_has_timed_out(monkeypat
             default_store().executor.fetch(endless, {})
         Group.objects.create(name="after")
     assert Group.objects.exists()
+
+
+def test_job_transaction_that_a_caught_fault_has_doomed_raises():
+    def job():
+        with project_transaction(default_store().executor):
+            Group.objects.create(name="lost")
+            transaction.set_rollback(True)  # as Django does when a deadlock has ended a savepoint
+
+    with pytest.raises(transaction.TransactionManagementError):
+        job()
+    assert not Group.objects.exists()

@@ -215,8 +215,8 @@ def job_transaction(connection: Any, *, durable: bool) -> Iterator[None]:
             start = connection.savepoint()
             yield
             try:
-                if not connection.needs_rollback:
-                    connection.savepoint_commit(start)
+                # This also raises if Django would roll back silently.
+                connection.savepoint_commit(start)
             except database_errors() as error:
                 if error_number(error.__cause__ or error) != _NO_SAVEPOINT:
                     raise
