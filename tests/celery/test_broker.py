@@ -47,6 +47,7 @@ def harness(app, db):
 @pytest.fixture
 def conf(app):
     """Changes to the app's configuration, for one test."""
+    app.finalize()  # Tasks copy their defaults once, and would keep those of this test.
     before = dict(app.conf.changes)
     yield app.conf
     app.conf.changes.clear()
