@@ -3,13 +3,14 @@
 Arguments are handed to pytest, except these:
 
 - ``--database sqlite|postgresql|mariadb|mysql`` uses only one database.
-- ``--short`` leaves out real processes and searches through many cases.
-- ``--quick`` leaves out more, to end within a minute. It uses SQLite unless you name a database.
+- ``--quick`` leaves out more tests, to end within a minute. It uses SQLite unless you name a
+  database.
+- ``--long`` runs only most tests with real processes, and the searches through many cases. Other
+  runs leave them out.
 - ``--field`` runs only ``tests/field``, which other runs leave out. Each of its tests puts real
   processes through one fault, and mostly waits.
-- ``--processes`` runs only the longer tests with real processes, which other runs leave out.
-- ``--all`` runs each test on both, those of ``--field`` and ``--processes`` too. Otherwise, only
-  the tests of the store and of the pumps run on both, and each of the others runs on one of them.
+- ``--all`` runs each test on both, those of ``--long`` and ``--field`` too. Otherwise, only the
+  tests of the store and of the pumps run on both, and each of the others runs on one of them.
 
 PostgreSQL is a private server out of a wheel, and MariaDB and MySQL are private servers from
 installed programs, unless ``DATABASE_URL`` names one. If it names MySQL, that is the default.
@@ -40,18 +41,6 @@ SHARES = "TESTS_SHARE_DATABASES"
 QUICK = "TESTS_QUICK"
 WORKERS = 3
 FIELD = "tests/field"
-# The tests of crashes are in every full run.
-PROCESSES = (
-    "tests/broker",
-    "tests/combinations",
-    "tests/shop/test_demo.py",
-    "tests/torture",
-    *(
-        f"tests/e2e/{path.name}"
-        for path in sorted(ROOT.glob("tests/e2e/test_*.py"))
-        if path.name != "test_crashes.py"
-    ),
-)
 
 # What touches no database needs no second run.
 DATABASE_FREE = (
@@ -64,8 +53,8 @@ DATABASE_FREE = (
     "tests/test_tidy.py",
 )
 
-# A short run leaves out real processes, and searches through many cases: most of the time, and few
-# of the mistakes of a day.
+# Real processes, and searches through many cases: most of the time, and few of the mistakes of a
+# day. The tests of crashes are in the ordinary run.
 LONG = (
     "tests/admin/base/test_addresses.py",
     "tests/admin/test_in_a_browser.py",
@@ -78,23 +67,23 @@ LONG = (
     "tests/core/driver/test_scheduled_runs_storm.py",
     "tests/core/driver/test_scheduled_runs_time.py",
     "tests/core/schedules/test_year.py",
-    "tests/e2e",
-    "tests/field",
+    *(
+        f"tests/e2e/{path.name}"
+        for path in sorted(ROOT.glob("tests/e2e/test_*.py"))
+        if path.name != "test_crashes.py"
+    ),
     "tests/jobs/declare/test_discovery.py",
     "tests/jobs/payload/test_extended_types.py",
     "tests/pumps/attempts/test_any_value.py",
     "tests/pumps/attempts/test_interruption.py",
     "tests/pumps/node/test_notifications.py",
     "tests/pumps/pump/test_schedules.py",
-    "tests/released/test_released.py",
     "tests/shop",
     "tests/simulation",
-    "tests/store/test_races.py",
     "tests/store/test_rates.py",
     "tests/store/test_rotation.py",
     "tests/test_release.py",
     "tests/monitor/test_remedies.py",
-    "tests/test_tidy.py",
     "tests/testing/test_harness_limits.py",
     "tests/torture",
 )
@@ -108,8 +97,12 @@ NOT_QUICK = (
     ),
     "tests/conformance/test_dependencies.py",
     "tests/conformance/test_races.py",
+    "tests/e2e",
     "tests/pumps/event_loop/test_event_loop.py",
+    "tests/released/test_released.py",
+    "tests/store/test_races.py",
     "tests/test_migrations.py",
+    "tests/test_tidy.py",
 )
 
 # What databases do in their own way.
@@ -127,32 +120,28 @@ def main(arguments: Sequence[str]) -> int:
         prog="python -m tests", description=__doc__, allow_abbrev=False
     )
     parser.add_argument("--database", choices=TITLES, action="append")
-    parser.add_argument("--short", action="store_true")
     parser.add_argument("--quick", action="store_true")
     parser.add_argument("--field", action="store_true")
-    parser.add_argument("--processes", action="store_true")
+    parser.add_argument("--long", action="store_true")
     parser.add_argument("--all", action="store_true")
     options, rest = parser.parse_known_args(arguments)
     databases = options.database or _default_databases(quick=options.quick)
     # Named tests run on both, for whoever works on them.
     is_unabridged = options.all or any(map(_names_tests, rest))
     shares = set(databases) == set(DATABASES) and not is_unabridged
-    too_long: tuple[str, ...] = LONG + NOT_QUICK if options.quick else LONG if options.short else ()
-    if options.field:
-        rest.append(FIELD)
-    elif options.processes:
-        rest += PROCESSES
-    elif not is_unabridged:
-        too_long += (FIELD, *PROCESSES)
+    chosen = (FIELD,) if options.field else LONG if options.long else ()
+    too_long = () if chosen or is_unabridged else (FIELD, *LONG)
     if options.quick:
         os.environ[QUICK] = "yes"
+        too_long = (FIELD, *LONG, *NOT_QUICK)
     results: dict[str, tuple[int, float]] = {}
     for database in databases:
         started = time.perf_counter()
         ignored = too_long + (DATABASE_FREE if results else ())
         _say(f"\n{TITLES[database]}\n{'=' * len(TITLES[database])}")
+        paths = [path for path in chosen if not path.startswith(ignored)]
         with _url_of(database) as url:
-            code = _pytest(rest, ignored=ignored, url=url, shares=shares)
+            code = _pytest([*rest, *paths], ignored=ignored, url=url, shares=shares)
         results[database] = (code, time.perf_counter() - started)
     _say("")
     for database, (code, seconds) in results.items():

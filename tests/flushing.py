@@ -12,6 +12,12 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.test import TransactionTestCase
 
 MADE_BY_MIGRATIONS = {"django_content_type", "auth_permission"}
+# TRUNCATE makes a new file for each index, which takes longer than most tests. It is only for
+# tables whose size or statistics would change the plans of the next test.
+_WORN = """
+SELECT oid::regclass::text FROM pg_class
+WHERE oid = ANY (%s::regclass[]) AND (reltuples >= 0 OR pg_relation_size(oid) > 4 * 8192)
+"""
 
 
 def empty_databases(case: TransactionTestCase) -> None:
@@ -40,7 +46,10 @@ def empty(connection: BaseDatabaseWrapper) -> None:
         ExitStack() as stack,
     ):
         if connection.vendor == "postgresql":
-            cursor.execute(f"TRUNCATE {', '.join(names)} CASCADE")
+            cursor.execute(_WORN, [filled])
+            worn = ", ".join(name for (name,) in cursor.fetchall())
+            truncation = [f"TRUNCATE {worn} CASCADE"] if worn else []
+            cursor.execute("; ".join([*truncation, *(f"DELETE FROM {name}" for name in names)]))  # noqa: S608 - our own tables
         else:
             if connection.vendor == "mysql":  # It checks foreign keys row by row.
                 stack.enter_context(connection.constraint_checks_disabled())

@@ -32,8 +32,8 @@ def create_environment(place: Path, *requirements: str) -> Path:
     """Install ``requirements``, in the locked versions if they have one. Return the Python."""
     run(sys.executable, "-m", "venv", "--without-pip", place, cwd=ROOT)
     python = place / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
-    install = ("install", "-q", "--no-compile", "-c", ".ci/lock.txt", *requirements)
-    run(sys.executable, "-m", "pip", "--python", python, *install, cwd=ROOT)
+    install = ("install", "-q", "--python", python, "-c", ".ci/lock.txt", *requirements)
+    run(sys.executable, "-m", "uv", "pip", *install, cwd=ROOT)
     return python
 
 
