@@ -104,6 +104,14 @@ def _sqlite_warnings(alias: str, values: Mapping[str, Any]) -> Iterator[checks.C
             id="backwave.W006",
         )
         return
+    if values.get("TIME_ZONE") not in {None, "UTC"}:
+        yield checks.Warning(
+            f"{where} stores times in its own TIME_ZONE. When the clocks go back, an hour repeats, "
+            "and jobs may run early or twice.",
+            hint='Set BACKWAVE["DATABASE"] to an alias without a "TIME_ZONE". If that zone has no '
+            "daylight saving time, you can silence this check.",
+            id="backwave.W048",
+        )
     missing = {}
     if str(options.get("transaction_mode", "")).upper() != "IMMEDIATE":
         missing["transaction_mode"] = "IMMEDIATE"

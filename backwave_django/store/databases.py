@@ -258,7 +258,8 @@ class SQLite(Database):
         "instant": Word("%(?)s"),
         "now": "NULL",
         # SQLite 3.35 has only milliseconds. It truncates, so nothing is due in the future.
-        "clock": "strftime('%%Y-%%m-%%d %%H:%%M:%%f', 'now')",
+        # The Z tells the clock from stored instants, which may be in another zone.
+        "clock": "strftime('%%Y-%%m-%%d %%H:%%M:%%fZ', 'now')",
         "hours_since": Word("CAST((julianday(%(now)s) - julianday(?)) * 24 AS INTEGER)"),
         "true": "1",
         "false": "0",

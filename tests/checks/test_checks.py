@@ -155,6 +155,12 @@ def test_sqlite_in_memory_is_warned_about(databases, name):
     assert ids(check_databases()) == ["backwave.W006"]
 
 
+@pytest.mark.parametrize(("zone", "found"), [("Europe/Zurich", ["backwave.W048"]), ("UTC", [])])
+def test_sqlite_in_local_time_is_warned_about(databases, zone, found):
+    databases(ENGINE="django.db.backends.sqlite3", NAME="x", OPTIONS=SQLITE_OPTIONS, TIME_ZONE=zone)
+    assert ids(check_databases()) == found
+
+
 def test_database_without_statements_is_an_error(databases):
     databases(ENGINE="django.db.backends.dummy")
     (found,) = check_databases()

@@ -15,6 +15,17 @@ LOGGING = {
     "root": {"handlers": ["j"], "level": "INFO"},
 }
 """
+ENQUEUE_DUE_AND_LATER = """
+from datetime import UTC, datetime, timedelta
+from tests.fieldapp.jobs import noop
+for hours in (-1, 1):
+    noop.options(due_at=datetime.now(UTC) + timedelta(hours=hours)).enqueue()
+"""
+SHOW_STATES_AND_HOURS_OF_AGE = """
+from datetime import UTC, datetime, timedelta
+for job in Job.objects.order_by("due_at"):
+    print(job.state, (datetime.now(UTC) - job.created_at) // timedelta(hours=1))
+"""
 
 
 @pytest.fixture
@@ -40,3 +51,13 @@ def test_f103_each_line_goes_once_to_the_handler_of_the_project(manage, disable)
 def test_f124_default_for_primary_keys_needs_no_migration(manage):
     settings = "DEFAULT_AUTO_FIELD = 'django.db.models.AutoField'"
     manage(settings, "makemigrations", "backwave", "--check", "--dry-run")
+
+
+@pytest.mark.vendor("sqlite", "postgresql")
+@pytest.mark.parametrize("zone", ["America/Phoenix", "Asia/Tokyo"])
+def test_the_time_zone_of_a_database_moves_no_job(manage, zone):
+    settings = f"DATABASES['default']['TIME_ZONE'] = {zone!r}"
+    manage(settings, "shell", "-c", ENQUEUE_DUE_AND_LATER)
+    manage(settings, "runpumps", "--group", "field", "--drain")
+    log = manage(settings, "shell", "-c", SHOW_STATES_AND_HOURS_OF_AGE)
+    assert log.splitlines()[-2:] == ["succeeded 0", "scheduled 0"]

@@ -69,7 +69,8 @@ def job_options(
 ) -> Callable[[Function], Function]:
     """Declare the options that ``@task`` lacks. Put this below ``@task``, on the function.
 
-    Takes the wire name and the options of ``@backwave.job``. Raises what that does.
+    Takes the wire name and the options of ``@backwave.job``, except ``queue`` and ``priority``,
+    which ``@task`` has. Raises what ``@backwave.job`` does.
     """
     given: Mapping[str, Any] = options
     for option, instead in (("queue", "queue_name"), ("priority", "priority")):

@@ -64,7 +64,7 @@ _MYSQL_TRANSIENT: Final = frozenset(
 #: The last one is any failed check of MariaDB, which also tests JSON that way.
 _MYSQL_DATA: Final = frozenset({1264, 1292, 1300, 1366, 1406, 3140, 3141, 3157, 4025})
 _MYSQL_UNMIGRATED: Final = frozenset({1054, 1146, 1176})
-_MYSQL_DUPLICATE, _MYSQL_DEADLOCK, _MYSQL_NO_SAVEPOINT = 1062, 1213, 1305
+_MYSQL_DUPLICATE, _MYSQL_DEADLOCK, MYSQL_NO_SAVEPOINT = 1062, 1213, 1305
 
 #: States that have one cause in all likelihood, and what to do about it.
 _PREPARED: Final = (
@@ -194,7 +194,7 @@ def _origin(error: BaseException) -> BaseException:
     """The driver's own exception: Django wraps it and keeps it as the cause."""
     if isinstance(error, DjangoError | StoreError) and error.__cause__ is not None:
         return _origin(error.__cause__)
-    if _number(error) == _MYSQL_NO_SAVEPOINT and error.__context__ is not None:
+    if _number(error) == MYSQL_NO_SAVEPOINT and error.__context__ is not None:
         # The savepoint was lost with its transaction, by the error that Django was handling.
         return _origin(error.__context__)
     return error

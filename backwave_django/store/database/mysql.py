@@ -11,7 +11,12 @@ from django.db import transaction
 
 from backwave_django.store.database.connecting import connect_as_django
 from backwave_django.store.database.executor import OwnConnection
-from backwave_django.store.database.faults import database_errors, error_number, is_transient
+from backwave_django.store.database.faults import (
+    MYSQL_NO_SAVEPOINT,
+    database_errors,
+    error_number,
+    is_transient,
+)
 from backwave_django.store.database.values import TextValues
 
 if TYPE_CHECKING:
@@ -28,7 +33,6 @@ R = TypeVar("R", bound=tuple[Any, ...])
 _SERVERS_SHARE: Final = 0.8
 #: How long a pump's session may be idle outside of transactions.
 _IDLE_SECONDS: Final = 28_800
-_NO_SAVEPOINT: Final = 1305
 _IN_TRANSACTION: Final = 1568
 
 
@@ -218,7 +222,7 @@ def job_transaction(connection: Any, *, durable: bool) -> Iterator[None]:
                 # This also raises if Django would roll back silently.
                 connection.savepoint_commit(start)
             except database_errors() as error:
-                if error_number(error.__cause__ or error) != _NO_SAVEPOINT:
+                if error_number(error.__cause__ or error) != MYSQL_NO_SAVEPOINT:
                     raise
                 raise transaction.TransactionManagementError(
                     "the database ended the job's transaction early: do not catch a deadlock or "

@@ -105,11 +105,11 @@ class TextValues(Values):
         """Return a stored instant; Django's cursors have parsed those of plain columns."""
         if self._utc:
             if isinstance(value, str):
-                return datetime.fromisoformat(value + "+00:00")
+                return datetime.fromisoformat(value if value[-1:] == "Z" else value + "Z")
             parsed: datetime = value
             return parsed.replace(tzinfo=UTC)
-        naive: datetime = datetime.fromisoformat(value) if isinstance(value, str) else value
-        return naive.replace(tzinfo=self._zone).astimezone(UTC)
+        found: datetime = datetime.fromisoformat(value) if isinstance(value, str) else value
+        return found.replace(tzinfo=found.tzinfo or self._zone).astimezone(UTC)
 
 
 def row_maker(
