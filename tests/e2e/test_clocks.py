@@ -51,6 +51,7 @@ def shifted(by: str, need_program: Callable[[str], str]) -> dict[str, str]:
     return {**preload, "FAKETIME_DONT_FAKE_MONOTONIC": "1", "DONT_FAKE_MONOTONIC": "1"}
 
 
+@pytest.mark.vendor("postgresql", "sqlite")
 def test_a_job_enqueued_by_another_process_is_hinted_at(field, ledger):
     process = field.runpumps(POLL_INTERVAL=600)
     field.until(listens)

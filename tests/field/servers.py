@@ -1,13 +1,13 @@
-"""What is done to a PostgreSQL server under its pumps."""
+"""What is done to a database server under its pumps."""
 
 import itertools
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import psycopg
-from django.db import connection
+from django.db import OperationalError, connection
 from psycopg import sql
 
 from testproject.devpostgres import PrivatePostgres
@@ -111,7 +111,16 @@ def sessions(*, but: tuple[str, ...] = ()) -> dict[str, int]:
 
 
 def cut(name: str) -> int:
-    """Cut the sessions of this name; return how many there were."""
+    """Cut the sessions of this name; return how many there were. MySQL's have no names."""
+    if connection.vendor == "mysql":
+        others = fetch(
+            "SELECT id FROM information_schema.processlist"
+            " WHERE db = DATABASE() AND id <> CONNECTION_ID()"
+        )
+        for (session,) in others:
+            with suppress(OperationalError):  # It has ended meanwhile.
+                run(f"KILL {session}")
+        return len(others)
     (row,) = fetch(
         "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity "
         "WHERE datname = current_database() AND application_name LIKE %s",
@@ -148,6 +157,20 @@ def held(url: str, statement: str) -> Iterator[None]:
             yield
         finally:
             session.rollback()
+
+
+@contextmanager
+def held_by_django(statements: Iterable[str]) -> Iterator[None]:
+    """``held``, on the test's own database, whichever that is."""
+    other = connection.copy("default")
+    try:
+        other.set_autocommit(False)
+        with other.cursor() as cursor:
+            for statement in statements:
+                cursor.execute(statement)
+        yield
+    finally:
+        other.close()
 
 
 class Background:

@@ -48,7 +48,7 @@ def test_body_that_dies_with_its_process_leaves_no_write_and_runs_again(field, l
     assert not Lease.objects.exists()
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 def test_commit_whose_answer_is_lost_is_looked_for(field, ledger, closed, wire):
     environ = {**ATOMIC, "DATABASE_URL": wire.url}
     process = field.ready(environ=environ, LEASE_DURATION=60, POOL_SIZE=1)

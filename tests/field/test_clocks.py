@@ -14,7 +14,7 @@ from tests.fieldapp import jobs as field_jobs
 from tests.pumps.waiting import until
 
 # On SQLite the database's clock is the machine's.
-pytestmark = pytest.mark.vendor("postgresql")
+pytestmark = pytest.mark.vendor("postgresql", "mysql")
 
 LEASE = QUICK["LEASE_DURATION"]
 A_WHILE = timedelta(seconds=60)

@@ -38,6 +38,7 @@ def test_f041_jobs_are_hinted_at_again_soon_after_a_cut_and_polled_for_meanwhile
     assert process.log.count("lost the connection for wake-up notifications") <= 4
 
 
+@pytest.mark.vendor("postgresql", "sqlite")
 def test_f043_whatever_is_enqueued_wakes_a_pump(field, ledger, closed):
     longest = "q" * MAX_QUEUE_CHARS
     process = field.ready(QUEUES=["default", longest], **HINTED)

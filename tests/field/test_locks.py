@@ -1,12 +1,13 @@
 """A transaction of somebody else's that holds what a pump wants to write."""
 
 import pytest
+from django.db import connection
 
 from backwave_django.models import Job, Lease, Outcome
 from tests.field import jobs
 from tests.field.ground import QUICK
 from tests.field.passing import passes
-from tests.field.servers import held
+from tests.field.servers import held_by_django
 from tests.fieldapp import jobs as field_jobs
 from tests.fieldapp.ledger import now
 from tests.pumps.waiting import until
@@ -15,25 +16,24 @@ LEASE = QUICK["LEASE_DURATION"]
 #: What somebody's transaction holds: of the first, second, ... of some pairs of jobs.
 HELD = (
     "SELECT id FROM backwave_job WHERE id = '{parent}' FOR UPDATE",
-    "SELECT id FROM backwave_job WHERE id = '{parent}' FOR KEY SHARE",
+    "SELECT id FROM backwave_job WHERE id = '{parent}' {share}",
     "SELECT id FROM backwave_lease WHERE job_id = '{parent}' FOR UPDATE",
     "SELECT id FROM backwave_job WHERE id = '{child}' FOR UPDATE",
 )
 
 
 @pytest.mark.vendor("postgresql", "mysql")
-def test_a_transaction_that_holds_rows_holds_up_those_rows_only(
-    field, ledger, closed, database_url
-):
+def test_a_transaction_that_holds_rows_holds_up_those_rows_only(field, ledger, closed):
     parents = field_jobs.until.enqueue_many([(str(field.gate),)] * len(HELD))
     children = [field_jobs.noop.options(after=parent).enqueue() for parent in parents]
     process = field.ready(POOL_SIZE=len(HELD))
     until(lambda: len(ledger.of("start")) == len(HELD))
+    share = "LOCK IN SHARE MODE" if connection.vendor == "mysql" else "FOR KEY SHARE"
     statements = [
-        statement.format(parent=parent.id, child=child.id)
+        statement.format(parent=parent.id.hex, child=child.id.hex, share=share)
         for statement, parent, child in zip(HELD, parents, children, strict=True)
     ]
-    with held(database_url, "; ".join(statements)):
+    with held_by_django(statements):
         field.open_gate()
         until(lambda: len(ledger.of("finish")) == len(HELD))
         others = field_jobs.noop.enqueue_many([()] * 8)

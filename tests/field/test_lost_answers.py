@@ -12,7 +12,7 @@ from tests.field.servers import PUMPS, Background, cut, run
 from tests.fieldapp import jobs as field_jobs
 from tests.pumps.waiting import until
 
-pytestmark = pytest.mark.vendor("postgresql")
+pytestmark = pytest.mark.vendor("postgresql", "mysql")
 
 
 def _succeeded(count: int) -> bool:
@@ -72,6 +72,7 @@ def _poison(transactional_db):
     run("DROP FUNCTION ground_refuse CASCADE")
 
 
+@pytest.mark.vendor("postgresql")
 @pytest.mark.usefixtures("_poison")
 def test_a_row_that_is_refused_as_data_ends_alone_and_says_why(field, ledger, closed):
     words = [*(["fine"] * 5), "poison", *(["fine"] * 5)]

@@ -7,11 +7,13 @@ from urllib.parse import urlsplit, urlunsplit
 
 #: What ends an answer of a PostgreSQL that is in no transaction: everything before is committed.
 IDLE = b"Z\x00\x00\x00\x05I"
+#: How a client asks MySQL to commit.
+COMMIT = b"\x03COMMIT"
 _CHUNK = 1 << 16
 
 
 class Wire:
-    """Forwards connections to a PostgreSQL, as long as it is entered.
+    """Forwards connections to a database server, as long as it is entered.
 
     ``lose``: once ``marker`` has gone by, in either direction, the answer that says that its
     transaction is over is dropped, and the connection is cut. ``hang``: nothing gets through any
@@ -65,12 +67,12 @@ class Wire:
             except OSError:
                 return
             self._open |= {near, far}
-            marked = threading.Event()
+            marked, commits = threading.Event(), threading.Event()
             for source, target, answers in ((near, far, False), (far, near, True)):
                 threading.Thread(
                     target=self._forward,
                     args=(source, target),
-                    kwargs={"answers": answers, "marked": marked},
+                    kwargs={"answers": answers, "marked": marked, "commits": commits},
                     daemon=True,
                 ).start()
 
@@ -81,6 +83,7 @@ class Wire:
         *,
         answers: bool,
         marked: threading.Event,
+        commits: threading.Event,
     ) -> None:
         with suppress(OSError):
             while data := source.recv(_CHUNK):
@@ -89,7 +92,9 @@ class Wire:
                 if marker is not None and marker in data:
                     self._marker = None
                     marked.set()
-                if answers and marked.is_set() and data.endswith(IDLE):
+                if not answers and marked.is_set() and COMMIT in data:
+                    commits.set()
+                if answers and marked.is_set() and (commits.is_set() or data.endswith(IDLE)):
                     self.lost.set()
                     break
                 target.sendall(data)
