@@ -145,8 +145,10 @@ def add_part(name: str, part: Part) -> list[bytes] | None:
 
 def _lock_chord(name: str) -> CeleryChord:
     using = get_config().database
-    load_database(using).lock_keys(DjangoExecutor(using), [f"chord {name}"])
     chords = CeleryChord.objects.using(using).select_for_update()
+    for chord in chords.filter(name=name):
+        return chord
+    load_database(using).lock_keys(DjangoExecutor(using), [f"chord {name}"])
     return chords.get_or_create(name=name)[0]
 
 

@@ -87,6 +87,10 @@ class Database(Operations):
     def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
         """Do nothing, because unique indexes keep keys apart."""
 
+    def hold_keys(self, executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:  # noqa: ARG002 - MySQL needs them
+        """Hold none, because an enqueue can try again after a holder has changed."""
+        return set()
+
     def try_locks(self, executor: Executor, keys: Sequence[str]) -> set[str]:
         """Return those limit keys that this transaction has to itself until it ends."""
         return {key for (key,) in executor.fetch(_TRY_LOCKS, {"keys": keys})}
@@ -353,6 +357,7 @@ class MySQL(Database):
 
     insert = staticmethod(mysql.insert)
     lock_keys = staticmethod(mysql.lock_keys)
+    hold_keys = staticmethod(mysql.hold_keys)
     try_locks = staticmethod(mysql.try_locks)
     lock_lease = staticmethod(mysql.lock_lease)
     save = staticmethod(mysql.save)

@@ -4,6 +4,8 @@ The table ``backwave_lock`` stands in for those. Its fixed rows are the locks of
 unique key is locked by inserting its hash between them, and deleting that again: the lock stays
 until the transaction ends. A unique index on the jobs would lock the gaps around a key too, and so
 block other enqueues for as long as the caller's transaction lasts.
+
+Whoever has locked the job that holds a key may pass the key on, without the lock of the key.
 """
 
 from __future__ import annotations
@@ -13,8 +15,10 @@ from functools import cache
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from django.db import connections
+
 from backwave_django.core.bounds import ENQUEUE_CHUNK
-from backwave_django.store.database.mysql import LIMIT_WAITS, whole_seconds
+from backwave_django.store.database.mysql import LIMIT_WAITS, one_at_a_time, whole_seconds
 from backwave_django.store.database.statements import Id, Statement
 from backwave_django.store.database.steps import in_turn, lock_found
 from backwave_django.store.report import portable
@@ -36,7 +40,8 @@ _REMOVE: Final = Statement("{delete:backwave_lock ids}")
 _SLOTS: Final = "SELECT id FROM backwave_lock{index:PRIMARY} WHERE id {any:ids}"
 _THERE: Final = Statement(_SLOTS)
 _TRY: Final = Statement(_SLOTS + " {skip_locked}")
-_HELD: Final = Statement("SELECT unique_live FROM {job} WHERE unique_live {any:keys}")
+_HELD: Final = Statement("SELECT unique_live, id, run FROM {job} WHERE unique_live {any:keys}")
+_LOCK_JOBS: Final = Statement(lock_found("job", among="jobs", how="lock"))
 # This finds and locks nothing, unless the caller has set its transaction to read from a snapshot.
 _HELD_NOW: Final = Statement(
     # With only the index's own columns, the server might scan all of it.
@@ -72,10 +77,38 @@ def _hash(key: str) -> int:
 def lock_keys(executor: Executor, keys: Collection[str]) -> None:
     """Lock keys in their order until the transaction ends, waiting for other transactions."""
     ids = [_hash(key) | 1 for key in sorted(keys)]
+    # Only a caller's transaction cannot be repeated after a deadlock, and most take one key.
+    is_gated = executor.guards_statements and len(ids) == 1
     for at in range(0, len(ids), ENQUEUE_CHUNK):
         some = ids[at : at + ENQUEUE_CHUNK]
-        executor.execute_many(_TAKE, [{"id": each} for each in some])
+        with one_at_a_time(connections[executor.using], some[0]) if is_gated else nullcontext():
+            executor.execute_many(_TAKE, [{"id": each} for each in some])
         executor.execute(_REMOVE, {"ids": some})
+
+
+def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:
+    """Lock the holder of each key, or the key if it is free, until no holder has changed.
+
+    Return the keys that are safe now. Holders that have run are locked only with ``started``.
+    A rollback and another try, as elsewhere, would give up the key to all who wait for it.
+    """
+
+    def holders() -> dict[str, UUID | None]:
+        rows = executor.fetch(_HELD, {"keys": list(keys)}) if keys else ()
+        return {key: job_id if started or not run else None for key, job_id, run in rows}
+
+    now, unsettled = holders(), keys
+    locked: set[str] = set()
+    while unsettled:
+        before = now
+        if jobs := [job_id for key in unsettled if (job_id := before.get(key))]:
+            executor.fetch(_LOCK_JOBS, {"jobs": jobs})
+        free = {key for key in unsettled if key not in before} - locked
+        lock_keys(executor, free)
+        locked |= free
+        now = holders()
+        unsettled = [key for key in unsettled if now.get(key, key) != before.get(key, key)]
+    return locked | {key for key, job_id in now.items() if job_id}
 
 
 def try_locks(executor: Executor, keys: Sequence[str]) -> set[str]:
@@ -93,10 +126,12 @@ def try_locks(executor: Executor, keys: Sequence[str]) -> set[str]:
 def insert(
     session: Session, rows: Sequence[Mapping[str, Any]], *, keyed: bool
 ) -> dict[UUID, datetime]:
-    """Insert rows of jobs. Return the creation time of those whose unique keys were free."""
+    """Insert rows of jobs. Return the creation time of those whose unique keys were free.
+
+    The caller has locked the keys, or the jobs that have passed them on.
+    """
     if keyed and (keys := {row["unique_live"] for row in rows} - {None}):
-        lock_keys(session.executor, keys)
-        held = {key for (key,) in session.executor.fetch(_HELD, {"keys": list(keys)})}
+        held = {key for key, *_ in session.executor.fetch(_HELD, {"keys": list(keys)})}
         held |= {key for (key,) in session.executor.fetch(_HELD_NOW, {"keys": list(keys - held)})}
         rows = [row for row in rows if row["unique_live"] not in held]
     # The driver joins rows into statements of a safe size, if all their values are parameters.

@@ -6,6 +6,7 @@ import json
 import math
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
+from zlib import crc32
 
 from django.db import transaction
 
@@ -33,6 +34,8 @@ R = TypeVar("R", bound=tuple[Any, ...])
 _SERVERS_SHARE: Final = 0.8
 #: How long a pump's session may be idle outside of transactions.
 _IDLE_SECONDS: Final = 28_800
+#: The server sees no deadlock between a named lock and a row. It lasts this long at most.
+_GATE_SECONDS: Final = 3
 _IN_TRANSACTION: Final = 1568
 
 
@@ -70,6 +73,25 @@ def has_begun(raw: Any) -> bool:
         return error_number(error) == _IN_TRANSACTION
     raw.commit()
     return False
+
+
+@contextmanager
+def one_at_a_time(connection: Any, row: int) -> Iterator[None]:
+    """Let one session at a time wait to insert a row, if the block is entered within seconds.
+
+    If a row is rolled back or purged, all inserts that wait for it get a lock on its gap. Two of
+    them deadlock. A named lock ends with the block, even in a transaction that Django has doomed.
+    """
+    raw = connection.connection
+    name = f"'backwave:{crc32(str(connection.settings_dict['NAME']).encode())}:{row}'"
+    # Galera refuses named locks. If the connection is lost, the block says so.
+    with suppress(raw.Error):
+        raw.query(f"DO GET_LOCK({name}, LEAST(@@innodb_lock_wait_timeout, {_GATE_SECONDS}))")
+    try:
+        yield
+    finally:
+        with suppress(raw.Error):
+            raw.query(f"DO RELEASE_LOCK({name})")
 
 
 def whole_seconds(seconds: float) -> int:

@@ -53,6 +53,10 @@ class Operations(Dialect, ABC):
         """Keep others from inserting these keys until the commit, unless a unique index does."""
 
     @abstractmethod
+    def hold_keys(self, executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:
+        """Keep the holders of keys from changing, if a retry could deadlock. Return these keys."""
+
+    @abstractmethod
     def try_locks(self, executor: Executor, keys: Sequence[str]) -> set[str]:
         """Return those limit keys that this transaction has to itself until it ends."""
 

@@ -137,7 +137,10 @@ def _enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         session.executor.execute(session.database.take_write_lock, {})
     lasts = _read_lasts(session, jobs)
     closed = _kept_from_starting(session, jobs, lasts)
-    if lasts:
+    keys = {job.unique_key for job in jobs if job.unique_key is not None}
+    if session.database.hold_keys(session.executor, keys, started=True):
+        lasts = _read_lasts(session, jobs)
+    elif lasts:
         locked = _lock(session, _LOCK, [last.id for last in lasts.values()])
         lasts = _read_lasts(session, jobs)
         if late := [key for key, last in lasts.items() if last.id not in locked]:

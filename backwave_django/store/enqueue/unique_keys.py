@@ -175,6 +175,8 @@ def resolve_keys(
 def _resolve(
     session: Session, jobs: Sequence[NewJob], keys: Keys, *, clock: datetime, last_try: bool
 ) -> None:
+    replacing = _names(job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE)
+    held = session.database.hold_keys(session.executor, replacing, started=False)
     live = _live(session, jobs, keys)
     locked: set[UUID] = set()
     replaceable = _replaceable(jobs, live)
@@ -189,6 +191,7 @@ def _resolve(
     cancel_rows(session, sorted(locked & plan.superseded), cause=Cause.SUPERSEDED, now=clock)
     keys.superseded = plan.superseded - locked
     if plan.inserted:
+        session.database.lock_keys(session.executor, plan.winners.keys() - live.keys() - held)
         _insert(session, plan, keys, clock=clock, last_try=last_try)
     keys.holders = plan.holders
     append_cancelled(session, sorted(keys.superseded), cause=Cause.SUPERSEDED, now=clock)
