@@ -79,8 +79,11 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
         check_changed(act_and_report(command, action, ids, now=now, **how))
         return
     wanted = _filter(command, texts)
-    selection = monitor.Selection(wanted, states=operations.target_states(action, wanted.state))
+    states = operations.target_states(action, wanted.state)
+    selection = monitor.Selection(wanted, states=states)
     if options["dry_run"]:
+        if options.get("include_waiting"):
+            selection = monitor.Selection(wanted, states={*states, *CANCELLABLE})
         _kinds, jobs = selection.survey(count=MAX_NAMED, samples=MAX_NAMED)
         for job in jobs:
             command.stdout.write(f"{job.pk} {job.wire_name} {job.state}")

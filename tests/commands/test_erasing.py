@@ -55,6 +55,7 @@ def test_nothing_about_a_customer_is_left_in_any_table():
         "Deleted 3 jobs.",
         "Left 1 unfinished job alone. Cancel such jobs, then repeat the command.",
     ], "its observer's job is one of them"
+    assert "Found 1 job." in run(*chosen, "--dry-run", "--include-waiting")
     assert run(*chosen, "--number=1", "--include-waiting") == "Cancelled 1 job.\nDeleted 1 job.\n"
     assert ANN not in everything_stored()
     assert not Job.objects.exists()
