@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
 
+SERVER_TAG: Final = "backwave_server"
 VENDORS: Final = ("postgresql", "mysql", "sqlite")
 #: The first SQLite with RETURNING, and the default size of psycopg_pool.
 OLDEST_SQLITE = (3, 35)
@@ -57,13 +58,16 @@ def check_databases(**_kwargs: object) -> list[checks.CheckMessage]:
     return found
 
 
-@checks.register(checks.Tags.database)
+@checks.register(checks.Tags.database, SERVER_TAG)
 def check_server(
     *,
     databases: Sequence[str] | None = None,
     **_kwargs: object,
 ) -> list[checks.CheckMessage]:
-    """Report a database server that does not suit jobs. Runs with ``check --database``."""
+    """Report a database server that does not suit jobs. Runs with ``check --database``.
+
+    ``migrate`` and ``runpumps`` run it too.
+    """
     if conf.problems():
         return []
     alias = conf.get_config().database

@@ -50,13 +50,16 @@ def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
         return
     with connection.cursor() as cursor:
         cursor.execute(
-            "SELECT @@default_storage_engine, @@max_allowed_packet, @@log_bin, @@binlog_format"
+            "SELECT @@default_storage_engine, @@innodb_default_row_format, @@max_allowed_packet,"
+            " @@log_bin, @@binlog_format, @@sql_safe_updates"
         )
-        engine, packet, has_log, log_format = cursor.fetchone()
+        engine, row_format, packet, has_log, log_format, has_safe_updates = cursor.fetchone()
         cursor.execute(_TABLES)
         tables = cursor.fetchall()
     wrong = {
         "default_storage_engine = InnoDB": engine != "InnoDB",
+        "innodb_default_row_format = dynamic": row_format.lower() != "dynamic",
+        "sql_safe_updates = OFF": has_safe_updates,
         "max_allowed_packet = 16M": packet < _SMALLEST_PACKET,
         "binlog_format = ROW": has_log and log_format == "STATEMENT",
     }

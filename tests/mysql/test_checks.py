@@ -2,6 +2,8 @@
 
 import pytest
 from django.core.checks import run_checks
+from django.core.management import call_command
+from django.core.management.base import SystemCheckError
 from django.db import connection, connections
 
 from backwave_django.checks.databases import check_databases, check_server
@@ -50,11 +52,17 @@ def test_old_server_is_refused(monkeypatch):
     assert [message.id for message in check_server(databases=["default"])] == ["backwave.E063"]
 
 
-def test_other_storage_engine_is_refused():
-    sql("SET default_storage_engine = MyISAM")
+@pytest.mark.parametrize(
+    ("name", "wrong", "right"),
+    [("default_storage_engine", "MyISAM", "InnoDB"), ("sql_safe_updates", "ON", "OFF")],
+)
+def test_setting_of_the_server_is_refused_and_no_pump_starts(name, wrong, right):
+    sql(f"SET {name} = {wrong}")
     found = check_server(databases=["default"])
+    with pytest.raises(SystemCheckError, match="E064"):
+        call_command("runpumps", "--drain", skip_checks=False)
     connection.close()
-    assert hints(found) == [("backwave.E064", "Set default_storage_engine = InnoDB on the server.")]
+    assert hints(found) == [("backwave.E064", f"Set {name} = {right} on the server.")]
 
 
 def test_changed_table_is_refused_until_its_hint_is_followed():

@@ -18,6 +18,7 @@ from django.db import connections
 from django.db.utils import Error as DatabaseError
 from msgspec.structs import replace
 
+from backwave_django.checks.databases import SERVER_TAG
 from backwave_django.compat.deprecation import warn
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.conf.reference import listing
@@ -152,7 +153,10 @@ class Command(BaseCommand):
         if self._is_whole_process():
             limit_waits()
         with suppress(ConfigurationError):  # a check reports it, with its id
-            _connect(get_config())
+            config = get_config()
+            _connect(config)
+            with _outage_as_command_error(config):
+                super().check(tags=[SERVER_TAG], databases=[config.database])
         super().check(*args, **kwargs)
 
     def handle(self, *args: Any, **options: Any) -> None:
