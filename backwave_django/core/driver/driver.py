@@ -18,7 +18,7 @@ from backwave_django.core.driver.claims import Claiming
 from backwave_django.core.driver.in_flight import InFlight
 from backwave_django.core.driver.pacing import BusyRetry, Pacing
 from backwave_django.core.driver.slots import HeldLeases, RunningAttempt, Slots
-from backwave_django.core.driver.upkeep import StoreContact, Upkeep
+from backwave_django.core.driver.upkeep import OwedSweeps, StoreContact, Upkeep
 from backwave_django.core.jobs.leases import LeaseHealth
 from backwave_django.core.jobs.outcomes import Verdict
 
@@ -64,6 +64,7 @@ class Driver:
         self._slots = Slots(holdings=self._held, config=config)
         self._contact = StoreContact(config=config, now=now)
         self._upkeep = Upkeep(config=config, now=now)
+        self._owed = OwedSweeps(config=config)
         self._in_flight = InFlight()
         self._busy_retry = BusyRetry(ceiling=config.poll_interval)
         self._drain_ends_at: datetime | None = None
@@ -151,6 +152,8 @@ class Driver:
                 self._slots.recount(lease_id, setbacks=setbacks)
             case e.DeadPumpsFound(pumps=pumps):
                 self._upkeep.first(c.Dispose(pumps=pumps))
+            case e.LostJobsFound():
+                self._owed.note_lost_jobs()
             case e.DrainRequested():
                 return self._on_drain_requested()
             case _:
@@ -191,6 +194,12 @@ class Driver:
         # The jobs of this host's dead pumps are about to be recovered, so they count as due.
         disposing = self._in_flight.holds(c.Dispose) or self._upkeep.disposes()
         idle = self._held.empty() and not disposing
+        if answer.jobs:
+            self._owed.note_work()
+        elif idle:
+            for sweep in self._owed.commands():
+                self._upkeep.again(sweep)
+                idle = False
         self._claiming.move_cursors(asked, answer)
         self._claiming.note_answer(answer, idle=idle, now=self._now)
         return self._slots.begin(answer.jobs, now=self._now)
@@ -234,7 +243,8 @@ class Driver:
             self._contact.recover = False
         elif event.answer.full:
             self._upkeep.repeat(command)
-        if event.answer.count and not isinstance(command, c.Purge):
+        was_owed = self._owed.note_sweep(command, event.answer, idle=self._held.empty())
+        if was_owed or (event.answer.count and not isinstance(command, c.Purge)):
             self._pacing.ask(now=self._now)  # swept jobs may be due
 
     def _on_schedules_loaded(self, answer: SchedulesAnswer) -> None:

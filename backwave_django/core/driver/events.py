@@ -266,6 +266,10 @@ class DeadPumpsFound(Struct, frozen=True, kw_only=True):
     pumps: tuple[UUID, ...]
 
 
+class LostJobsFound(Struct, frozen=True, kw_only=True):
+    """The shell has seen leases that have expired, or leased jobs without one."""
+
+
 class DrainRequested(Struct, frozen=True, kw_only=True):
     """A drain was requested: finish the running jobs and claim no more."""
 
@@ -295,6 +299,7 @@ Notification: TypeAlias = (
     | LanesHinted
     | CancelHinted
     | DeadPumpsFound
+    | LostJobsFound
 )
 
 StoreAnswer: TypeAlias = (

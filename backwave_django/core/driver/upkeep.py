@@ -27,11 +27,14 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from datetime import datetime
 
+    from backwave_django.core.contract import SweepAnswer
     from backwave_django.core.driver.commands import StoreCommand
     from backwave_django.core.driver.config import DriverConfig
     from backwave_django.core.schedules.schedule import SchedulesAnswer
 
 LOAD = LoadSchedules(limit=SCHEDULE_BATCH)
+EXPIRE = ExpireLeases(limit=SWEEP_BATCH)
+SETTLE = Settle(limit=SWEEP_BATCH)
 
 
 class ScheduleWatcher:
@@ -174,6 +177,41 @@ class StoreContact:
         self._answered_at = self._answered_at and self._answered_at + delta
 
 
+class OwedSweeps:
+    """The sweeps that may still make jobs due. A pump that stops when idle runs them first."""
+
+    def __init__(self, *, config: DriverConfig) -> None:
+        self._applies = config.stop.when_idle
+        self._expires = False
+        self._settles = 0
+        self.note_work()
+
+    def commands(self) -> list[StoreCommand]:
+        """Return the sweeps that are owed."""
+        return [each for each, owed in ((EXPIRE, self._expires), (SETTLE, self._settles)) if owed]
+
+    def note_work(self) -> None:
+        """Record that jobs may end, and release others."""
+        # Twice, because the store may answer one sweep from what it saw a moment ago.
+        self._settles = 2 * self._applies
+
+    def note_lost_jobs(self) -> None:
+        """Record that leases have expired."""
+        self._expires = self._applies
+
+    def note_sweep(self, command: StoreCommand, answer: SweepAnswer, *, idle: bool) -> bool:
+        """Record an answer. Return whether this sweep was owed, so that a claim should follow."""
+        if command not in self.commands():
+            return False
+        if command == EXPIRE:
+            self._expires = answer.full
+        if answer.count or not idle:
+            self.note_work()
+        elif command == SETTLE:
+            self._settles -= 1
+        return idle
+
+
 class Upkeep:
     """The queue of due maintenance commands. Each round trip carries one of them."""
 
@@ -192,8 +230,8 @@ class Upkeep:
             self.first(look)
         if now >= self.due_at:
             self.due_at = now + self._every
-            self.again(ExpireLeases(limit=SWEEP_BATCH))
-            self.again(Settle(limit=SWEEP_BATCH))
+            self.again(EXPIRE)
+            self.again(SETTLE)
         if self._purges and now >= self._purge_at:
             self._purge_at = now + PURGE_INTERVAL
             self.again(Purge(limit=PURGE_BATCH))

@@ -14,7 +14,7 @@ from django.db import connections
 from django.db.utils import Error as DatabaseError
 
 from backwave_django.compat.health_file import HealthFile
-from backwave_django.core.driver.events import DeadPumpsFound
+from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
 from backwave_django.core.jobs.leases import PumpInfo
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import new_id
@@ -32,7 +32,7 @@ from backwave_django.pumps.node.restarts import Restarts
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, HALTED, Shutdown, StopSignals
 from backwave_django.pumps.node.systemd import ServiceManager
 from backwave_django.pumps.plans import driver_config
-from backwave_django.pumps.pump.dead_pumps import dead_pumps
+from backwave_django.pumps.pump.dead_pumps import dead_pumps, has_lost_jobs
 from backwave_django.pumps.pump.inbox import Inbox
 from backwave_django.pumps.pump.pump import Pump
 from backwave_django.pumps.reporting.attempt_log import AttemptLogger
@@ -266,9 +266,10 @@ class Node:
         )
 
     def _find_dead_pumps(self) -> None:
-        """Report this host's dead pumps to the first pump."""
+        """Report this host's dead pumps to the first pump, and lost jobs to pumps that drain."""
         try:
             dead = dead_pumps(using=self._config.database)
+            has_lost = self._plan.stop.when_idle and has_lost_jobs(using=self._config.database)
         except DatabaseError as error:
             # Their leases expire anyway. This check would only have been faster.
             logger.warning("could not check this host for dead pumps: %s", error)
@@ -279,6 +280,8 @@ class Node:
         if dead:
             logger.warning("dead pumps on this host: %d, recovering their jobs", len(dead))
             self.pumps[0].inbox.put(DeadPumpsFound(pumps=dead))
+        for pump in self.pumps if has_lost else ():
+            pump.inbox.put(LostJobsFound())
 
 
 def _sync_schedules_at_start(store: PumpStore, now: datetime) -> None:

@@ -18,6 +18,7 @@ from backwave_django.monitor.database import database_clock
 from backwave_django.pumps.identity import is_gone, this_process
 from backwave_django.store.hosts import pumps_of_host
 from backwave_django.store.opening import default_store
+from backwave_django.store.upkeep.due import find_due_sweeps
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,6 +32,12 @@ def dead_pumps(*, using: str, gone: Callable[[int], bool] = is_gone) -> tuple[UU
     here = this_process()
     found = pumps_of_host(using=using, boot_id=here.boot_id, pid_namespace=here.pid_namespace)
     return tuple(pump.id for pump in found if gone(pump.pid))
+
+
+def has_lost_jobs(*, using: str) -> bool:
+    """Return whether a lease has expired, or a leased job has none."""
+    seen = find_due_sweeps(default_store(using), now=None)
+    return seen.lapsed or seen.orphaned
 
 
 def recover_jobs(pid: int, *, using: str) -> None:

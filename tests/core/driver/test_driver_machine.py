@@ -139,6 +139,11 @@ class Histories(RuleBasedStateMachine):
     def dead_pumps_found(self, number):
         self.watched.tell(e.DeadPumpsFound(pumps=(UUID(int=number),)))
 
+    @running
+    @rule()
+    def lost_jobs_found(self):
+        self.watched.tell(e.LostJobsFound())
+
     @busy
     @rule(data=st.data(), kind=ENDS)
     def body_ends(self, data, kind):

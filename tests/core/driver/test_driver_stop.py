@@ -1,22 +1,30 @@
 import pytest
 
 from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
 from backwave_django.core.groups import StopRule
 from tests.core.drivers import (
+    EXPIRE,
+    SETTLE,
     T0,
     TICK,
     applied,
     at,
+    beaten,
     claim,
     claimed,
     execute,
+    expired,
     fault,
+    heartbeat,
     job,
     jobs,
+    oblige,
     quiet,
     report,
     rested,
     returned,
+    settled,
 )
 
 DONE = c.Exit(abandoned=0, unrecorded=0)
@@ -29,12 +37,42 @@ def polled(*found, stop, **answer):
     return driver, driver.step(claimed(*found, **answer), now=at(1))
 
 
-def test_until_idle_ends_when_nothing_is_due_and_nothing_runs():
+def worked_off():
+    """A driver that stops when idle, and has sent a claim after its only job."""
     driver, _ = polled(stop=StopRule(when_idle=True))
     driver.step(returned(0), now=at(1))
     driver.step(applied(0), now=at(1))
+    return driver
+
+
+def test_until_idle_ends_when_nothing_is_due_and_nothing_runs():
+    driver = worked_off()
+    for _ in range(2):
+        assert driver.step(claimed(next_due=at(9)), now=at(1)) == (SETTLE,)
+        assert driver.step(settled(), now=at(1)) == (claim(3),)
     assert driver.step(claimed(next_due=at(9)), now=at(1)) == (DONE,)
     assert driver.over
+
+
+def test_until_idle_goes_on_while_sweeps_release_jobs():
+    driver = worked_off()
+    for count in (5, 0, 5, 0, 0):
+        assert driver.step(claimed(), now=at(1)) == (SETTLE,)
+        assert driver.step(settled(count), now=at(1)) == (claim(3),)
+    assert driver.step(claimed(), now=at(1)) == (DONE,)
+
+
+def test_until_idle_waits_until_it_may_expire_the_leases_of_lost_jobs():
+    driver = worked_off()
+    driver.step(e.LostJobsFound(), now=at(1))
+    oblige(driver, [claim(3)], now=at(1))
+    quiet(driver, 10, 19)
+    assert not driver.over
+    assert driver.step(TICK, now=at(20)) == (heartbeat(),)
+    assert driver.step(beaten(), now=at(20)) == (claim(3),)
+    assert driver.step(claimed(), now=at(20)) == (EXPIRE,)
+    assert driver.step(expired(1), now=at(20))[0] == claim(3)
+    assert driver.step(claimed(job(1)), now=at(20))[0] == execute(1)
 
 
 def test_until_idle_goes_on_while_something_runs():
@@ -44,9 +82,10 @@ def test_until_idle_goes_on_while_something_runs():
 
 
 def test_until_idle_goes_on_while_due_work_is_withheld():
-    driver, _ = polled(stop=StopRule(when_idle=True))
-    driver.step(returned(0), now=at(1))
-    driver.step(applied(0), now=at(1))
+    driver = worked_off()
+    for _ in range(2):
+        assert driver.step(claimed(next_due=at(1)), now=at(1)) == (SETTLE,)
+        driver.step(settled(), now=at(1))
     assert driver.step(claimed(next_due=at(1)), now=at(1)) == ()
     assert driver.step(TICK, now=at(2)) == (claim(3),)
 

@@ -1,0 +1,56 @@
+"""Projects whose only pumps are those of ``runpumps --drain``, each time on a new machine."""
+
+import pytest
+
+from backwave_django.models import Job, Lease, Pump, Schedule, SettleQueue
+from backwave_django.monitor import database_clock
+from tests.field.ground import QUICK
+from tests.field.stranding import every_second, ticks
+from tests.fieldapp import jobs
+from tests.pumps.waiting import until
+
+
+def drain(field, **settings):
+    process = field.runpumps("--drain", **QUICK | settings)
+    assert process.wait() == 0, process.log
+
+
+@pytest.mark.parametrize("has_lease", [True, False])
+def test_drain_runs_the_job_of_a_lost_pump(field, ledger, has_lease):
+    handle = jobs.until.enqueue(str(field.gate))
+    first = field.ready()
+    until(lambda: ledger.of("start"))
+    Pump.objects.update(boot_id="another boot of another host")
+    first.kill()
+    field.open_gate()
+    until(lambda: Lease.objects.get().expires_at < database_clock())
+    Pump.objects.all().delete()
+    if not has_lease:
+        Lease.objects.all().delete()
+    drain(field)
+    assert handle.refresh().state == "succeeded"
+
+
+def test_drain_runs_a_schedule_that_is_due(field):
+    every_second()
+    until(lambda: Schedule.objects.get().next_at < database_clock())
+    drain(field)
+    assert ticks() >= 1
+
+
+def test_drain_runs_a_job_whose_parent_has_ended(field):
+    parent = jobs.noop.enqueue()
+    child = jobs.noop.options(after=parent).enqueue()
+    # As if the parent had ended before the child was committed.
+    ended = {"state": "succeeded", "cause": "succeeded", "terminal_at": database_clock()}
+    Job.objects.filter(pk=parent.id).update(**ended)
+    assert SettleQueue.objects.exists()
+    drain(field)
+    assert child.refresh().state == "succeeded"
+
+
+def test_drain_runs_all_of_many_jobs_that_wait_for_one(field):
+    parent = jobs.noop.enqueue()
+    jobs.noop.options(after=parent).enqueue_many([()] * 1_100)
+    drain(field, POOL_SIZE=50, MAINTENANCE_INTERVAL=600)
+    assert Job.objects.filter(state="succeeded").count() == 1_101
