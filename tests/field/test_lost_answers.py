@@ -3,6 +3,7 @@
 from functools import partial
 
 import pytest
+from django.db import connection
 
 from backwave_django.models import Job, Lease, Outcome
 from tests.field import jobs
@@ -98,6 +99,7 @@ def test_f010_sessions_that_are_cut_again_and_again_cost_no_outcome(field, ledge
     process = field.ready(POOL_SIZE=8)
     for number in range(1, rounds + 1):
         handles = jobs.work.enqueue_many([(0.05 * n,) for n in range(12)])
+        connection.close()  # On MySQL it would be cut too.
         with Background(lambda: cut(PUMPS), every_seconds=0.1):
             passes(1.5)
         until(partial(_succeeded, 12 * number))
@@ -113,7 +115,8 @@ def test_f010_a_wire_that_hangs_is_given_up_in_time(field, ledger, closed, wire)
     until(lambda: ledger.of("start"))
     wire.hang()
     # A sixth of the lease, however long nobody says anything.
-    until(lambda: "silent for 1 s" in process.log, seconds=1 + QUICK["HEARTBEAT_INTERVAL"] + 10)
+    words = "Lost connection" if connection.vendor == "mysql" else "silent for 1 s"
+    until(lambda: words in process.log, seconds=1 + QUICK["HEARTBEAT_INTERVAL"] + 10)
     wire.flow()
     until(lambda: "database recovered" in process.log)
     field.open_gate()

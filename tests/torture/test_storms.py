@@ -113,7 +113,7 @@ class Storm:
         self.counts["operated"] += len(chosen)
 
 
-@pytest.mark.vendor("postgresql")
+@pytest.mark.vendor("postgresql", "mysql")
 def test_f038_enqueuers_operators_pumps_and_purges_never_deadlock(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
