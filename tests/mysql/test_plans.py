@@ -54,6 +54,16 @@ def fill():
         )
     ended = {"state": "succeeded", "cause": "succeeded", "unique_key": "k"}
     Job.objects.filter(wire_name="ended").update(terminal_at=F("due_at"), **ended)
+    # Most jobs of a large table have ended. MySQL sorts them if they are only a few.
+    columns = ", ".join(each.column for each in Job._meta.fields if each.column != "id")
+    copies = columns.replace("scheduled_for", "NULL")
+    other_id = "CONCAT(LEFT(REPLACE(id, '-', ''), 20), LEFT(SHA2(CONCAT(id, %s), 256), 12))"
+    for number in range(4):
+        sql(
+            f"INSERT INTO backwave_job (id, {columns}) SELECT {other_id}, {copies}"  # noqa: S608 - names of ours
+            " FROM backwave_job WHERE state = 'succeeded'",
+            number,
+        )
 
 
 def count_of(call):
