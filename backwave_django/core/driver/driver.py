@@ -197,9 +197,9 @@ class Driver:
         if answer.jobs:
             self._owed.note_work()
         elif idle:
-            for sweep in self._owed.commands():
+            idle = not self._owed
+            for sweep in self._owed.take():
                 self._upkeep.again(sweep)
-                idle = False
         self._claiming.move_cursors(asked, answer)
         self._claiming.note_answer(answer, idle=idle, now=self._now)
         return self._slots.begin(answer.jobs, now=self._now)

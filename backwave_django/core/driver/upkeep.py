@@ -184,16 +184,29 @@ class OwedSweeps:
         self._applies = config.stop.when_idle
         self._expires = False
         self._settles = 0
+        self._has_swept = False
         self.note_work()
 
-    def commands(self) -> list[StoreCommand]:
-        """Return the sweeps that are owed."""
+    def __bool__(self) -> bool:
+        return bool(self._commands())
+
+    def _commands(self) -> list[StoreCommand]:
         return [each for each, owed in ((EXPIRE, self._expires), (SETTLE, self._settles)) if owed]
+
+    def take(self) -> list[StoreCommand]:
+        """Return the sweeps to send after an empty claim.
+
+        If the last one had work and no job came of it, they wait for the next poll. That work may
+        be a locked row, which each sweep would meet again.
+        """
+        waits, self._has_swept = self._has_swept, False
+        return [] if waits else self._commands()
 
     def note_work(self) -> None:
         """Record that jobs may end, and release others."""
         # Twice, because the store may answer one sweep from what it saw a moment ago.
         self._settles = 2 * self._applies
+        self._has_swept = False
 
     def note_lost_jobs(self) -> None:
         """Record that leases have expired."""
@@ -201,12 +214,13 @@ class OwedSweeps:
 
     def note_sweep(self, command: StoreCommand, answer: SweepAnswer, *, idle: bool) -> bool:
         """Record an answer. Return whether this sweep was owed, so that a claim should follow."""
-        if command not in self.commands():
+        if command not in self._commands():
             return False
         if command == EXPIRE:
             self._expires = answer.full
         if answer.count or not idle:
             self.note_work()
+            self._has_swept = idle
         elif command == SETTLE:
             self._settles -= 1
         return idle

@@ -54,12 +54,15 @@ def test_until_idle_ends_when_nothing_is_due_and_nothing_runs():
     assert driver.over
 
 
-def test_until_idle_goes_on_while_sweeps_release_jobs():
+def test_until_idle_sweeps_once_a_poll_while_sweeps_have_work_and_release_no_job():
     driver = worked_off()
-    for count in (5, 0, 5, 0, 0):
-        assert driver.step(claimed(), now=at(1)) == (SETTLE,)
-        assert driver.step(settled(count), now=at(1)) == (claim(3),)
-    assert driver.step(claimed(), now=at(1)) == (DONE,)
+    for second in (1, 2):
+        assert driver.step(claimed(), now=at(second)) == (SETTLE,)
+        assert driver.step(settled(1), now=at(second)) == (claim(3),)
+        assert driver.step(claimed(), now=at(second)) == ()
+        assert driver.step(TICK, now=at(second + 1)) == (claim(3),)
+    oblige(driver, [claim(3)], now=at(3))
+    assert driver.over
 
 
 def test_until_idle_waits_until_it_may_expire_the_leases_of_lost_jobs():
