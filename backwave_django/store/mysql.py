@@ -107,7 +107,7 @@ def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> se
         lock_keys(executor, free)
         locked |= free
         now = holders()
-        unsettled = [key for key in unsettled if now.get(key, key) != before.get(key, key)]
+        unsettled = [key for key in keys if now.get(key, key) != before.get(key, key)]
     return locked | {key for key, job_id in now.items() if job_id}
 
 

@@ -84,10 +84,10 @@ def one_at_a_time(connection: Any, row: int) -> Iterator[None]:
     """
     raw = connection.connection
     name = f"'backwave:{crc32(str(connection.settings_dict['NAME']).encode())}:{row}'"
-    # Galera refuses named locks. If the connection is lost, the block says so.
-    with suppress(raw.Error):
-        raw.query(f"DO GET_LOCK({name}, LEAST(@@innodb_lock_wait_timeout, {_GATE_SECONDS}))")
     try:
+        # A cluster may refuse named locks. If the connection is lost, the block says so.
+        with suppress(raw.Error):
+            raw.query(f"DO GET_LOCK({name}, LEAST(@@innodb_lock_wait_timeout, {_GATE_SECONDS}))")
         yield
     finally:
         with suppress(raw.Error):

@@ -8,7 +8,8 @@ Rows of holders are locked first, by id, then keys are taken in their order, her
 keys are taken, so that transactions do not deadlock. So a second try may keep nothing of the first.
 One deadlock remains: holders that are replaced give up their keys all at once, before the new ones
 are inserted, and a transaction that read before those holders existed may wait for one key while it
-holds another. The server ends it, and the enqueue is tried again.
+holds another. The server ends it, and the enqueue is tried again. On MySQL, keys whose holders may
+be replaced are locked before the others, so batches that mix policies can deadlock too.
 """
 
 from __future__ import annotations

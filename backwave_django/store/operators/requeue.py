@@ -118,6 +118,7 @@ class Requeuer(Struct):
     #: Writes that cannot conflict. They are sent in one batch.
     _jobs_left: list[dict[str, Any]] = field(default_factory=list)
     _edges_left: list[dict[str, Any]] = field(default_factory=list)
+    _locked_keys: set[str] = field(default_factory=set)
 
     def requeue(self, job_id: UUID, *, keeps_due: bool) -> tuple[ActionResult, str]:
         """Requeue one job, or return why that is not possible."""
@@ -138,7 +139,8 @@ class Requeuer(Struct):
         """Return the unfinished job that holds the job's unique key, if there is one."""
         if job.unique_key is None:
             return None
-        self.session.database.lock_keys(self.session.executor, [job.unique_key])
+        self.session.database.lock_keys(self.session.executor, {job.unique_key} - self._locked_keys)
+        self._locked_keys.add(job.unique_key)
         rows = self.session.executor.fetch(_HOLDER, {"key": job.unique_key})
         return rows[0].id if rows else None
 
