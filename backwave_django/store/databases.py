@@ -17,6 +17,7 @@ from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.limits.keys import queue_key
 from backwave_django.store import checkpoints, insert, mysql
 from backwave_django.store.claim import lease, limited
+from backwave_django.store.claim import mysql as claim_mysql
 from backwave_django.store.claim import postgresql as claim_postgresql
 from backwave_django.store.database import time_limits
 from backwave_django.store.database.mysql import VALUES, MySQLPump, has_begun, job_transaction
@@ -356,6 +357,7 @@ class MySQL(Database):
     read_only = "SET TRANSACTION READ ONLY"
 
     insert = staticmethod(mysql.insert)
+    claim_known = staticmethod(claim_mysql.claim_known)
     lock_keys = staticmethod(mysql.lock_keys)
     hold_keys = staticmethod(mysql.hold_keys)
     try_locks = staticmethod(mysql.try_locks)

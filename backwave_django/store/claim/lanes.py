@@ -20,6 +20,9 @@ from backwave_django.store.database.rows import Lane
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
+    from backwave_django.core.contract import ClaimRequest
+    from backwave_django.store.database.session import Session
+
 #: How long a pump that finds full batches may trust its floors and its list of lanes.
 TRUST_FOR: Final = timedelta(seconds=1)
 #: A full pass may take at most one part in this many of a pump's time.
@@ -127,3 +130,10 @@ class LaneMemory(Struct):
     def claimed(self, last: Mapping[tuple[str, int], tuple[datetime, UUID]]) -> None:
         """Remember the last claimed row of each lane."""
         self.floors.update(last)
+
+
+def known_lanes(session: Session, request: ClaimRequest, *, now: datetime) -> list[Lane]:
+    """Return the lanes in which a claim may look without a survey."""
+    if session.exact or request.limit < 1:
+        return []
+    return session.memory(LaneMemory).known(request.queues, request.hinted, now=now)

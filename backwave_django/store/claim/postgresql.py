@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.store.claim.lanes import LaneMemory
+from backwave_django.store.claim.lanes import LaneMemory, known_lanes
 from backwave_django.store.database.rows import ANY_LEASE
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.report.postgresql import read_applied, report_query
@@ -111,14 +111,8 @@ def claim_known(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> list[LeasedJob] | None:
     """Lease due jobs of the lanes that the last survey saw, if it can be trusted."""
-    lanes = _known_lanes(session, request, now=now)
+    lanes = known_lanes(session, request, now=now)
     return claim(session, request, lanes, request.size, now=now) if lanes else None
-
-
-def _known_lanes(session: Session, request: ClaimRequest, *, now: datetime) -> list[Lane]:
-    if session.exact or request.limit < 1:
-        return []
-    return session.memory(LaneMemory).known(request.queues, request.hinted, now=now)
 
 
 def claim(
@@ -169,7 +163,7 @@ def turn(
 
     Nothing is done, and the answer is ``None``, when no lane is known.
     """
-    lanes = _known_lanes(session, request, now=now)
+    lanes = known_lanes(session, request, now=now)
     if not lanes:
         return None
     answers, claimed = session.executor.fetch_all(

@@ -60,7 +60,7 @@ class _Unkeyed(NamedTuple):
     first_due: datetime
 
 
-_SERVED: Final = for_each(
+SERVED: Final = for_each(
     "queues",
     """
 SELECT s.value AS name,
@@ -87,7 +87,7 @@ _UNKEYED: Final = SkipScan(
 
 
 def _plain_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> list[_Served]:
-    served = _SERVED(executor, parameters)
+    served = SERVED(executor, parameters)
     return served + [
         row._replace(**lane._asdict())
         for row in served

@@ -1,0 +1,32 @@
+"""A claim on MySQL without a survey, which there takes a round trip for each lane."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from backwave_django.store.claim.lanes import known_lanes
+from backwave_django.store.claim.limited import take_within_limits
+from backwave_django.store.claim.survey import SERVED
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from backwave_django.core.contract import ClaimRequest
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.store.database.session import Session
+
+
+def claim_known(
+    session: Session, request: ClaimRequest, *, now: datetime
+) -> list[LeasedJob] | None:
+    """Lease due jobs of the lanes that the last survey saw, unless an operator holds them back."""
+    lanes = known_lanes(session, request, now=now)
+    if not lanes:
+        return None
+    served = SERVED(session.executor, {"queues": list(request.queues), "now": now})
+    free = {row.name for row in served if not row.limited}
+    if not free:
+        return None
+    session.clock_of(served[-1].clock)
+    lanes = [lane for lane in lanes if lane.queue in free]
+    return take_within_limits(session, request, lanes, request.size, now=now)
