@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from backwave_django.models import Pump
+from backwave_django.models import Lease, Pump
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+    from datetime import datetime
     from uuid import UUID
 
 
@@ -28,3 +30,9 @@ def pumps_of_host(*, using: str, boot_id: str, pid_namespace: str) -> tuple[Host
         boot_id=boot_id, pid_namespace=pid_namespace, stopped_at__isnull=True
     )
     return tuple(HostPump(pump_id, pid) for pump_id, pid in rows.values_list("id", "pid"))
+
+
+def has_expired_leases(*, using: str, besides: Collection[UUID], now: datetime) -> bool:
+    """Return whether a lease has expired that belongs to none of the pumps ``besides``."""
+    leases = Lease.objects.using(using).filter(expires_at__lte=now)
+    return leases.exclude(pump_id__in=besides).exists()

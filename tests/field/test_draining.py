@@ -31,6 +31,17 @@ def test_drain_runs_the_job_of_a_lost_pump(field, ledger, has_lease):
     assert handle.refresh().state == "succeeded"
 
 
+def test_drain_waits_for_no_heartbeat_if_the_lost_pump_was_on_its_machine(field, ledger):
+    handle = jobs.until.enqueue(str(field.gate))
+    first = field.ready()
+    until(lambda: ledger.of("start"))
+    first.kill()
+    field.open_gate()
+    until(lambda: Lease.objects.get().expires_at < database_clock())
+    drain(field, HEARTBEAT_INTERVAL=600, LEASE_DURATION=3_600)
+    assert handle.refresh().state == "succeeded"
+
+
 def test_drain_runs_a_schedule_that_is_due(field):
     every_second()
     until(lambda: Schedule.objects.get().next_at < database_clock())

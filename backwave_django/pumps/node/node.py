@@ -267,9 +267,10 @@ class Node:
 
     def _find_dead_pumps(self) -> None:
         """Report this host's dead pumps to the first pump, and lost jobs to pumps that drain."""
+        using = self._config.database
         try:
-            dead = dead_pumps(using=self._config.database)
-            has_lost = self._plan.stop.when_idle and has_lost_jobs(using=self._config.database)
+            dead = dead_pumps(using=using)
+            has_lost = self._plan.stop.when_idle and has_lost_jobs(using=using, dead=dead)
         except DatabaseError as error:
             # Their leases expire anyway. This check would only have been faster.
             logger.warning("could not check this host for dead pumps: %s", error)

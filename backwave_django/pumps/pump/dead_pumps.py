@@ -16,12 +16,12 @@ from backwave_django.core.jobs.leases import DIED
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock
 from backwave_django.pumps.identity import is_gone, this_process
-from backwave_django.store.hosts import pumps_of_host
+from backwave_django.store.hosts import has_expired_leases, pumps_of_host
 from backwave_django.store.opening import default_store
 from backwave_django.store.upkeep.due import find_due_sweeps
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
     from uuid import UUID
 
 logger = SafeLogger("backwave.pump")
@@ -34,10 +34,10 @@ def dead_pumps(*, using: str, gone: Callable[[int], bool] = is_gone) -> tuple[UU
     return tuple(pump.id for pump in found if gone(pump.pid))
 
 
-def has_lost_jobs(*, using: str) -> bool:
-    """Return whether a lease has expired, or a leased job has none."""
+def has_lost_jobs(*, using: str, dead: Collection[UUID]) -> bool:
+    """Return whether jobs are lost, besides those of ``dead`` pumps, which need no wait."""
     seen = find_due_sweeps(default_store(using), now=None)
-    return seen.lapsed or seen.orphaned
+    return seen.orphaned or has_expired_leases(using=using, besides=dead, now=seen.clock)
 
 
 def recover_jobs(pid: int, *, using: str) -> None:
