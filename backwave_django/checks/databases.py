@@ -12,12 +12,12 @@ from django.utils.version import get_version_tuple
 from backwave_django import conf
 from backwave_django.checks.settings import TAG
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.pumps.limitations import SERVER_TAG
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
 
-SERVER_TAG: Final = "backwave_server"
 VENDORS: Final = ("postgresql", "mysql", "sqlite")
 #: The first SQLite with RETURNING, and the default size of psycopg_pool.
 OLDEST_SQLITE = (3, 35)

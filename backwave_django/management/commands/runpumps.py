@@ -18,7 +18,6 @@ from django.db import connections
 from django.db.utils import Error as DatabaseError
 from msgspec.structs import replace
 
-from backwave_django.checks.databases import SERVER_TAG
 from backwave_django.compat.deprecation import warn
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.conf.reference import listing
@@ -29,6 +28,7 @@ from backwave_django.core.texts import same_word, trim
 from backwave_django.management import preload  # noqa: F401 - see there
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.clock import SystemClock
+from backwave_django.pumps.limitations import SERVER_TAG
 from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED
 from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps
