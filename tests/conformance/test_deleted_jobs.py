@@ -1,5 +1,8 @@
 """Jobs whose rows somebody deletes by hand, without a word to the store."""
 
+import pytest
+from django.db import connection
+
 from backwave_django.core.jobs.job import EdgeMode
 from backwave_django.core.jobs.outcomes import Verdict
 from backwave_django.core.jobs.states import Cause, JobState
@@ -44,6 +47,18 @@ def test_leases_of_deleted_jobs_hold_back_no_recovery(subject: Subject) -> None:
         (1, False),
         (0, False),
     ]
+
+
+@pytest.mark.on_databases
+@pytest.mark.vendor("postgresql")
+def test_sweep_keeps_its_limit_if_the_planner_expects_no_lease(subject: Subject) -> None:
+    subject.store.enqueue([new_job(9)])
+    subject.store.claim(claim_request(), now=T0)
+    subject.lose_lease(uid(9))
+    subject.lose_job(uid(9))
+    with connection.cursor() as cursor:
+        cursor.execute("ANALYZE backwave_lease")
+    test_leases_of_deleted_jobs_hold_back_no_recovery(subject)
 
 
 def test_dependents_of_a_deleted_job_are_settled_by_the_next_sweep(subject: Subject) -> None:

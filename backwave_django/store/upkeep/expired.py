@@ -123,7 +123,10 @@ _JOBLESS: Final = """
   SELECT l.id FROM {lease} l WHERE (SELECT j.id FROM {job} j WHERE j.id = l.job_id) IS NULL
   ORDER BY l.id LIMIT %(limit)s"""
 JOBLESS: Final = Statement(
-    "DELETE FROM {lease} WHERE id IN (" + _JOBLESS + " {skip_locked:l}) RETURNING id",  # noqa: S608 - constants
+    # PostgreSQL may run a plain subquery again for each row, and it would find more each time.
+    "DELETE FROM {lease} WHERE id IN (WITH picked AS MATERIALIZED ("  # noqa: S608 - constants
+    + _JOBLESS
+    + " {skip_locked:l}) SELECT id FROM picked) RETURNING id",
     Id,
     stepwise=in_turn(_JOBLESS, lock_found("lease"), delete_found("lease"), rows=Id),
 )
