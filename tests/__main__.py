@@ -179,7 +179,8 @@ def _url_of(database: str) -> Iterator[str]:
         with PrivateMySQL(database, settings=WITHOUT_SYNC) as mysql:
             yield mysql.create_database("shop")
     else:
-        with PrivatePostgres(settings={"fsync": "off"}) as server:
+        # Without autovacuum, a test's plans do not depend on when it runs.
+        with PrivatePostgres(settings={"fsync": "off", "autovacuum": "off"}) as server:
             yield server.create_database("shop")
 
 

@@ -3,7 +3,6 @@
 Without it that is SQLite, in a fresh file. ``python -m tests`` makes a run on each database.
 """
 
-import gc
 import os
 import shutil
 from collections.abc import Callable, Iterator
@@ -46,12 +45,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if left_out:
         config.hook.pytest_deselected(items=left_out)
         items[:] = [item for item in items if _belongs_here(item)]
-
-
-def pytest_collection_finish() -> None:
-    """Spare each garbage collection the modules and the thousands of collected tests."""
-    gc.collect()
-    gc.freeze()
 
 
 def _belongs_here(item: pytest.Item) -> bool:

@@ -72,7 +72,6 @@ def _flat(text: str) -> str:
 
 def _forget_readings() -> None:
     """Let every statement be read anew."""
-    gc.unfreeze()  # Frozen objects are not listed.
     for found in gc.get_objects():
         if isinstance(found, Statement):
             found._readings.clear()

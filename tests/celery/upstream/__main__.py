@@ -32,8 +32,12 @@ def download(place: Path) -> Path:
     pip = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", "celery"]
     subprocess.run([*pip, "-d", str(place), name.replace("-", "==")], check=True)
     with tarfile.open(place / f"{name}.tar.gz") as archive:
-        tests = [each for each in archive if each.name.startswith(f"{name}/t/")]
-        archive.extractall(place, tests, filter="data")
+        # By hand, because extractall() has no filter before Python 3.11.4.
+        for member in archive:
+            path = (place / member.name).resolve()
+            if member.isfile() and path.is_relative_to((place / name / "t").resolve()):
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_bytes(archive.extractfile(member).read())
     return place / name
 
 

@@ -78,6 +78,14 @@ def test_until_idle_waits_until_it_may_expire_the_leases_of_lost_jobs():
     assert driver.step(claimed(job(1)), now=at(20))[0] == execute(1)
 
 
+def test_until_idle_ends_if_another_pump_has_expired_the_leases():
+    driver = worked_off()
+    driver.step(e.LostJobsFound(), now=at(1))
+    oblige(driver, [claim(3)], now=at(1))
+    oblige(driver, driver.step(TICK, now=at(20)), now=at(20))
+    assert driver.over
+
+
 def test_until_idle_goes_on_while_something_runs():
     driver, done = polled(stop=StopRule(when_idle=True))
     assert done == ()
