@@ -104,4 +104,6 @@ def test_each_older_version_of_celery_passes(tmp_path, version):
     environ["PYTHONPATH"] = str(tmp_path)
     shown = python("-m", "celery", "--version", cwd=ROOT, environ=environ)
     assert shown.startswith(version)
-    python("-m", "pytest", "-q", "tests/celery/test_broker.py", cwd=ROOT, environ=environ)
+    # Two runs that end together would both clean pytest's shared directory.
+    own = f"--basetemp={tmp_path / 'temporary'}"
+    python("-m", "pytest", "-q", own, "tests/celery/test_broker.py", cwd=ROOT, environ=environ)

@@ -102,4 +102,5 @@ def test_users_tests_pass_on_a_kept_database(project):
 @pytest.mark.parametrize("option", ["-n2", "--no-migrations"])
 def test_users_tests_pass_with_pytest(project, option):
     command = ("-m", "pytest", "--ds=site_.settings", "notes/with_pytest.py", option)
+    command += ("--basetemp=temporary",)
     assert "4 passed" in run(project.python, *command, cwd=project.place)
