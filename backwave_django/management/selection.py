@@ -80,10 +80,10 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
         return
     wanted = _filter(command, texts)
     states = operations.target_states(action, wanted.state)
+    if options["dry_run"] and options.get("include_waiting"):
+        states |= CANCELLABLE
     selection = monitor.Selection(wanted, states=states)
     if options["dry_run"]:
-        if options.get("include_waiting"):
-            selection = monitor.Selection(wanted, states={*states, *CANCELLABLE})
         _kinds, jobs = selection.survey(count=MAX_NAMED, samples=MAX_NAMED)
         for job in jobs:
             command.stdout.write(f"{job.pk} {job.wire_name} {job.state}")
