@@ -8,6 +8,7 @@ from itertools import count
 from uuid import UUID
 
 from django.db import connection
+from django.db.backends.utils import CursorWrapper
 from django.db.models import Model
 
 from backwave_django import models
@@ -106,20 +107,27 @@ def database_subject(store: DatabaseStore) -> Subject:
 
 
 @contextmanager
-def held_row(model: type[Model], **which: UUID | str) -> Iterator[None]:
-    """Lock a row in a transaction of a second connection."""
-    where, value = next(iter(which.items()))
-    stored = value.hex if isinstance(value, UUID) else value
+def other_transaction() -> Iterator[CursorWrapper]:
+    """Yield a cursor of a second connection. Its transaction is rolled back after the block."""
     other = connection.copy("default")
     try:
         other.set_autocommit(False)
         with other.cursor() as cursor:
-            table = other.ops.quote_name(model._meta.db_table)
-            cursor.execute(f"SELECT 1 FROM {table} WHERE {table}.{where} = %s FOR UPDATE", [stored])  # noqa: S608 - names of ours
-            yield
+            yield cursor
         other.rollback()
     finally:
         other.close()
+
+
+@contextmanager
+def held_row(model: type[Model], **which: UUID | str) -> Iterator[None]:
+    """Lock a row in a transaction of a second connection."""
+    where, value = next(iter(which.items()))
+    stored = value.hex if isinstance(value, UUID) else value
+    table = connection.ops.quote_name(model._meta.db_table)
+    with other_transaction() as cursor:
+        cursor.execute(f"SELECT 1 FROM {table} WHERE {table}.{where} = %s FOR UPDATE", [stored])  # noqa: S608 - names of ours
+        yield
 
 
 @contextmanager

@@ -2,7 +2,7 @@
 
 import itertools
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -157,20 +157,6 @@ def held(url: str, statement: str) -> Iterator[None]:
             yield
         finally:
             session.rollback()
-
-
-@contextmanager
-def held_by_django(statements: Iterable[str]) -> Iterator[None]:
-    """``held``, on the test's own database, whichever that is."""
-    other = connection.copy("default")
-    try:
-        other.set_autocommit(False)
-        with other.cursor() as cursor:
-            for statement in statements:
-                cursor.execute(statement)
-        yield
-    finally:
-        other.close()
 
 
 class Background:

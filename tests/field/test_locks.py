@@ -4,10 +4,10 @@ import pytest
 from django.db import connection
 
 from backwave_django.models import Job, Lease, Outcome
+from tests.conformance.subjects import other_transaction
 from tests.field import jobs
 from tests.field.ground import QUICK
 from tests.field.passing import passes
-from tests.field.servers import held_by_django
 from tests.fieldapp import jobs as field_jobs
 from tests.fieldapp.ledger import now
 from tests.pumps.waiting import until
@@ -33,7 +33,9 @@ def test_a_transaction_that_holds_rows_holds_up_those_rows_only(field, ledger, c
         statement.format(parent=parent.id.hex, child=child.id.hex, share=share)
         for statement, parent, child in zip(HELD, parents, children, strict=True)
     ]
-    with held_by_django(statements):
+    with other_transaction() as cursor:
+        for statement in statements:
+            cursor.execute(statement)
         field.open_gate()
         until(lambda: len(ledger.of("finish")) == len(HELD))
         others = field_jobs.noop.enqueue_many([()] * 8)
