@@ -1,6 +1,7 @@
 """Projects whose only pumps are those of ``runpumps --drain``, each time on a new machine."""
 
 import pytest
+from django.core.management import call_command
 
 from backwave_django.models import Job, Lease, Pump, Schedule, SettleQueue
 from backwave_django.monitor import database_clock
@@ -10,9 +11,10 @@ from tests.fieldapp import jobs
 from tests.pumps.waiting import until
 
 
-def drain(field, **settings):
-    process = field.runpumps("--drain", **QUICK | settings)
+def drain(field, *options, **settings):
+    process = field.runpumps("--drain", *options, **QUICK | settings)
     assert process.wait() == 0, process.log
+    return process.log
 
 
 @pytest.mark.parametrize("has_lease", [True, False])
@@ -63,5 +65,24 @@ def test_drain_runs_a_job_whose_parent_has_ended(field):
 def test_drain_runs_all_of_many_jobs_that_wait_for_one(field):
     parent = jobs.noop.enqueue()
     jobs.noop.options(after=parent).enqueue_many([()] * 1_100)
-    drain(field, POOL_SIZE=50, MAINTENANCE_INTERVAL=600)
+    assert "next run" not in drain(field, POOL_SIZE=50, MAINTENANCE_INTERVAL=600)
     assert Job.objects.filter(state="succeeded").count() == 1_101
+
+
+@pytest.mark.parametrize("processes", ["1", "2"])
+def test_drain_warns_once_of_the_jobs_that_a_rate_holds_back(field, processes):
+    call_command("backwave_limit", "--queue", "default", "--rate", "1/hour")
+    jobs.noop.enqueue_many([()] * 3)
+    log = drain(field, "--processes", processes)
+    assert Job.objects.filter(state="scheduled").count() == 2
+    assert log.count("due jobs in queue default, left for the next run: 2") == 1
+
+
+def test_drain_warns_of_a_job_that_became_due_after_its_group_had_stopped(field):
+    parent = jobs.until.enqueue(str(field.gate))
+    jobs.noop.options(after=parent, queue="other").enqueue()
+    process = field.runpumps("--drain", "--group", "other", **QUICK)
+    until(Pump.objects.filter(group="other", stopped_at__isnull=False).exists)
+    field.open_gate()
+    assert process.wait() == 0
+    assert "due jobs in queue other, left for the next run: 1" in process.log

@@ -29,6 +29,7 @@ from backwave_django.management import preload  # noqa: F401 - see there
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.limitations import SERVER_TAG
+from backwave_django.pumps.node.leftovers import warn_of_due_jobs
 from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED
 from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps
@@ -208,7 +209,10 @@ class Command(BaseCommand):
                 pumps = options["processes"] * sum(group.pumps for group in plan.groups)
                 answers = probes.Probes(pids=runner.pids, pumps=pumps)
                 stack.enter_context(probes.serving(answers, options["http_bind"]))
-            return runner.run(ends_process=self._is_whole_process())
+            code = runner.run(ends_process=self._is_whole_process())
+            if plan.stop == StopRule(when_idle=True) and code == DRAINED and not runner.is_draining:
+                warn_of_due_jobs(plan, using=config.database)
+            return code
 
     def _run_as_child(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
         parent = ParentProcess(options["child_of"])

@@ -153,6 +153,11 @@ class Node:
 
             stack.enter_context(checking())
 
+    @property
+    def is_draining(self) -> bool:
+        """Whether the pumps were asked to stop."""
+        return self._shutdown.asked
+
     def pids(self) -> tuple[int, ...]:
         """Return the id of this process."""
         return (self._identity.pid,)

@@ -73,7 +73,7 @@ class Reloader:
         self._files = snapshot()
         self._child: Child | None = None
         self._stale = False
-        self._draining = False
+        self.is_draining = False
         self._code = DRAINED
 
     def run(self, *, ends_process: bool = False) -> int:
@@ -84,7 +84,7 @@ class Reloader:
         put = self._events.put
         with StopSignals(first=put, again=put, ends_process=ends_process):
             self._start()
-            while not (self._draining and self._child is None):
+            while not (self.is_draining and self._child is None):
                 try:
                     event = self._events.get(timeout=LOOK_SECONDS)
                 except Empty:
@@ -92,11 +92,11 @@ class Reloader:
                     continue
                 if isinstance(event, Child):
                     self._on_child_ended(event)
-                elif self._draining:
+                elif self.is_draining:
                     end_all((self._child,) if self._child else ())
                     return code_of(event)
                 else:
-                    self._draining = True
+                    self.is_draining = True
                     if self._child is not None:
                         self._child.drain()
         return self._code
@@ -116,7 +116,7 @@ class Reloader:
         self._files = files
         if self._child is not None and self._child.changed and not self._stale:
             changed.append(self._child.changed)
-        if not changed or self._draining:
+        if not changed or self.is_draining:
             return
         logger.info("%s changed, restarting", changed[0])
         if self._child is None:
@@ -128,11 +128,11 @@ class Reloader:
     def _on_child_ended(self, child: Child) -> None:
         self._child = None
         self._code = child.code or DRAINED
-        if self._draining:
+        if self.is_draining:
             return
         if self._stale:
             self._start()
         elif child.announced in {DRAINED, ABANDONED}:
-            self._draining = True  # it stopped by its stop rule
+            self.is_draining = True  # it stopped by its stop rule
         else:
             logger.error("the process ended with exit code %s, waiting for a change", child.code)

@@ -68,7 +68,7 @@ class Supervisor:
         self._dead: list[Child] = []
         self._slots = [ProcessSlot(number) for number in range(1, processes + 1)]
         self._events: SimpleQueue[Child | int] = SimpleQueue()
-        self._draining = False
+        self.is_draining = False
         self._codes: list[int] = []
 
     def run(self, *, ends_process: bool = False) -> int:
@@ -89,7 +89,7 @@ class Supervisor:
                 if isinstance(event, Child):
                     self._on_child_ended(event)
                 elif event is not None:
-                    if self._draining:
+                    if self.is_draining:
                         end_all(self._running_children())
                         return code_of(event)
                     self._drain()
@@ -135,7 +135,7 @@ class Supervisor:
         code = child.code
         assert code is not None, "an ended child has a code"
         self._dead = [*(each for each in self._dead if each.is_waited_for()), child]
-        if child.announced in _ORDERLY or self._draining:
+        if child.announced in _ORDERLY or self.is_draining:
             # A child that SIGTERM killed before it set its handlers had not started any job.
             died = DRAINED if code == -signal.SIGTERM else DYING
             self._codes.append(died if child.announced is None else child.announced)
@@ -151,7 +151,7 @@ class Supervisor:
             self._drain()
 
     def _drain(self) -> None:
-        self._draining = True
+        self.is_draining = True
         self._manager.stopping()
         for slot in self._slots:
             slot.start_at = None
