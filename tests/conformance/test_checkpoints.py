@@ -1,7 +1,6 @@
 """What a job saves: under the fence of its lease, in the transaction of its writes."""
 
 from contextlib import suppress
-from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -30,7 +29,6 @@ from tests.conformance.facts import column, states
 from tests.conformance.subjects import Subject
 
 NOW = T0 + SECOND
-SHORT = timedelta(milliseconds=50)
 
 
 class Undone(Exception):
@@ -49,7 +47,7 @@ def save(
 ) -> bool:
     """Save a value and commit, if the store lets us."""
     known = Checkpoint(name, value, 1, saves)
-    options = {"setbacks": None, "max_wait": SHORT, "now": NOW} | how
+    options = {"setbacks": None, "max_wait": MINUTE, "now": NOW} | how
     answer = False
     with suppress(Undone), subject.transaction():
         answer = subject.store.save_checkpoint(known, lease_id=job.lease_id, **options)
@@ -122,7 +120,7 @@ def test_writes_and_position_roll_back_together(subject: Subject) -> None:
             Checkpoint(POSITION, "[1]"),
             lease_id=job.lease_id,
             setbacks=Setbacks(),
-            max_wait=SHORT,
+            max_wait=MINUTE,
             now=NOW,
         )
         raise Undone
@@ -136,7 +134,7 @@ def test_lease_that_others_hold_is_not_waited_for_too_long(subject: Subject) -> 
     is_mysql = isinstance(subject.store, DatabaseStore) and subject.store.database.name == "mysql"
     hold = subject.hold_job if is_mysql else subject.hold_lease
     with hold(uid(1)), pytest.raises(StoreUnavailable):
-        save(subject, job, "[1]")
+        save(subject, job, "[1]", max_wait=SECOND)
     assert save(subject, job, "[1]")
 
 

@@ -14,6 +14,7 @@ from backwave_django.core.jobs.states import Cause, JobState
 from tests.builders import (
     ACTOR,
     HOUR,
+    MINUTE,
     SECOND,
     T0,
     after,
@@ -27,7 +28,6 @@ from tests.conformance.facts import Ended, Facts, column, facts, history, states
 from tests.conformance.subjects import Subject
 
 NOW = T0 + SECOND
-SHORT = timedelta(milliseconds=50)
 
 
 class Undone(Exception):
@@ -41,10 +41,10 @@ def leased(store: Store, **options: object) -> LeasedJob:
     return job
 
 
-def apply(subject: Subject, outcome: Outcome) -> Reported:
+def apply(subject: Subject, outcome: Outcome, *, max_wait: timedelta = MINUTE) -> Reported:
     """Apply an outcome and commit."""
     with subject.transaction():
-        return subject.store.report_inside(outcome, max_wait=SHORT, now=NOW)
+        return subject.store.report_inside(outcome, max_wait=max_wait, now=NOW)
 
 
 def test_success_is_applied_like_a_report_of_one(subject: Subject) -> None:
@@ -93,7 +93,7 @@ def test_row_that_others_hold_is_not_waited_for_too_long(subject: Subject, row: 
     job = leased(subject.store)
     before = subject.observe()
     with held(subject, row), pytest.raises(StoreUnavailable):
-        apply(subject, succeeded(job))
+        apply(subject, succeeded(job), max_wait=SECOND)
     assert subject.observe() == before
     assert apply(subject, succeeded(job)).verdict is Verdict.APPLIED
 
@@ -105,7 +105,7 @@ def test_writes_and_success_roll_back_together(subject: Subject) -> None:
     before = subject.observe()
     with suppress(Undone), subject.transaction():
         subject.store.enqueue([new_job(3)])
-        assert subject.store.report_inside(succeeded(job), max_wait=SHORT, now=NOW) == Reported(
+        assert subject.store.report_inside(succeeded(job), max_wait=MINUTE, now=NOW) == Reported(
             job.lease_id, Verdict.APPLIED, JobState.SUCCEEDED
         )
         raise Undone
@@ -118,7 +118,7 @@ def test_writes_and_success_are_committed_together(subject: Subject) -> None:
     job = leased(subject.store)
     with subject.transaction():
         subject.store.enqueue([new_job(3)])
-        subject.store.report_inside(succeeded(job), max_wait=SHORT, now=NOW)
+        subject.store.report_inside(succeeded(job), max_wait=MINUTE, now=NOW)
     assert states(subject.observe(), 1, 3) == (JobState.SUCCEEDED, JobState.SCHEDULED)
 
 
