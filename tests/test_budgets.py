@@ -27,6 +27,7 @@ MODULES = 143
 #: Only pumps, commands and pages load these.
 NOT_AT_SETUP = (
     "backwave_django.celery",
+    "backwave_django.core.contract",
     "backwave_django.core.driver",
     "backwave_django.mail",
     "backwave_django.monitor.queries",

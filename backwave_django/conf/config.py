@@ -17,7 +17,6 @@ from backwave_django.core.bounds import (
     MAX_QUEUE_CHARS,
     MAX_WIRE_NAME_CHARS,
 )
-from backwave_django.core.contract import StoreSettings
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import GroupSettings, JobDefaults
 from backwave_django.core.settings.fields import Nested, NestedByName, Section, setting
@@ -32,6 +31,7 @@ from backwave_django.core.settings.validators import (
     refusal,
     text,
 )
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.core.texts import same_word
 
 if TYPE_CHECKING:

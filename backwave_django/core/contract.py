@@ -20,7 +20,6 @@ reference. Common to all clauses:
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Protocol, Unpack
 
@@ -34,12 +33,8 @@ from backwave_django.core.actions import (
 )
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.errors import StoreError
-from backwave_django.core.jobs.observers import NOBODY
-from backwave_django.core.jobs.retention import Retention
 from backwave_django.core.jobs.retries import RetryTable
 from backwave_django.core.limits.keys import Declared
-from backwave_django.core.settings.fields import Nested, Section, setting
-from backwave_django.core.settings.validators import duration
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -49,7 +44,6 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
     from backwave_django.core.jobs.job import Enqueued, LeasedJob, NewJob
     from backwave_django.core.jobs.leases import Beat, BeatAnswer, PumpInfo
-    from backwave_django.core.jobs.observers import Observers
     from backwave_django.core.jobs.outcomes import Outcome, Reported
     from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
     from backwave_django.core.limits.keys import CapChange
@@ -435,26 +429,6 @@ class Store(Protocol):
 
         Audited. ``refused`` for a retired one, and for one that is not paused.
         """
-
-
-@dataclass(frozen=True, kw_only=True)
-class StoreSettings(Section):
-    """The settings of a store, and the observers of its jobs."""
-
-    unroutable_grace: timedelta = setting(
-        duration(),
-        timedelta(minutes=5),
-        check="E023",
-        meaning="How long jobs of an unknown type, version or arguments wait for a pump that can "
-        "run them before they are quarantined.",
-    )
-    retention: Retention = setting(
-        Nested(Retention),
-        Retention(),
-        check="E020",
-        meaning="How long ended jobs and records are kept. `None` keeps everything.",
-    )
-    observers: Observers = NOBODY
 
 
 class ClaimRequest(Struct, frozen=True, kw_only=True):

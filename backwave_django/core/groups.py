@@ -64,7 +64,8 @@ _BATCH: Final = Derived(
 )
 
 
-@dataclass(frozen=True, kw_only=True)
+# Only a base class, and each generated method adds to the time of ``django.setup()``.
+@dataclass(frozen=True, kw_only=True, init=False, repr=False, eq=False)
 class JobDefaults(Section):
     """The defaults for job types, of the project or of one group."""
 

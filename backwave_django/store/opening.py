@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper
 
     from backwave_django.conf import Config
-    from backwave_django.core.contract import StoreSettings
+    from backwave_django.core.store_settings import StoreSettings
     from backwave_django.store.database.executor import Executor, Query
     from backwave_django.store.database.statements import Dialect, Statement
     from backwave_django.store.databases import Database

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 import pytest
 from django.db import connection
 
-from backwave_django.core.contract import Store, StoreSettings
+from backwave_django.core.contract import Store
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.store import DatabaseStore
 from tests.__main__ import QUICK
 from tests.conformance.subjects import Subject, django_subject, memory_subject, pump_subject

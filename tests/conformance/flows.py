@@ -32,7 +32,7 @@ class Counting:
             return ()
         self._ends[ended.job_id] += 1
         number = 10**9 * self._ends[ended.job_id] + ended.job_id.int
-        told = ended._replace(tags="")
+        told = replace(ended, tags="")
         return (b.new_job(number, wire_name="shop.other", payload=repr(told), due_at=None),)
 
 

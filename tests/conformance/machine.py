@@ -21,7 +21,7 @@ from hypothesis.stateful import (
 )
 
 from backwave_django import models
-from backwave_django.core.contract import ClaimRequest, Store, StoreSettings
+from backwave_django.core.contract import ClaimRequest, Store
 from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
 from backwave_django.core.jobs.job import EdgeMode, IfDuplicate, NewJob
 from backwave_django.core.jobs.leases import PumpHealth, PumpStatus
@@ -30,6 +30,7 @@ from backwave_django.core.jobs.retries import Retry, RetryTable
 from backwave_django.core.jobs.states import Cause
 from backwave_django.core.limits.keys import Cap, CapChange, Declared, Limits
 from backwave_django.core.limits.rates import Rate
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.database.executor import Executor
 from tests import builders as b
 from tests.conformance.rivals import MakeOutcome, Pair, Rivals, decided, swept

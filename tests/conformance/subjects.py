@@ -12,7 +12,8 @@ from django.db.backends.utils import CursorWrapper
 from django.db.models import Model
 
 from backwave_django import models
-from backwave_django.core.contract import Store, StoreSettings
+from backwave_django.core.contract import Store
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.opening import DjangoExecutor, open_pump_store
 from backwave_django.store.store import DatabaseStore
 from tests.builders import MINUTE, OTHER_PUMP, T0, claim_request, uid

@@ -5,12 +5,13 @@ from typing import Any
 
 import pytest
 
-from backwave_django.core.contract import Store, StoreSettings
+from backwave_django.core.contract import Store
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.jobs.checkpoints import POSITION, Checkpoint, Setbacks
 from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.core.jobs.leases import LeaseHealth
 from backwave_django.core.jobs.retention import Retention
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.store import DatabaseStore
 from tests.builders import (
     ACTOR,

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from backwave_django.core.contract import StoreSettings
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.database.executor import Executor
 from backwave_django.store.opening import DjangoExecutor, open_pump_store
 from tests.builders import MINUTE

@@ -8,10 +8,11 @@ from threading import Barrier
 import pytest
 
 from backwave_django import models
-from backwave_django.core.contract import Store, StoreSettings
+from backwave_django.core.contract import Store
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import decide
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.opening import PumpStore, open_pump_store
 from tests.builders import ACTOR, MINUTE, SECOND, T0, schedule_spec
 

@@ -3,13 +3,14 @@ from uuid import UUID
 
 import pytest
 
-from backwave_django.core.contract import Store, StoreSettings
+from backwave_django.core.contract import Store
 from backwave_django.core.jobs.job import IfDuplicate, NewJob
 from backwave_django.core.jobs.observers import Ended
 from backwave_django.core.jobs.outcomes import Outcome
 from backwave_django.core.jobs.retries import RetryTable
 from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
 from backwave_django.core.jobs.workflows import NewWorkflow
+from backwave_django.core.store_settings import StoreSettings
 from tests.builders import (
     ACTOR,
     FAILURE,
@@ -40,6 +41,7 @@ from tests.builders import (
 from tests.conformance.conftest import MakeSubject
 from tests.conformance.facts import states
 from tests.conformance.subjects import Subject
+from tests.values import replace
 
 NOW = T0 + SECOND
 DEAD = JobState.DEAD_LETTERED
@@ -100,7 +102,7 @@ def test_dead_letter_inserts_one_job_for_its_observer(watched: Watched) -> None:
     run(subject.store, failed, tags='{"b":"2"}')
     assert alerts(subject) == [1, 2]
     ended = next(end for end in watch.told if end.job_id == uid(1))
-    assert ended._replace(tags="") == Ended(
+    assert replace(ended, tags="") == Ended(
         job_id=uid(1),
         wire_name="shop.pack",
         queue="default",

@@ -3,10 +3,11 @@ from datetime import timedelta
 
 import pytest
 
-from backwave_django.core.contract import Store, StoreSettings
+from backwave_django.core.contract import Store
 from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.core.jobs.outcomes import Outcome
 from backwave_django.core.jobs.retention import JobRetention, Retention
+from backwave_django.core.store_settings import StoreSettings
 from tests.builders import (
     ACTOR,
     DAY,

@@ -7,11 +7,11 @@ from typing import Any, TypeVar
 
 import pytest
 
-from backwave_django.core.contract import StoreSettings
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.core.jobs.outcomes import Verdict
 from backwave_django.core.jobs.states import JobState
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.opening import PumpStore, open_pump_store
 from tests.builders import ACTOR, MINUTE, T0, after, claim_request, new_job, succeeded, uid

@@ -6,10 +6,10 @@ from contextlib import contextmanager, suppress
 import pytest
 from django.db import transaction
 
-from backwave_django.core.contract import StoreSettings
 from backwave_django.core.errors import UnknownParent
 from backwave_django.core.jobs.job import IfDuplicate
 from backwave_django.core.jobs.states import JobState
+from backwave_django.core.store_settings import StoreSettings
 from tests.builders import ACTOR, T0, after, claim_request, new_job, succeeded, uid
 from tests.conformance.facts import made, met, numbers, states
 from tests.conformance.subjects import Subject, django_subject

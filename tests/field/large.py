@@ -9,7 +9,7 @@ from statistics import median, quantiles
 from django.db import connection
 from django.utils import timezone
 
-from backwave_django.core.contract import StoreSettings
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import PumpStore, open_pump_store

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import wraps
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar, Unpack
 
-from backwave_django.core.contract import StoreSettings
+from backwave_django.core.store_settings import StoreSettings
 from tests.memory import (
     checkpoints,
     claims,

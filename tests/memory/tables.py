@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.contract import StoreSettings
     from backwave_django.core.jobs.states import Cause
     from backwave_django.core.limits.keys import Cap
     from backwave_django.core.schedules.schedule import ScheduleRow
+    from backwave_django.core.store_settings import StoreSettings
     from tests.memory.rows import (
         ActionRow,
         CheckpointRow,

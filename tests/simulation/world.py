@@ -8,9 +8,9 @@ from datetime import datetime, timedelta
 from functools import partial
 from uuid import UUID
 
-from backwave_django.core.contract import StoreSettings
 from backwave_django.core.driver import events as e
 from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.store_settings import StoreSettings
 from tests.memory import MemoryStore
 from tests.simulation.nodes import Node
 from tests.simulation.operators import Operators

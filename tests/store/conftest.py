@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from backwave_django.core.contract import StoreSettings
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store import PumpStore, open_pump_store
 from tests.builders import MINUTE
 

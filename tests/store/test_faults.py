@@ -9,8 +9,8 @@ import psycopg
 import pytest
 from django.db import DatabaseError, InterfaceError, OperationalError, connection
 
-from backwave_django.core.contract import StoreSettings
 from backwave_django.core.errors import StoreBroken, StoreError, StoreUnavailable
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store import default_store, open_pump_store
 from backwave_django.store.database.faults import (
     is_duplicate,

@@ -9,11 +9,11 @@ from typing import TypeAlias
 from django.db import connection
 
 from backwave_django import models
-from backwave_django.core.contract import StoreSettings
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.jobs.leases import LeaseHealth
 from backwave_django.core.jobs.outcomes import Verdict
 from backwave_django.core.jobs.retention import Retention
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.models import Job, Lease
 from backwave_django.store.opening import PumpStore
 from tests.builders import (

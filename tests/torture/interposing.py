@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, cast
 
-from backwave_django.core.contract import StoreSettings
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.database.executor import Executor, Query, Row
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.store import DatabaseStore

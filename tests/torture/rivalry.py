@@ -9,8 +9,8 @@ from typing import TypeVar
 
 from django.db import connections
 
-from backwave_django.core.contract import StoreSettings
 from backwave_django.core.errors import StoreUnavailable
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.database.faults import is_deadlock
 from backwave_django.store.opening import PumpStore, open_pump_store
 

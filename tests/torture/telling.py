@@ -2,8 +2,8 @@
 
 from contextlib import suppress
 
-from backwave_django.core.contract import StoreSettings
 from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.observers import observers
 from backwave_django.models import Job
 from tests.builders import T0, claim_request, failed, new_job, succeeded

@@ -9,10 +9,10 @@ from django.db import connection
 from psycopg.errors import IdleInTransactionSessionTimeout
 
 from backwave_django import models
-from backwave_django.core.contract import StoreSettings
 from backwave_django.core.jobs.job import IfDuplicate
 from backwave_django.core.jobs.retention import Retention
 from backwave_django.core.jobs.states import JobState
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.opening import DjangoExecutor
 from tests.builders import T0, after, claim_request, new_job, succeeded, uid

@@ -15,11 +15,11 @@ from uuid import UUID
 import pytest
 
 import backwave_django as backwave
-from backwave_django.core.contract import StoreSettings
 from backwave_django.core.jobs.job import IfDuplicate, LeasedJob, NewJob
 from backwave_django.core.jobs.outcomes import Outcome as Ended
 from backwave_django.core.jobs.retention import Retention
 from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.monitor import database_clock

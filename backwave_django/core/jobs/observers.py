@@ -7,7 +7,9 @@ never change the outcome, and it is there exactly if the outcome is.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol
+
+from msgspec import Struct
 
 from backwave_django.core.jobs.outcomes import Unroutable
 from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
@@ -43,7 +45,7 @@ class OutcomeEvent:
     tags: Mapping[str, object] = field(default_factory=dict)
 
 
-class Ended(NamedTuple):
+class Ended(Struct, frozen=True):
     """The end of a job, as a store knows it. ``tags`` is a JSON text."""
 
     job_id: UUID

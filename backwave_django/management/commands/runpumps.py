@@ -191,17 +191,7 @@ class Command(BaseCommand):
         self._print_plan(plan, config, options)
         if options["dry_run"]:
             return DRAINED
-        runner: Reloader | Supervisor | Node
-        if options["reload"]:
-            runner = Reloader()
-        elif options["processes"] > 1:
-            runner = Supervisor(
-                processes=options["processes"],
-                clock=SystemClock(),
-                recover=partial(recover_jobs, using=config.database),
-            )
-        else:
-            runner = self._node(plan, config)
+        runner = self._runner(plan, config, options)
         with memory_databases_in_files(plan.stop), ExitStack() as stack:
             if options["http_bind"] is not None:
                 from backwave_django.pumps.supervisor import probes  # noqa: PLC0415 - Few need it.
@@ -213,6 +203,19 @@ class Command(BaseCommand):
             if plan.stop == StopRule(when_idle=True) and code == DRAINED and not runner.is_draining:
                 warn_of_due_jobs(plan, using=config.database)
             return code
+
+    def _runner(
+        self, plan: NodePlan, config: Config, options: dict[str, Any]
+    ) -> Reloader | Supervisor | Node:
+        if options["reload"]:
+            return Reloader()
+        if options["processes"] > 1:
+            return Supervisor(
+                processes=options["processes"],
+                clock=SystemClock(),
+                recover=partial(recover_jobs, using=config.database),
+            )
+        return self._node(plan, config)
 
     def _run_as_child(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
         parent = ParentProcess(options["child_of"])

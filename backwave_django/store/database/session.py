@@ -15,9 +15,10 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.contract import ClaimRequest, StoreSettings
+    from backwave_django.core.contract import ClaimRequest
     from backwave_django.core.jobs.job import LeasedJob
     from backwave_django.core.jobs.outcomes import Outcome
+    from backwave_django.core.store_settings import StoreSettings
     from backwave_django.store.database.executor import Executor
     from backwave_django.store.database.rows import Applied, Fence, Lane
 

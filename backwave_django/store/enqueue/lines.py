@@ -135,14 +135,14 @@ def enqueue_in_line(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued,
 def _enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     if session.database.take_write_lock is not None:
         session.executor.execute(session.database.take_write_lock, {})
-    lasts = _read_lasts(session, jobs)
+    keys = sorted({job.unique_key for job in jobs if job.unique_key is not None})
+    lasts = _read_lasts(session, keys)
     closed = _kept_from_starting(session, jobs, lasts)
-    keys = {job.unique_key for job in jobs if job.unique_key is not None}
     if session.database.hold_keys(session.executor, keys, started=True):
-        lasts = _read_lasts(session, jobs)
+        lasts = _read_lasts(session, keys)
     elif lasts:
         locked = _lock(session, _LOCK, [last.id for last in lasts.values()])
-        lasts = _read_lasts(session, jobs)
+        lasts = _read_lasts(session, keys)
         if late := [key for key, last in lasts.items() if last.id not in locked]:
             raise HoldersChanged(late)
     plan = _Plan(dict(lasts), closed, session.clock())
@@ -154,8 +154,7 @@ def _enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     return answers
 
 
-def _read_lasts(session: Session, jobs: Sequence[NewJob]) -> dict[str, _Last]:
-    keys = sorted({job.unique_key for job in jobs if job.unique_key is not None})
+def _read_lasts(session: Session, keys: Sequence[str]) -> dict[str, _Last]:
     return {last.unique_live: last for last in session.executor.fetch(LAST_IN_LINE, {"keys": keys})}
 
 

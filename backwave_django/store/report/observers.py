@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from backwave_django.core.jobs.observers import Ended, may_concern
 from backwave_django.core.jobs.outcomes import SPENDING
 from backwave_django.core.jobs.states import Cause, JobState
@@ -78,7 +80,7 @@ def observe_ends(
     states = session.settings.observers.states
     if wanted and not states.isdisjoint(among):
         ends = (
-            row._replace(run=None, attempt=row.attempt + 1) for row in _read(session, wanted, now)
+            replace(row, run=None, attempt=row.attempt + 1) for row in _read(session, wanted, now)
         )
         _insert(session, [end for end in ends if end.state in states])
 
@@ -105,7 +107,8 @@ def _read(session: Session, jobs: Sequence[UUID], at: datetime) -> list[Ended]:
 
 def _merge_outcome(end: Ended, outcome: Outcome) -> Ended:
     failure = outcome.failure
-    return end._replace(
+    return replace(
+        end,
         attempt=end.attempt if outcome.kind in SPENDING else end.attempt + 1,
         finished_at=outcome.finished_at,
         error_class=None if failure is None else failure.error_class,

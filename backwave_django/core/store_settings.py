@@ -1,0 +1,35 @@
+"""The settings of a store. Every process loads them, but only a few need the store's contract."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+from backwave_django.core.jobs.observers import NOBODY
+from backwave_django.core.jobs.retention import Retention
+from backwave_django.core.settings.fields import Nested, Section, setting
+from backwave_django.core.settings.validators import duration
+
+if TYPE_CHECKING:
+    from backwave_django.core.jobs.observers import Observers
+
+
+@dataclass(frozen=True, kw_only=True)
+class StoreSettings(Section):
+    """The settings of a store, and the observers of its jobs."""
+
+    unroutable_grace: timedelta = setting(
+        duration(),
+        timedelta(minutes=5),
+        check="E023",
+        meaning="How long jobs of an unknown type, version or arguments wait for a pump that can "
+        "run them before they are quarantined.",
+    )
+    retention: Retention = setting(
+        Nested(Retention),
+        Retention(),
+        check="E020",
+        meaning="How long ended jobs and records are kept. `None` keeps everything.",
+    )
+    observers: Observers = NOBODY
