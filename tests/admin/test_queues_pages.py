@@ -10,6 +10,7 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
+from backwave_django.core.jobs.attempt_counts import PERIOD
 from backwave_django.models import OperatorAction, Queue
 from tests.admin.conftest import VIEW, confirm, text_of, told
 from tests.factories import (
@@ -19,6 +20,7 @@ from tests.factories import (
     QueueFactory,
     current_period,
 )
+from tests.pumps.waiting import until
 
 pytestmark = pytest.mark.django_db
 
@@ -51,6 +53,7 @@ def test_page_shows_every_queue_with_its_state(person):
 
 
 def test_page_begins_with_the_worst_queue_and_shows_the_last_hour_of_each(person):
+    until(lambda: current_period() + PERIOD - timezone.now() > timedelta(seconds=10))
     now = timezone.now()
     PumpFactory.create(queues=["fine", "late"], seen_at=now)
     JobFactory.create(queue="late", due_at=now - timedelta(minutes=9))

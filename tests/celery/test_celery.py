@@ -15,6 +15,7 @@ from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.celery.club import tasks
 from tests.pumps.running import RunningNode
+from tests.pumps.waiting import until
 
 MINUTE = timedelta(minutes=1)
 
@@ -55,12 +56,12 @@ def test_pumps_retry_and_time_out_as_celery_does():
         with pytest.raises(backwave.BackwaveError, match="Busy"):
             failed.get(timeout=30)
         late.handle.wait(30)
+        until(lambda: "cleaned up" in tasks.ATTEMPTS)
     assert (late.failed(), late.handle.cause) == (True, backwave.Cause.TIMED_OUT)
     assert tasks.ATTEMPTS.count("fragile") == 1
     assert [each for each in tasks.ATTEMPTS if fetched.id in each] == [
         (retries, fetched.id) for retries in range(3)
     ]
-    assert "cleaned up" in tasks.ATTEMPTS
 
 
 def test_only_declared_exceptions_are_retried(harness):

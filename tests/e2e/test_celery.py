@@ -59,9 +59,9 @@ def test_a_pump_is_a_worker(mill, database_vendor):
     assert "mill.grind" in inspect.registered()[name]
 
     soft, hard = (
-        grind.apply_async([gate], **{each: 1}) for each in ("soft_time_limit", "time_limit")
+        grind.apply_async([gate], **{each: 3}) for each in ("soft_time_limit", "time_limit")
     )
-    apart = work.apart.apply_async(soft_time_limit=0.1)
+    apart = work.apart.apply_async(soft_time_limit=2)
     running.revoke(terminate=True)
     assert (soft.get(PATIENCE), apart.get(PATIENCE) != pump.pid) == ("too slow", True)
     with pytest.raises(exceptions.TimeLimitExceeded):

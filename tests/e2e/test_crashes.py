@@ -1,12 +1,12 @@
 """Processes that die hard, freeze, or lose their connections."""
 
-import signal
 from collections import Counter
 
 import pytest
 from django.db import connection
 
-from backwave_django.models import Job, Lease, Outcome
+from backwave_django.models import Job, Lease, Outcome, Pump
+from tests.field.passing import freeze, thaw
 from tests.fieldapp import jobs
 from tests.fieldapp.ledger import now
 
@@ -38,7 +38,7 @@ def test_f001_a_job_of_a_lost_process_is_inherited_when_its_lease_lapses(field, 
     field.until(lambda: ledger.of("start"))
     second = field.runpumps(**SHORT_LEASE)
     field.until(lambda: "group field" in second.log)
-    first.signal(signal.SIGSTOP)
+    freeze(first)
     stopped_at = now()
     field.until(lambda: len(ledger.of("start")) == 2)
     began, again = ledger.of("start")
@@ -47,7 +47,7 @@ def test_f001_a_job_of_a_lost_process_is_inherited_when_its_lease_lapses(field, 
     assert again.at - stopped_at < 2 * 2 + 2 * 0.5 + 10
     field.open_gate()
     field.until(lambda: Job.objects.get(pk=handle.id).state == "succeeded")
-    first.signal(signal.SIGCONT)
+    thaw(first)
     # The first body ends late. Its outcome is refused, and its pump goes on.
     field.until(lambda: len(ledger.of("finish")) == 2)
     first.terminate()
@@ -82,9 +82,10 @@ def test_f004_what_had_not_begun_has_spent_nothing(field, ledger):
 
 
 def test_f013_f016_a_job_longer_than_its_lease_runs_once(field, ledger):
-    jobs.sleep.enqueue(3)
-    settings = {"LEASE_DURATION": 1, "HEARTBEAT_INTERVAL": 0.3, "MAINTENANCE_INTERVAL": 0.2}
+    settings = {"LEASE_DURATION": 3, "HEARTBEAT_INTERVAL": 0.3, "MAINTENANCE_INTERVAL": 0.2}
     processes = [field.runpumps(**settings) for _ in range(2)]
+    field.until(lambda: Pump.objects.count() == 2)
+    jobs.sleep.enqueue(9)
     field.until(lambda: ledger.of("finish"))
     for process in processes:
         process.terminate()

@@ -25,8 +25,7 @@ def test_a_dead_child_is_replaced_and_its_jobs_are_recovered_at_once(field, ledg
     parent = field.runpumps("--processes", "2", "--http-bind", address, LEASE_DURATION=600)
     field.until(lambda: ledger.of("finish"))
     field.until(lambda: handle.refresh().state == "succeeded")
-    field.until(lambda: len(pids()) == 2)
-    assert pids() == set(children_of(parent.pid))
+    field.until(lambda: len(found := pids()) == 2 and found == set(children_of(parent.pid)))
     assert answer(port, "/readyz") == (200, "2 of 2 pumps are running\n")
     parent.terminate()
     assert parent.wait() == 0

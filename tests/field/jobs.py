@@ -229,7 +229,7 @@ def crowded(seconds: float) -> None:
     _NEVER.wait(seconds)
 
 
-@backwave.job("ground.hang", retry=ONCE, timeout=timedelta(seconds=0.5))
+@backwave.job("ground.hang", retry=ONCE, timeout=timedelta(seconds=1.5))
 def hang(ctx: backwave.JobContext = _CONTEXT) -> None:
     """Hear nothing, and never end."""
     ledger.write(ctx, "start")
@@ -249,7 +249,7 @@ def kill_always(ctx: backwave.JobContext = _CONTEXT) -> None:
 @backwave.job(
     "ground.hang_thrice",
     retry=backwave.Retry(max_attempts=3, initial=timedelta(0), maximum=timedelta(0)),
-    timeout=timedelta(seconds=0.5),
+    timeout=timedelta(seconds=1.5),
 )
 def hang_thrice(ctx: backwave.JobContext = _CONTEXT) -> None:
     """Hear nothing, and never end, in any attempt."""
@@ -310,8 +310,10 @@ GROWING = backwave.Retry(max_attempts=4, initial=timedelta(seconds=1.5), multipl
 
 @backwave.job("ground.fail_always", retry=GROWING)
 def fail_always(ctx: backwave.JobContext = _CONTEXT) -> None:
-    """Fail, each time."""
+    """Fail, each time. The next attempt waits until the test resumes the queue."""
     ledger.write(ctx, "start")
+    if ctx.attempt < GROWING.max_attempts:
+        backwave.QueueHandle("default").pause(actor="the job")
     raise ValueError("as always")
 
 

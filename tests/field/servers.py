@@ -151,7 +151,8 @@ def read_only_database(name: str) -> Iterator[None]:
 @contextmanager
 def held(url: str, statement: str) -> Iterator[None]:
     """Hold the locks of a statement in a transaction that somebody has left open."""
-    with psycopg.connect(url, application_name="ground:holder") as session:
+    patient = "-c idle_in_transaction_session_timeout=0 -c statement_timeout=0"
+    with psycopg.connect(url, application_name="ground:holder", options=patient) as session:
         session.execute(statement)
         try:
             yield

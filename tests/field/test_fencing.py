@@ -31,7 +31,8 @@ def test_f017_a_pump_that_slept_through_its_lease_changes_nothing_and_goes_on(
     made = ticks()
     until(lambda: ticks() > made, what="the other pump minds the schedules")
     thaw(first)
-    until(lambda: "lost its lease" in first.log)
+    lost = f"job {handle.id} (ground.first_waits) lost its lease"  # A scheduled run may, too.
+    until(lambda: lost in first.log)
     field.open_gate()
     until(lambda: len(ledger.of("finish")) == 2)
     assert field.stop(second) == [0]
@@ -41,7 +42,7 @@ def test_f017_a_pump_that_slept_through_its_lease_changes_nothing_and_goes_on(
     until(lambda: ticks() > made, what="it minds the schedules again")
     closed()
     assert field.stop(first) == [0]
-    assert first.log.count("lost its lease") == 1
+    assert first.log.count(lost) == 1
     assert handle.refresh().output == second.pid
     assert list(
         Outcome.objects.filter(job_id=handle.id).order_by("run").values_list("kind", flat=True)

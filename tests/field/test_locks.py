@@ -26,7 +26,8 @@ HELD = (
 def test_a_transaction_that_holds_rows_holds_up_those_rows_only(field, ledger, closed):
     parents = field_jobs.until.enqueue_many([(str(field.gate),)] * len(HELD))
     children = [field_jobs.noop.options(after=parent).enqueue() for parent in parents]
-    process = field.ready(POOL_SIZE=len(HELD))
+    lease = 2 * LEASE  # The pump's timeouts follow from it, and none may pass.
+    process = field.ready(POOL_SIZE=len(HELD), LEASE_DURATION=lease)
     until(lambda: len(ledger.of("start")) == len(HELD))
     share = "LOCK IN SHARE MODE" if connection.vendor == "mysql" else "FOR KEY SHARE"
     statements = [
@@ -40,7 +41,7 @@ def test_a_transaction_that_holds_rows_holds_up_those_rows_only(field, ledger, c
         until(lambda: len(ledger.of("finish")) == len(HELD))
         others = field_jobs.noop.enqueue_many([()] * 8)
         until(lambda: all(other.refresh().state == "succeeded" for other in others))
-        passes(1.5 * LEASE)
+        passes(1.5 * lease)
         more = field_jobs.noop.enqueue()
         until(lambda: more.refresh().state == "succeeded")
         assert [parent.refresh().state for parent in parents] == [*(["leased"] * 3), "succeeded"]

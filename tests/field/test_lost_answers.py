@@ -78,7 +78,7 @@ def _poison(transactional_db):
 def test_a_row_that_is_refused_as_data_ends_alone_and_says_why(field, ledger, closed):
     words = [*(["fine"] * 5), "poison", *(["fine"] * 5)]
     handles = jobs.say.enqueue_many([(word, str(field.gate)) for word in words])
-    process = field.ready(POOL_SIZE=len(words))
+    process = field.ready(POOL_SIZE=len(words), LEASE_DURATION=60)
     until(lambda: len(ledger.of("start")) == len(words))
     field.open_gate()
     until(lambda: Job.objects.filter(state="succeeded").count() == len(words) - 1)

@@ -4,6 +4,7 @@ from datetime import timedelta
 from functools import partial
 
 import pytest
+from django.db import connection
 
 from backwave_django.models import Job, Outcome, Pump
 from backwave_django.monitor import database_clock
@@ -22,6 +23,11 @@ LEASE = QUICK["LEASE_DURATION"]
 
 def _degraded(process: Process, times: int) -> bool:
     return process.log.count("database call failed") >= times
+
+
+def _pumps_failing(process: Process) -> int:
+    log = process.log
+    return log.count("database call failed") - log.count("database recovered")
 
 
 def test_a_restart_under_a_busy_pump_loses_nothing(field, ledger, closed, own_server):
@@ -49,13 +55,13 @@ def test_no_lease_of_a_healthy_pump_is_taken_after_an_outage_longer_than_it(
     else:
         own_server.suspend()
     # Everybody finds out by himself, however silent the server is.
-    until(lambda: all(process.log.count("database call failed") == 2 for process in processes))
+    until(lambda: all(_pumps_failing(process) == 2 for process in processes))
     passes(LEASE + 1)
     if way == "stopped":
         own_server.start()
     else:
         own_server.resume()
-    until(lambda: all(process.log.count("database recovered") == 2 for process in processes))
+    until(lambda: all(_pumps_failing(process) == 0 for process in processes))
     swept_at = now()
     until(lambda: now() - swept_at > 2 * QUICK["MAINTENANCE_INTERVAL"])
     field.open_gate()
@@ -132,16 +138,13 @@ def test_f023_every_duty_goes_on_after_the_tables_were_locked(
     field, ledger, closed, own_server, purges
 ):
     own_server.set(idle_in_transaction_session_timeout="1s", statement_timeout="300ms")
+    connection.cursor().execute("SET statement_timeout = 0")  # The test's own queries may wait.
     every_second()
     process = field.ready()
     for spell in range(1, 4):
         with held(own_server.url, "LOCK TABLE backwave_job IN ACCESS EXCLUSIVE MODE"):
             until(partial(_degraded, process, spell))
-        until(
-            lambda: (
-                process.log.count("database recovered") == process.log.count("database call failed")
-            )
-        )
+        until(lambda: _pumps_failing(process) == 0)
     made, seen_at = ticks(), Pump.objects.get().seen_at
     until(lambda: ticks() > made, what="schedules go on")
     until(lambda: Pump.objects.get().seen_at > seen_at, what="heartbeats go on")

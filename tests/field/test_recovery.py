@@ -197,7 +197,7 @@ def test_f040_many_leases_that_lapse_at_once_hold_up_nobody(field, ledger, close
         seconds=30 + count / 500,
         what="all are free again",
     )
-    assert fresh.refresh().state == "succeeded"
+    until(lambda: fresh.refresh().state == "succeeded")
     closed(Bounds(lease=LEASE + count / 1000))
     assert field.stop(process) == [0]
     assert not Lease.objects.exists()

@@ -66,13 +66,14 @@ def kill_while_it_writes(field: Ground, *, times: int) -> None:
 
 
 def finish(field: Ground) -> None:
+    field.open_gate()
     assert field.pump("--drain", POOL_SIZE=1, LEASE_DURATION=600).wait() == 0
 
 
 def test_import_that_a_deploy_stops_and_that_is_killed_writes_each_row_once_and_pays_once(
     field, ledger
 ):
-    handle = field_jobs.import_rows.enqueue(ROWS, SIZE, saves=True)
+    handle = field_jobs.import_rows.enqueue(ROWS, SIZE, str(field.gate), saves=True)
     due_at = Job.objects.get(pk=handle.id).due_at
     assert field.stop(begun(field)) == [0]
     assert (kinds(handle), Job.objects.get(pk=handle.id).due_at) == (["released"], due_at)
@@ -88,9 +89,10 @@ def test_import_that_a_deploy_stops_and_that_is_killed_writes_each_row_once_and_
 
 @pytest.mark.vendor("postgresql", "mysql")
 def test_process_that_was_frozen_in_a_chunk_writes_nothing_when_it_wakes_up(field):
-    handle = field_jobs.import_rows.enqueue(ROWS, SIZE, saves=True)
+    handle = field_jobs.import_rows.enqueue(ROWS, SIZE, str(field.gate), saves=True)
     first = begun(field)
     freeze(first)
+    field.open_gate()
     second = field.ready(POOL_SIZE=1)
     until(lambda: handle.refresh().state == "succeeded")
     thaw(first)
@@ -100,7 +102,7 @@ def test_process_that_was_frozen_in_a_chunk_writes_nothing_when_it_wakes_up(fiel
 
 
 def test_same_import_without_checkpoints_writes_rows_twice(field):
-    field_jobs.import_rows.enqueue(ROWS, SIZE, saves=False)
+    field_jobs.import_rows.enqueue(ROWS, SIZE, str(field.gate), saves=False)
     kill_while_it_writes(field, times=1)
     finish(field)
     rows, different = counted()

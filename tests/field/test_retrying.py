@@ -49,8 +49,6 @@ def test_f160_a_restart_neither_shortens_a_wait_nor_begins_it_again(field, ledge
         due_at = Job.objects.get(pk=handle.id).due_at
         page = client.get(reverse("admin:backwave_job_change", args=[handle.id]))
         assert f'Next attempt: <time datetime="{due_at.isoformat()}"' in page.content.decode()
-        # Nobody takes it before we have had a look.
-        operations.pause("default", actor=ACTOR, now=database_clock())
         if attempt == 2:
             process.kill()
         else:

@@ -78,7 +78,7 @@ def stubborn(ctx: backwave.JobContext = backwave.context()) -> None:
 
 @backwave.job("field.import_rows", retry=QUICK)
 def import_rows(
-    count: int, size: int, *, saves: bool, ctx: backwave.JobContext = backwave.context()
+    count: int, size: int, gate: str, *, saves: bool, ctx: backwave.JobContext = backwave.context()
 ) -> None:
     """Pay, then write numbers in chunks into a table that takes each of them any number of times.
 
@@ -87,19 +87,20 @@ def import_rows(
     if not saves:
         for begin in range(0, count, size):
             with transaction.atomic():
-                _import_numbers(range(begin, min(begin + size, count)))
+                _import_numbers(range(begin, min(begin + size, count)), gate)
         return
     ctx.remember("charge", ledger.write, ctx, "charged")
     for chunk in ctx.chunks(range(count), size=size):
         with chunk as numbers:
-            _import_numbers(numbers)
+            _import_numbers(numbers, gate)
 
 
-def _import_numbers(numbers: Iterable[int]) -> None:
-    """Write rows, and stay in the transaction for a moment, where most of the time is spent."""
+def _import_numbers(numbers: Iterable[int], gate: str) -> None:
+    """Write rows. Until the gate opens, spend most of the time in their transaction."""
     with connection.cursor() as cursor:
         cursor.executemany("INSERT INTO imported (number) VALUES (%s)", [(n,) for n in numbers])
-    _NEVER.wait(0.01)
+    if not Path(gate).exists():
+        _NEVER.wait(0.1)
 
 
 @backwave.job("field.fail", retry=ONCE)

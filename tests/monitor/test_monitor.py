@@ -223,6 +223,7 @@ def test_slow_statement_is_cancelled_and_the_connection_stays_usable(monkeypatch
     monkeypatch.setattr(database, "TIMEOUT_SECONDS", 0.05)
     with pytest.raises(StatementTimeout), database.statement_timeout():
         _run_for_ever()
+    monkeypatch.undo()
     with database.statement_timeout():
         assert monitor.job_counts()[JobState.SCHEDULED].number == 0
 

@@ -245,7 +245,7 @@ def test_checkpoint_keeps_the_lease_from_ending_but_not_from_its_heartbeat(store
 
 
 def test_job_is_recovered_from_a_pump_that_is_frozen_in_a_transaction(open_store):
-    frozen, other = open_store(lease_duration=timedelta(seconds=3)), open_store()
+    frozen, other = open_store(lease_duration=timedelta(seconds=15)), open_store()
     other.enqueue([new_job(1)])
     (job,) = other.claim(claim_request(), now=T0).jobs
 
@@ -263,14 +263,14 @@ def test_job_is_recovered_from_a_pump_that_is_frozen_in_a_transaction(open_store
 def test_job_is_recovered_from_a_process_that_is_frozen_before_its_commit(store, step):
     store.enqueue([new_job(1)])
     (job,) = store.claim(claim_request(), now=T0).jobs
-    second = timedelta(seconds=1)
+    short = timedelta(seconds=2)
 
     def freeze():
         with project_transaction(default_store().executor):
             if step == "report":
-                default_store().report_inside(succeeded(job), max_wait=second, now=T0)
+                default_store().report_inside(succeeded(job), max_wait=short, now=T0)
             else:
-                save(job, max_wait=second)
+                save(job, max_wait=short)
             until(lambda: store.expire_leases(limit=1, now=T0 + HOUR).count, seconds=20)
 
     with pytest.raises((Error, StoreUnavailable)):

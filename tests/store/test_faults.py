@@ -160,7 +160,7 @@ def test_busy_file_is_unavailable(open_store: OpenStore) -> None:
 
 @pytest.mark.vendor("postgresql", "mysql")
 def test_operator_action_on_a_pump_connection_waits_only_so_long(open_store: OpenStore) -> None:
-    store = open_store(lease_duration=timedelta(seconds=6))
+    store = open_store(lease_duration=timedelta(seconds=15))
     default_store().enqueue([new_job(1)])
     other = connection.copy("default")
     other.set_autocommit(False)

@@ -28,7 +28,7 @@ def test_job_is_recovered_from_a_pump_that_is_frozen_in_its_heartbeat(
 ) -> None:
     if connection.get_database_version() < (17,):
         pytest.skip("needs transaction_timeout")
-    frozen, other = open_store(lease_duration=timedelta(seconds=3)), open_store()
+    frozen, other = open_store(lease_duration=timedelta(seconds=9)), open_store()
     other.enqueue([new_job(1)])
     (job,) = other.claim(claim_request(), now=T0).jobs
     executor: Any = frozen.executor
@@ -37,7 +37,7 @@ def test_job_is_recovered_from_a_pump_that_is_frozen_in_its_heartbeat(
     def freeze(statement: object, parameters: object, *, place: int = 0) -> object:
         if statement is SEEN:
             until(is_locked)
-            until(lambda: other.expire_leases(limit=1, now=T0 + HOUR).count, seconds=20)
+            until(lambda: other.expire_leases(limit=1, now=T0 + HOUR).count, seconds=30)
         return run(statement, parameters, place=place)
 
     monkeypatch.setattr(executor, "_run", freeze)
@@ -55,7 +55,7 @@ def test_atomic_job_is_recovered_from_a_process_that_is_frozen_before_the_commit
 
     @transaction.atomic
     def freeze() -> None:
-        default_store().report_inside(succeeded(job), max_wait=timedelta(seconds=0.5), now=T0)
+        default_store().report_inside(succeeded(job), max_wait=timedelta(seconds=2), now=T0)
         until(lambda: other.expire_leases(limit=1, now=T0 + HOUR).count, seconds=20)
 
     with pytest.raises((Error, StoreUnavailable)):

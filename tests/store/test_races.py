@@ -222,6 +222,7 @@ def test_enqueue_that_a_deadlock_undoes_is_tried_again(open_store: OpenStore) ->
     answers: list[Enqueued] = []
 
     def work() -> None:
+        connection.cursor().execute("SET deadlock_timeout = '3s'")  # It looks only once.
         # Takes "c", then waits for "m".
         keyed = [new_job(1, unique_key="c"), new_job(2, unique_key="m")]
         answers.extend(default_store().enqueue(keyed))

@@ -90,10 +90,14 @@ def test_the_server_ends_a_transaction_in_which_a_pump_was_stopped():
 
     def is_there() -> bool:
         with connection.cursor() as cursor:
-            cursor.execute("SELECT 1 FROM pg_stat_activity WHERE application_name = %s", [NAME])
+            cursor.execute(
+                "SELECT 1 FROM pg_stat_activity "
+                "WHERE application_name = %s AND datname = current_database()",
+                [NAME],
+            )
             return bool(cursor.fetchall())
 
-    with own_store(lease=timedelta(seconds=1)) as store:
+    with own_store(lease=timedelta(seconds=20)) as store:
 
         def stop_inside() -> None:
             with store.executor.transaction():

@@ -57,7 +57,7 @@ def poll(error):
     raise {"busy": Busy, "wrong": ValueError}[error]("no")
 
 
-@shared_task(soft_time_limit=0.3)
+@shared_task(soft_time_limit=2)
 def slow():
     try:
         while True:

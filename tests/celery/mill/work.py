@@ -113,8 +113,8 @@ def wait_for(path):
 @task("grind", bind=True)
 def grind(self, gate, *, atomic=False):
     with transaction.atomic() if atomic else open(os.devnull):  # noqa: PTH123
-        self.update_state(state="PROGRESS", meta={"current": 3, "total": 10})
         try:
+            self.update_state(state="PROGRESS", meta={"current": 3, "total": 10})
             wait_for(gate)
         except SoftTimeLimitExceeded:
             return "too slow"

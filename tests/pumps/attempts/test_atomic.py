@@ -64,9 +64,10 @@ def wait(ctx: backwave.JobContext = backwave.context()) -> int:
 
 
 @backwave.job("atomic.late", **{**BRIEF, "retry": backwave.Retry(max_attempts=1)})
-def late() -> None:
+def late(ctx: backwave.JobContext = backwave.context()) -> None:
     Group.objects.create(name="late")
-    GO.wait(60)
+    # On SQLite nobody can record the time-out before the body lets go of the write lock.
+    until(lambda: ctx.signals.timed_out)
 
 
 @backwave.job(
@@ -195,12 +196,8 @@ def test_hook_that_raises_does_not_undo_the_commit(caplog):
 @pytest.mark.parametrize("body", [late, interrupted])
 def test_job_that_times_out_leaves_no_write(body):
     handle = body.enqueue()
-    # On SQLite nobody can record the time-out before the body lets go of the write lock.
-    letting_go = threading.Timer(1, GO.set)
     with RunningNode(POOL_SIZE=1):
-        letting_go.start()
         until(lambda: handle.refresh().state == "dead_lettered")
-    letting_go.join()
     assert (kinds(handle), names()) == (["timed_out"], set())
 
 

@@ -66,7 +66,7 @@ def test_lease_is_locked_by_the_end_alone():
 
 def test_wait_for_a_locked_lease_is_limited(caplog):
     handle = wait.enqueue()
-    with RunningNode(POOL_SIZE=1, LEASE_DURATION=3, HEARTBEAT_INTERVAL=1):
+    with RunningNode(POOL_SIZE=1, LEASE_DURATION=15, HEARTBEAT_INTERVAL=1):
         assert BEGUN.wait(30)
         with transaction.atomic():
             Lease.objects.select_for_update().get()

@@ -38,13 +38,13 @@ def _restless_threads():
 
 
 def spin() -> None:
+    BEGUN.set()
     while not GO.is_set():
         continue
 
 
 @backwave.job("raising.spin", **RAISING)
 def spins() -> None:
-    BEGUN.set()
     try:
         spin()
     finally:
@@ -69,6 +69,7 @@ def stubborn() -> str:
 
 @backwave.job("raising.in_c", **RAISING)
 def in_c() -> None:
+    BEGUN.set()
     GO.wait()  # one call that does not come back: no instruction of Python runs
 
 
@@ -228,6 +229,7 @@ def test_transaction_of_an_interrupted_job_function_is_rolled_back(connections):
 
 
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.usefixtures("_timeout_once_begun")
 def test_result_of_a_job_that_continues_is_discarded():
     handle, after = stubborn.enqueue(), plain.enqueue()
     with RunningNode(POOL_SIZE=1):
@@ -236,6 +238,7 @@ def test_result_of_a_job_that_continues_is_discarded():
 
 
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.usefixtures("_timeout_once_begun")
 def test_slot_of_a_job_function_that_cannot_be_interrupted_is_replaced(caplog):
     handle, after = in_c.enqueue(), plain.enqueue()
     with RunningNode(POOL_SIZE=1):

@@ -175,6 +175,7 @@ def test_cancelled_job_ends_where_it_waits_and_cleans_up():
     assert SEEN == ["cleaned up"]
 
 
+@pytest.mark.usefixtures("_timeout_once_begun")
 def test_timeout_ends_a_job_where_it_waits():
     handle = wait_briefly.enqueue()
     with RunningNode(stop=DRAIN) as running:
@@ -185,7 +186,7 @@ def test_timeout_ends_a_job_where_it_waits():
 
 def test_job_that_lost_its_lease_ends_where_it_waits():
     wait.enqueue()
-    with RunningNode(LEASE_DURATION=1, HEARTBEAT_INTERVAL=0.1):
+    with RunningNode(HEARTBEAT_INTERVAL=0.1):
         BEGUN.wait(30)
         Lease.objects.all().delete()
         until(lambda: SEEN == ["cleaned up"])
@@ -301,9 +302,11 @@ def test_computed_wait_may_use_the_database():
     with RunningNode(stop=DRAIN) as running:
         assert running.join() == 0
     job = Job.objects.get(pk=handle.id)
-    assert job.due_at >= Outcome.objects.get().finished_at + timedelta(hours=1)
+    wait = job.due_at - Outcome.objects.get().finished_at
+    assert abs(wait - timedelta(hours=1)) < timedelta(seconds=10)
 
 
+@pytest.mark.usefixtures("_timeout_once_begun")
 def test_middleware_for_both_kinds_stands_around_async_jobs():
     handle = wait_briefly.enqueue()
     with RunningNode(stop=DRAIN, middleware=[f"{__name__}.either_way"]) as running:

@@ -8,6 +8,7 @@ from django.db import connection, transaction
 import backwave_django as backwave
 from backwave_django.core.groups import StopRule
 from backwave_django.models import Job, Lease, Outcome, Pump
+from backwave_django.monitor import database_clock
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED
 from backwave_django.pumps.pump import load
 from tests.pumps.attempting import body_of
@@ -70,10 +71,8 @@ def progress(ctx: backwave.JobContext = backwave.context()) -> None:
 
 @backwave.job("pump.careful", retry=AT_ONCE)
 def careful(ctx: backwave.JobContext = backwave.context()) -> None:
-    BEGUN.set()
-    while ctx.lease_left and not GO.wait(0.01):
-        pass
-    RAN.append(ctx.lease_left)
+    RAN.append(ctx)
+    GO.wait(60)
 
 
 def state(handle: backwave.JobHandle) -> str:
@@ -91,7 +90,7 @@ def test_everything_that_is_due_runs_once():
 
 def test_healthy_pump_that_renews_leases_between_reports_warns_of_nothing(caplog):
     note.enqueue_many([(number,) for number in range(500)])
-    with RunningNode(stop=DRAIN, HEARTBEAT_INTERVAL=0.02, LEASE_DURATION=5) as running:
+    with RunningNode(stop=DRAIN, HEARTBEAT_INTERVAL=0.02) as running:
         assert running.join() == DRAINED
     assert [r.getMessage() for r in caplog.records if r.levelname != "INFO"] == []
 
@@ -229,7 +228,7 @@ def test_f146_cancelling_a_running_job_reaches_its_job_function():
 def test_progress_can_be_read_while_the_job_runs():
     handle = progress.enqueue()
     assert handle.progress is None
-    with RunningNode(LEASE_DURATION=1, HEARTBEAT_INTERVAL=0.1):
+    with RunningNode(HEARTBEAT_INTERVAL=0.1):
         BEGUN.wait(30)
         seen = until(lambda: handle.refresh().progress)
         GO.set()
@@ -238,13 +237,13 @@ def test_progress_can_be_read_while_the_job_runs():
 
 def test_a_body_knows_whether_its_lease_lasts():
     careful.enqueue()
-    with RunningNode(LEASE_DURATION=1, HEARTBEAT_INTERVAL=0.1):
-        BEGUN.wait(30)
-        expires_at = Lease.objects.get().expires_at
-        until(lambda: Lease.objects.get().expires_at > expires_at + timedelta(seconds=1))
-        assert RAN == [], "heartbeats have renewed it"
+    with RunningNode(LEASE_DURATION=600, HEARTBEAT_INTERVAL=0.1):
+        (ctx,) = until(lambda: RAN)
+        renewed = Lease.objects.get().expires_at + timedelta(seconds=1)
+        until(lambda: database_clock() + ctx.lease_left > renewed, what="heartbeats renew it")
+        assert ctx.lease_left <= timedelta(seconds=600)
         Lease.objects.all().delete()
-        until(lambda: [timedelta(0)] == RAN)
+        until(lambda: ctx.lease_left == timedelta(0))
         GO.set()
 
 
@@ -258,14 +257,21 @@ def test_pumps_register_and_retire():
 @pytest.mark.vendor("postgresql")
 def test_f056_no_session_is_left_when_a_node_has_ended():
     query.enqueue_many([()] * 10)
+    began = database_clock()
     with RunningNode(stop=DRAIN, PUMPS=2) as running:
         running.join()
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT application_name, query FROM pg_stat_activity "
-            "WHERE datname = current_database() AND pid <> pg_backend_pid()"
-        )
-        assert until(lambda: cursor.fetchall() == [])
+
+    def sessions():
+        with connection.cursor() as cursor:
+            cursor.execute(
+                "SELECT 1 FROM pg_stat_activity WHERE backend_type = 'client backend' "
+                "AND datname = current_database() AND pid <> pg_backend_pid() "
+                "AND backend_start >= %s",
+                [began],
+            )
+            return cursor.fetchall()
+
+    until(lambda: not sessions(), what="the node's sessions have ended")
 
 
 def test_a_halted_pump_starts_again_and_works_once_its_database_is_right(tmp_path, monkeypatch):

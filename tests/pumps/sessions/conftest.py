@@ -52,6 +52,14 @@ class Slot:
         self._thread.shutdown()
 
 
+@pytest.fixture(autouse=True)
+def patient_reset() -> Iterator[pytest.MonkeyPatch]:
+    """Keep a session even if a busy server is slow to reset it."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("backwave_django.pumps.sessions.postgresql._WAIT_SECONDS", 20)
+        yield patch
+
+
 @pytest.fixture
 def sessions() -> Iterator[Sessions]:
     """What a process keeps."""

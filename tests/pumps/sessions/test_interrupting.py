@@ -5,21 +5,27 @@ from django.contrib.auth.models import Group
 from django.db import connection, transaction
 
 import backwave_django as backwave
+from tests.pumps.marks import BEGUN
 from tests.pumps.pump.test_pump import note
 from tests.pumps.running import RunningNode
 from tests.pumps.waiting import until
 
 pytestmark = [pytest.mark.vendor("sqlite"), pytest.mark.django_db(transaction=True)]
-ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
+ENDLESS = """
+WITH RECURSIVE n(i) AS (SELECT coalesce(begun(), 1) UNION ALL SELECT i + 1 FROM n)
+SELECT count(*) FROM n
+"""
 
 
 @backwave.job("interrupting.locks", timeout=0.3, retry=backwave.Retry(max_attempts=1))
 def locks() -> None:
     with transaction.atomic():
         Group.objects.create(name="never committed")
+        connection.connection.create_function("begun", 0, BEGUN.set)
         connection.cursor().execute(ENDLESS)
 
 
+@pytest.mark.usefixtures("_timeout_once_begun")
 def test_timeout_interrupts_a_query_that_holds_the_write_lock():
     handle, after = locks.enqueue(), note.enqueue(1)
     with RunningNode(POOL_SIZE=1, LEASE_DURATION=3, HEARTBEAT_INTERVAL=0.2):

@@ -52,11 +52,13 @@ def test_sessions_are_as_many_as_attempts_at_the_same_time(slots):
 def test_first_attempts_succeed_after_all_sessions_were_cut(slots):
     for _ in range(2):
         together(slots, pid)
-    assert len(set(together(slots, pid))) == len(slots)
+    pids = together(slots, pid)
+    assert len(set(pids)) == len(slots)
     with connection.cursor() as cursor:
         cursor.execute(
             "SELECT count(pg_terminate_backend(pid, 5000)) FROM pg_stat_activity "
-            "WHERE datname = current_database() AND pid <> pg_backend_pid()"
+            "WHERE pid = ANY(%s)",
+            [pids],
         )
         assert cursor.fetchone() == (len(slots),)
     for slot in slots:

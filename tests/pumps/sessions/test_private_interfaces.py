@@ -39,7 +39,7 @@ def _nothing_logged_yet():
 
 @pytest.fixture
 def raw(db):
-    with closing(pump_connection.connect("default", {}, max_wait_seconds=0.2)) as raw:
+    with closing(pump_connection.connect("default", {})) as raw:
         yield raw
 
 
@@ -57,9 +57,14 @@ def test_psycopg_names_statements_by_prepared_idx(raw):
 
 
 @on_postgresql
-def test_psycopg_waits_through_connection_wait(raw, caplog):
-    with pytest.raises(psycopg.OperationalError, match="silent"):
-        raw.execute("SELECT pg_sleep(1)")
+def test_psycopg_waits_through_connection_wait(db, caplog):
+    lock = "SELECT pg_advisory_xact_lock(1)"
+    connection.cursor().execute(lock)  # so the server is silent however long this process pauses
+    with (
+        closing(pump_connection.connect("default", {}, max_wait_seconds=0.2)) as raw,
+        pytest.raises(psycopg.OperationalError, match="silent"),
+    ):
+        raw.execute(lock)
     assert "has changed" not in caplog.text
 
 

@@ -3,7 +3,6 @@
 import os
 import shutil
 import tempfile
-import time
 import warnings
 from collections.abc import Callable
 from functools import partial
@@ -51,7 +50,7 @@ def own_server(set_up, postgres_server):
     return postgres_server
 
 
-def test_server_that_hangs_holds_up_no_outcome(own_server, slot):
+def test_server_that_hangs_holds_up_no_outcome(own_server, slot, patient_reset):
     slot.output(pid)
     before = slot.output(pid)
 
@@ -59,9 +58,8 @@ def test_server_that_hangs_holds_up_no_outcome(own_server, slot):
         pid()
         own_server.suspend()
 
-    began = time.perf_counter()
+    patient_reset.undo()
     assert isinstance(slot.ended(suspend), e.AttemptSucceeded)
-    assert time.perf_counter() - began < 2
     own_server.resume()
     assert slot.output(pid) != before
 

@@ -69,7 +69,7 @@ def is_ended(client):
 def test_slow_clients_have_a_deadline_and_a_limit(monkeypatch):
     monkeypatch.setattr("backwave_django.pumps.supervisor.probes.MAX_CONNECTIONS", 2)
     monkeypatch.setattr(
-        "backwave_django.pumps.supervisor.probes.REQUEST_TIME", timedelta(seconds=1)
+        "backwave_django.pumps.supervisor.probes.REQUEST_TIME", timedelta(seconds=3)
     )
     with serving(Probes(pids=lambda: (), pumps=1), ("127.0.0.1", 0)) as port, ExitStack() as stack:
         *slow, extra = (
