@@ -1,5 +1,9 @@
 """A setting that would break a promise gets a check that says what to set."""
 
+import os
+import subprocess
+import sys
+
 import pytest
 from django.core.checks import run_checks
 from django.core.management import call_command
@@ -9,6 +13,7 @@ from django.db import connection, connections
 from backwave_django.checks.databases import check_databases, check_server
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.store import default_store
+from testproject.devmysql import PROGRAMS, PrivateMySQL
 from tests.mysql.sessions import sql
 
 pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
@@ -63,6 +68,22 @@ def test_setting_of_the_server_is_refused_and_no_pump_starts(name, wrong, right)
         call_command("runpumps", "--drain", skip_checks=False)
     connection.close()
     assert hints(found) == [("backwave.E064", f"Set {name} = {right} on the server.")]
+
+
+def test_old_row_format_is_refused_before_a_table_is_made(need_program):
+    # No session can have a row format of its own.
+    kind = "mariadb" if connection.mysql_is_mariadb else "mysql"
+    need_program(PROGRAMS[kind])
+    with PrivateMySQL(kind, settings={"innodb-default-row-format": "compact"}) as server:
+        done = subprocess.run(
+            [sys.executable, "testproject/manage.py", "migrate"],
+            env={**os.environ, "DATABASE_URL": server.create_database("shop")},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+    assert (done.returncode, "Applying" in done.stdout) == (1, False)
+    assert "Set innodb_default_row_format = dynamic on the server." in done.stderr
 
 
 def test_changed_table_is_refused_until_its_hint_is_followed():

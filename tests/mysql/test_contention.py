@@ -4,13 +4,15 @@ import threading
 from functools import partial
 
 import pytest
-from django.db import transaction
+from django.db import ProgrammingError, connection, transaction
 
 from backwave_django.core.jobs.job import IfDuplicate
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import default_store
+from backwave_django.store.database.mysql import one_at_a_time
 from tests.builders import new_job
+from tests.mysql.sessions import sql
 from tests.torture.rivalry import at_once
 
 pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
@@ -27,9 +29,8 @@ def test_transactions_take_one_key_in_turn(policy, commits):
         job = new_job(0, id=new_id(), unique_key=key, if_duplicate=policy)
         with transaction.atomic():
             (answer,) = default_store().enqueue([job])
-            threading.Event().wait(
-                0.003
-            )  # The others queue up, and the server purges deleted rows.
+            # The others queue up, and the server purges deleted rows.
+            threading.Event().wait(0.003)
             if not commits and number % 2:
                 transaction.set_rollback(True)
             elif answer.created:
@@ -39,3 +40,17 @@ def test_transactions_take_one_key_in_turn(policy, commits):
         assert at_once(*(partial(enqueue, key, number) for number in range(RIVALS))) == []
     assert set(Job.objects.values_list("id", flat=True)) == set(created)
     assert Job.objects.exclude(unique_live=None).count() == ROUNDS
+
+
+def test_named_lock_is_released_in_a_transaction_that_django_has_doomed():
+    def fail():
+        with one_at_a_time(connection, 7), transaction.atomic(savepoint=False):
+            sql("no statement")
+
+    with transaction.atomic():
+        with pytest.raises(ProgrammingError):
+            fail()
+        assert connection.needs_rollback
+    assert sql("SELECT RELEASE_ALL_LOCKS()") == [(0,)]
+    with one_at_a_time(connection, 7):
+        assert sql("SELECT RELEASE_ALL_LOCKS()") == [(1,)]
