@@ -16,6 +16,8 @@ from tests.fieldapp import jobs as field_jobs
 from tests.pumps.waiting import until
 
 WAVE = 1_000
+#: By how much a pump may misjudge the database's clock.
+CLOCKS_DIFFER = timedelta(seconds=0.5)
 
 
 def outcomes(handle):
@@ -43,10 +45,11 @@ def test_f160_a_restart_neither_shortens_a_wait_nor_begins_it_again(field, ledge
     client.force_login(User.objects.create_superuser("ada"))
     handle = jobs.fail_always.enqueue()
     process = field.ready()
-    dues = []
+    dues, seen = [], []
     for attempt in range(1, 4):
         until(partial(has_ended, handle, times=attempt))
         due_at = Job.objects.get(pk=handle.id).due_at
+        seen.append(database_clock())
         page = client.get(reverse("admin:backwave_job_change", args=[handle.id]))
         assert f'Next attempt: <time datetime="{due_at.isoformat()}"' in page.content.decode()
         if attempt == 2:
@@ -64,8 +67,10 @@ def test_f160_a_restart_neither_shortens_a_wait_nor_begins_it_again(field, ledge
     ended = outcomes(handle)
     assert [each.kind for each in ended] == ["failed"] * 4
     for number, (before, after, due_at) in enumerate(zip(ended, ended[1:], dues, strict=False)):
-        wait, middle = due_at - before.finished_at, timedelta(seconds=1.5 * 1.5**number)
-        assert 0.9 * middle <= wait <= 1.1 * middle
+        wait = jobs.GROWING.delay(job_id=handle.id, attempt=number + 1)
+        assert 0.9 <= wait / timedelta(seconds=1.5 * 1.5**number) <= 1.1
+        # The wait begins when the pump hears of the failure.
+        assert before.started_at <= due_at - wait <= seen[number] + CLOCKS_DIFFER
         assert before.next_due_at == due_at <= after.started_at
     assert [entry.attempt for entry in ledger.of("start") if entry.job_id == handle.id] == [
         *range(1, 5)
@@ -81,7 +86,9 @@ def test_f161_a_thousand_failures_come_back_spread_out_and_hold_up_no_other_queu
     until(lambda: Job.objects.filter(state="scheduled", spent=1).count() == WAVE, seconds=90)
     operations.set_limit("queue:default", number=3, actor=ACTOR, now=database_clock())
     failures = Outcome.objects.filter(kind="failed")
-    waits = [each.next_due_at - each.finished_at for each in failures if each.next_due_at]
+    waits = [jobs.TOGETHER.delay(job_id=each.job_id, attempt=1) for each in failures]
+    for each, wait in zip(failures, waits, strict=True):
+        assert abs(each.next_due_at - wait - each.finished_at) < timedelta(seconds=5)
     minutes = [wait / timedelta(minutes=1) for wait in waits]
     assert len(minutes) == WAVE
     assert 8 <= min(minutes) <= max(minutes) <= 12

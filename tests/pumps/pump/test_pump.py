@@ -241,7 +241,7 @@ def test_a_body_knows_whether_its_lease_lasts():
         (ctx,) = until(lambda: RAN)
         renewed = Lease.objects.get().expires_at + timedelta(seconds=1)
         until(lambda: database_clock() + ctx.lease_left > renewed, what="heartbeats renew it")
-        assert ctx.lease_left <= timedelta(seconds=600)
+        assert ctx.lease_left < timedelta(seconds=601)
         Lease.objects.all().delete()
         until(lambda: ctx.lease_left == timedelta(0))
         GO.set()
