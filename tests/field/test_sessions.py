@@ -64,9 +64,7 @@ def test_f031_sessions_stay_within_the_documented_number(field, closed, way):
 def test_a_parent_holds_no_session_and_its_children_what_one_process_holds(field, ledger):
     process = field.ready("--processes", "2", pumps=4, PUMPS=2, environ=NAMED)
     expected = {"backwave:field": 4, "backwave:hints": 2}
-    with contextlib.suppress(AssertionError):
-        until(lambda: kinds_of_sessions() == expected)
-    assert kinds_of_sessions() == expected
+    until(lambda: kinds_of_sessions() == expected, what=f"the sessions are {expected}")
     assert field.stop(process) == [0]
     until(lambda: not sessions())
 

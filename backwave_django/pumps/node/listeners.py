@@ -68,7 +68,7 @@ class PostgresListener:
     def run(self, tell: Callable[[Hint], None]) -> None:
         """Listen until closed. Reconnect with exponential backoff if the connection is lost.
 
-        Notifications sent meanwhile are lost, so every pump polls once after a reconnection.
+        Notifications are lost until it listens, so every pump then polls once.
         """
         backoff, lost = FIRST_BACKOFF_SECONDS, False
         try:
@@ -77,7 +77,7 @@ class PostgresListener:
                     with self._connect() as connection:
                         if lost:
                             logger.info("listening for wake-up notifications again")
-                            tell(Hint(None))
+                        tell(Hint(None))
                         backoff, lost = FIRST_BACKOFF_SECONDS, False
                         self._listen(connection, tell)
                 except database_errors() as error:
@@ -144,7 +144,7 @@ class PostgresListener:
     def _send_probe(self) -> bool:
         """Send this process a test notification by the usual route. Return whether it was sent."""
         try:
-            with _connect(self._using) as connection:
+            with _connect(self._using, purpose="probe") as connection:
                 connection.execute("SELECT pg_notify(%s, %s)", [CHANNEL, probe(new_id().hex)])
         except database_errors():  # the pumps will log the same error
             return False
@@ -172,7 +172,7 @@ class FileWatch:
         """Watch until closed."""
         connection = sqlite3.connect(self._path, isolation_level=None, timeout=0)
         try:
-            seen = _version(connection)
+            seen = None  # A pump may have polled before the first look.
             while not self._closed.wait(WATCH_SECONDS):
                 version = _version(connection)
                 if version is not None and version != seen:
@@ -190,13 +190,15 @@ def _version(connection: sqlite3.Connection) -> int | None:
     return int(row[0])
 
 
-def _connect(using: str, *, url: str | None = None) -> psycopg.Connection[Any]:
+def _connect(
+    using: str, *, url: str | None = None, purpose: str = "hints"
+) -> psycopg.Connection[Any]:
     # Here, because a project on SQLite has no psycopg.
     import psycopg  # noqa: PLC0415
 
     from backwave_django.store.database.postgresql import connect  # noqa: PLC0415
 
-    name = {"application_name": f"backwave:hints:{os.getpid()}"}
+    name = {"application_name": f"backwave:{purpose}:{os.getpid()}"}
     if url is not None:
         parameters: dict[str, Any] = {**PostgreSQL.timeouts, **_FAST_KEEPALIVES, **name}
         return psycopg.connect(url, autocommit=True, **parameters)

@@ -1,0 +1,32 @@
+"""A pump can poll before its process listens. A job that is enqueued in between must not wait."""
+
+import threading
+
+import pytest
+
+from backwave_django.pumps.node import listeners
+from tests.factories import JobFactory
+from tests.pumps.pump.test_pump import note
+from tests.pumps.running import RunningNode
+from tests.pumps.waiting import until
+
+pytestmark = [pytest.mark.vendor("postgresql", "sqlite"), pytest.mark.django_db(transaction=True)]
+
+
+def test_pump_polls_once_its_process_listens(monkeypatch):
+    enqueued = threading.Event()
+    for kind in (listeners.PostgresListener, listeners.FileWatch):
+
+        def run_late(listener, tell, run=kind.run):
+            enqueued.wait(60)
+            run(listener, tell)
+
+        monkeypatch.setattr(kind, "run", run_late)
+    first = note.enqueue(1)
+    slow = {"POLL_INTERVAL": 600, "MAINTENANCE_INTERVAL": 600, "HEARTBEAT_INTERVAL": 600}
+    with RunningNode(LEASE_DURATION=3_600, **slow):
+        until(lambda: first.refresh().state == "succeeded")
+        enqueued.wait(0.5)  # The pump's last claim has found nothing by now.
+        job = JobFactory.create(wire_name=note.wire_name, payload='{"args":[2],"kwargs":{}}')
+        enqueued.set()
+        until(lambda: job.refresh_from_db() or job.state == "succeeded", seconds=20)
