@@ -10,6 +10,7 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
+from backwave_django import monitor
 from backwave_django.core.jobs.attempt_counts import PERIOD
 from backwave_django.models import OperatorAction, Queue
 from tests.admin.conftest import VIEW, confirm, text_of, told
@@ -86,8 +87,9 @@ def test_page_takes_the_same_number_of_statements_for_any_number_of_queues(perso
     assert counts[0] <= 16
 
 
-def test_page_shows_which_share_has_waited_longest(person):
+def test_page_shows_which_share_has_waited_longest(person, monkeypatch):
     now = timezone.now()
+    monkeypatch.setattr(monitor, "database_clock", lambda: now)
     for share, minutes in (("acme-2", 5), ("zoo-2", 90), ("acme-2", 45), ("later-2", -10)):
         due_at = now - timedelta(minutes=minutes)
         JobFactory.create(queue="imports-2", share=share, due_at=due_at)

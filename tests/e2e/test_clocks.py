@@ -69,7 +69,7 @@ def listens() -> bool:
     with connection.cursor() as cursor:
         cursor.execute(
             "SELECT count(*) FROM pg_stat_activity "
-            "WHERE query LIKE '%LISTEN%' AND pid <> pg_backend_pid()"
+            "WHERE query LIKE '%LISTEN%' AND state = 'idle' AND datname = current_database()"
         )
         return bool(cursor.fetchone()[0])
 

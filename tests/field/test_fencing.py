@@ -103,6 +103,8 @@ def test_f017_bodies_about_as_long_as_the_lease_have_one_accepted_outcome_each(
     assert accepted.filter(job_id__in=[handle.id for handle in handles]).count() == count
 
 
+# On SQLite, the pump's thread may hold the only write lock at that moment.
+@pytest.mark.vendor("postgresql", "mysql")
 def test_a_body_that_holds_the_interpreter_past_the_lease_is_fenced(field, ledger, closed):
     pumps = [field.ready(), field.ready()]
     handle = jobs.seize_interpreter.enqueue(3 * LEASE)

@@ -218,7 +218,9 @@ def test_expired_leases_are_ended_once_by_many_sweepers(open_store: OpenStore) -
 def test_enqueue_that_a_deadlock_undoes_is_tried_again(open_store: OpenStore) -> None:
     other = open_store()
     slow_to_notice = Statement("SELECT set_config('deadlock_timeout', '30s', true)")
-    waiters = Statement("SELECT 1 FROM pg_locks WHERE NOT granted")
+    waiters = Statement(
+        "SELECT 1 FROM pg_locks WHERE pg_backend_pid() = ANY(pg_blocking_pids(pid))"
+    )
     answers: list[Enqueued] = []
 
     def work() -> None:

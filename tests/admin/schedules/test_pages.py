@@ -135,12 +135,12 @@ def test_page_of_a_broken_schedule_opens(person):
 
 
 def test_f157_arguments_are_hidden_from_those_who_may_not_see_them(person):
-    planned(payload='{"args":[],"kwargs":{"user":"ann","password":"hunter2"}}')
-    assert "ann" not in text_of(person(*VIEW).get(url("change", "nightly")))
+    planned(payload='{"args":[],"kwargs":{"user":"ann@example.com","password":"hunter2"}}')
+    assert "ann@example.com" not in text_of(person(*VIEW).get(url("change", "nightly")))
     text = text_of(person(*VIEW, "view_job_sensitive").get(url("change", "nightly")))
-    assert "ann" in text
+    assert "ann@example.com" in text
     assert "hunter2" not in text
-    assert "ann" not in text_of(person(*VIEW, "view_job_sensitive").get(LIST))
+    assert "ann@example.com" not in text_of(person(*VIEW, "view_job_sensitive").get(LIST))
 
 
 def test_page_shows_drift_from_the_code(person):

@@ -154,5 +154,8 @@ def test_pooler_is_noticed_and_other_clients_keep_their_locks(pooler, slot):
         for _ in range(4):
             slot.output(pid)
         with connection.cursor() as cursor:
-            cursor.execute("SELECT count(*) FROM pg_locks WHERE objid = 4711")
+            cursor.execute(
+                "SELECT count(*) FROM pg_locks l JOIN pg_database d ON d.oid = l.database "
+                "WHERE l.objid = 4711 AND d.datname = current_database()"
+            )
             assert cursor.fetchone() == (1,)
