@@ -1,13 +1,15 @@
 """Release the package: ``.venv/bin/python .ci/release.py 0.2.0``.
 
-The command sets the version, dates the "Unreleased" section of the changelog, builds the package,
+The command sets the version, dates the first section of the changelog, builds the package,
 checks it, records data for the upgrade tests of later releases, commits and tags. It publishes
 nothing: the last lines that it prints do. If anything fails, the tree stays as it was. Without a
 version, the command only builds and checks.
 """
 
 import argparse
+import os
 import re
+import runpy
 import shlex
 import shutil
 import subprocess
@@ -25,6 +27,7 @@ from packaging.version import InvalidVersion, Version
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = "backwave_django"
 PYPROJECT = ROOT / "pyproject.toml"
+VERSIONING = ROOT / "hatch_version.py"
 CHANGELOG = ROOT / "docs" / "changelog.md"
 RELEASED = ROOT / "tests" / "released"
 DIST = ROOT / "dist"
@@ -66,12 +69,14 @@ def release(text: str) -> None:
     if _git("tag", "--list", tag):
         raise ReleaseError(f"the tag {tag} exists already; choose a later version")
     changelog = dated(CHANGELOG.read_text(), version, time.strftime("%Y-%m-%d", time.gmtime()))
-    pyproject = re.sub(
-        r'^version = ".*"$', f'version = "{version}"', PYPROJECT.read_text(), count=1, flags=re.M
+    versioning = re.sub(
+        r'^RELEASE = ".*"$', f'RELEASE = "{version}"', VERSIONING.read_text(), count=1, flags=re.M
     )
+    # Package indexes refuse a version that names a commit.
+    os.environ["BACKWAVE_NUMBERED_RELEASE"] = "yes"
     try:
         CHANGELOG.write_text(changelog)
-        PYPROJECT.write_text(pyproject)
+        VERSIONING.write_text(versioning)
         files = build()
         _run(sys.executable, "-m", "tests.released.record", str(version))
         _git("add", "--", str(RELEASED))
@@ -87,14 +92,14 @@ def release(text: str) -> None:
 
 
 def dated(changelog: str, version: Version, today: str) -> str:
-    """Return ``changelog`` with its "Unreleased" section turned into that of ``version``."""
-    section = re.search(r"^## Unreleased\n(.*?)(?=^## |\Z)", changelog, flags=re.M | re.S)
-    if section is None or not section[1].strip():
+    """Return ``changelog`` with its section "After ..." turned into that of ``version``."""
+    section = re.search(r"^(## After \S+\n)(.*?)(?=^## |\Z)", changelog, flags=re.M | re.S)
+    if section is None or not section[2].strip():
         raise ReleaseError(
-            f'{CHANGELOG.relative_to(ROOT)} says nothing under "## Unreleased"; '
+            f'{CHANGELOG.relative_to(ROOT)} says nothing under "## After ..."; '
             "list there what users will notice"
         )
-    return changelog.replace("## Unreleased\n", f"## {version} ({today})\n", 1)
+    return changelog.replace(section[1], f"## {version} ({today})\n", 1)
 
 
 def build() -> list[Path]:
@@ -134,13 +139,13 @@ def _next_version(text: str) -> Version:
         version = Version(text)
     except InvalidVersion:
         raise ReleaseError(f"{text!r} is not a version; use a form such as 0.2.0") from None
-    if version < _version():
-        raise ReleaseError(f"{version} comes before the present version, {_version()}")
+    if version <= _version():
+        raise ReleaseError(f"{version} does not come after the present version, {_version()}")
     return version
 
 
 def _version() -> Version:
-    return Version(_project()["version"])
+    return Version(runpy.run_path(str(VERSIONING))["version"]())
 
 
 def _project() -> dict[str, Any]:
@@ -149,7 +154,7 @@ def _project() -> dict[str, Any]:
 
 
 def _changed() -> tuple[str, ...]:
-    return str(CHANGELOG), str(PYPROJECT), str(RELEASED)
+    return str(CHANGELOG), str(VERSIONING), str(RELEASED)
 
 
 def _git(*arguments: str) -> str:

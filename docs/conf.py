@@ -3,7 +3,7 @@
 import re
 import subprocess
 import sys
-import tomllib
+from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +12,7 @@ HERE = Path(__file__).parent
 project = "Backwave"
 author = "The Backwave authors"
 copyright = f"2026, {author}"  # noqa: A001 - Sphinx's name
-release = tomllib.loads((HERE.parent / "pyproject.toml").read_text())["project"]["version"]
+release = metadata.version("backwave-django")
 
 extensions = ["myst_parser"]
 source_suffix = {".md": "markdown"}

@@ -10,11 +10,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from packaging.version import Version
 
 ROOT = Path(__file__).resolve().parent.parent
-RELEASED = ("README.md", "LICENSE", ".ci/release.py")
+RELEASED = ("README.md", "LICENSE", ".ci/release.py", "hatch_version.py", ".gitattributes")
 URLS = '[project.urls]\nRepository = "https://example.org/backwave"\n'
-CHANGELOG = "# Changelog\n\n## Unreleased\n\n- Added: a thing.\n\n## 0.0.1 (2025-01-01)\n\n- Old.\n"
+CHANGELOG = "# Changelog\n\n## After 0.0.1\n\n- Added: a thing.\n\n## 0.0.1 (2025-01-01)\n"
 NOBODY = {
     "GIT_AUTHOR_NAME": "A",
     "GIT_AUTHOR_EMAIL": "a@example.org",
@@ -31,12 +32,12 @@ class Project:
         self.root = root
         self._git = git
 
-    def git(self, *arguments: str) -> str:
+    def git(self, *arguments: str, **environ: str) -> str:
         command = [self._git, *arguments]
         return subprocess.run(
             command,
             cwd=self.root,
-            env=os.environ | NOBODY,
+            env=os.environ | NOBODY | environ,
             check=True,
             capture_output=True,
             text=True,
@@ -53,10 +54,10 @@ class Project:
             text=True,
         )
 
-    def commit(self, path: str, text: str) -> None:
+    def commit(self, path: str, text: str, **environ: str) -> None:
         (self.root / path).write_text(text)
         self.git("add", path)
-        self.git("commit", "--quiet", "--message", f"Change {path}")
+        self.git("commit", "--quiet", "--message", f"Change {path}", **environ)
 
 
 @pytest.fixture
@@ -87,10 +88,10 @@ def test_release_is_dated_built_committed_and_tagged(project):
     assert project.git("describe", "--tags", "--dirty").strip() == "v7.1.0"
     assert project.git("show", "--format=%s", "--name-only").split() == [
         *("Release", "7.1.0"),
-        *("docs/changelog.md", "pyproject.toml"),
+        *("docs/changelog.md", "hatch_version.py"),
         *(f"tests/released/data/7.1.0.{end}" for end in ("json", "postgresql.txt", "sqlite.txt")),
     ]
-    assert 'version = "7.1.0"' in (project.root / "pyproject.toml").read_text()
+    assert 'RELEASE = "7.1.0"' in (project.root / "hatch_version.py").read_text()
     assert "\n## 7.1.0 (20" in (project.root / "docs/changelog.md").read_text()
     wheel = project.root / "dist/backwave_django-7.1.0-py3-none-any.whl"
     assert "backwave_django/py.typed" in zipfile.ZipFile(wheel).namelist()
@@ -99,7 +100,7 @@ def test_release_is_dated_built_committed_and_tagged(project):
 
 @pytest.mark.parametrize(
     ("version", "reason"),
-    [("0.0.1", "0.0.1 comes before the present version"), ("new", "'new' is not a version")],
+    [("0.0.1", "0.0.1 does not come after the present"), ("new", "'new' is not a version")],
 )
 def test_version_has_to_be_a_later_one(project, version, reason):
     answer = project.release(version)
@@ -116,7 +117,7 @@ def test_version_is_released_once(project):
 def test_changelog_has_to_say_something(project):
     project.commit("docs/changelog.md", CHANGELOG.replace("- Added: a thing.\n", ""))
     answer = project.release("7.1.0")
-    assert (answer.returncode, 'says nothing under "## Unreleased"' in answer.stdout) == (1, True)
+    assert (answer.returncode, 'says nothing under "## After ..."' in answer.stdout) == (1, True)
 
 
 def test_package_has_to_say_where_its_project_is(project):
@@ -150,3 +151,56 @@ def test_wheel_that_lacks_a_file_is_refused(project):
     answer = project.release()
     assert answer.returncode == 1
     assert "differ in ['backwave_django/static/backwave/admin.css']" in answer.stdout
+
+
+def python(*arguments, cwd=None):
+    command = [sys.executable, *map(str, arguments)]
+    return subprocess.run(command, cwd=cwd, check=True, capture_output=True, text=True).stdout
+
+
+def version_of(folder):
+    return Version(python("-m", "hatchling", "version", cwd=folder).strip())
+
+
+def change(project, number, at):
+    project.commit("backwave_django/news.py", f"NUMBER = {number}\n", GIT_COMMITTER_DATE=at)
+
+
+def test_version_rises_with_each_commit_whatever_its_clock_says(project):
+    versions = [version_of(project.root)]
+    for number, at in enumerate(["2090-01-02T03:04:05Z"] * 3 + ["2001-01-01T00:00:00Z"]):
+        change(project, number, at)
+        versions.append(version_of(project.root))
+    assert versions == sorted(set(versions))
+    assert versions[0] > Version("0.1.0")
+    assert versions[1].post == 2090_01_02_03_04_05
+
+
+def test_commit_has_one_version_in_archives_shallow_clones_and_wheels(project, tmp_path_factory):
+    change(project, 1, "2090-01-02T03:04:05Z")
+    version, folder = version_of(project.root), tmp_path_factory.mktemp("elsewhere")
+    project.git("archive", "--output", str(folder / "main.zip"), "HEAD")
+    shutil.unpack_archive(folder / "main.zip", folder / "archive")
+    project.git("clone", "--quiet", "--depth=1", project.root.as_uri(), str(folder / "clone"))
+    assert [version_of(folder / "archive"), version_of(folder / "clone")] == [version] * 2
+    assert project.release().returncode == 0
+    assert (project.root / f"dist/backwave_django-{version}-py3-none-any.whl").exists()
+
+
+def test_copies_that_know_no_commit_differ_by_their_code(project):
+    shutil.rmtree(project.root / ".git")
+    before = version_of(project.root)
+    (project.root / "backwave_django/news.py").touch()
+    assert version_of(project.root) != before
+
+
+@pytest.mark.slow
+def test_upgrade_from_a_git_url_brings_the_new_code(project, tmp_path_factory):
+    environment = tmp_path_factory.mktemp("environment")
+    python("-m", "venv", "--without-pip", environment)
+    url = f"backwave-django @ git+{project.root.as_uri()}"
+    for number in (1, 2):
+        change(project, number, "2090-01-02T03:04:05Z")
+        python("-m", "pip", "--python", environment, "install", "--no-deps", "-U", url)
+        (news,) = environment.rglob("backwave_django/news.py")
+        assert news.read_text() == f"NUMBER = {number}\n"
