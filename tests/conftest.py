@@ -5,6 +5,7 @@ Without it that is SQLite, in a fresh file. ``python -m tests`` makes a run on e
 
 import os
 import shutil
+import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from urllib.parse import quote
@@ -32,11 +33,22 @@ hypothesis_settings.load_profile("any machine")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Declare the markers of this suite."""
+    """Declare the markers of this suite, and make it independent of how it was started."""
+    _obey_signals()
     config.addinivalue_line(
         "markers", "vendor(*names): the test is about these databases; runs on others leave it out"
     )
     config.addinivalue_line("markers", "slow: takes long; runs with `-m slow` only")
+
+
+def _obey_signals() -> None:
+    """Undo what ``&`` and ``nohup`` do to signals, because tests and their children inherit it."""
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+    for name in ("SIGQUIT", "SIGHUP", "SIGTERM"):
+        if hasattr(signal, name) and signal.getsignal(getattr(signal, name)) is signal.SIG_IGN:
+            # A handler, unlike SIG_IGN, is not passed on to the programs that a test starts.
+            signal.signal(getattr(signal, name), lambda *_: None)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
