@@ -143,7 +143,7 @@ class BackwaveBackend(BaseTaskBackend):
         Raises ``TaskResultDoesNotExist``, also for a job that is not a task.
         """
         job_id = _job_id(result_id)
-        history = None if job_id is None else ports.get_ports().jobs.history(job_id)
+        history = None if job_id is None else ports.get_ports().monitor.read_history(job_id)
         found = None if history is None else registry.find(history.record.wire_name)
         if history is None or not isinstance(found, TaskJob):
             raise framework_of_backend(self).exceptions.TaskResultDoesNotExist(result_id)

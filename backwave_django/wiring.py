@@ -1,21 +1,19 @@
 """The wiring that connects the parts of Backwave once Django has loaded the models.
 
-``jobs`` cannot import models, so it reaches the tables through the adapters here.
+``jobs`` cannot import models, so it reaches the tables through the ports that are set here.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from django.conf import settings
 from django.core.signals import request_finished, setting_changed
 from django.db import connections
 from django.db.models.signals import post_migrate
-from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from backwave_django import (
@@ -24,44 +22,34 @@ from backwave_django import (
     operations,
 )
 from backwave_django.conf import get_config, problems
-from backwave_django.core.jobs.states import JobState
 from backwave_django.core.schedules.schedule import DeclareResult
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.discovery import import_job_modules
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.tags import carrier
 from backwave_django.jobs.tasks.adapter import task_at
-from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.jobs.records import DatabaseAncestors
 from backwave_django.store import default_store
 from backwave_django.trials import REQUEUE_REST
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
     from typing import TextIO
-    from uuid import UUID
 
     from django.apps import AppConfig
 
-    from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
-    from backwave_django.core.jobs.job import Enqueued, NewJob
-    from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
 
 #: The prefixes of Django's own backends, which need not be imported to rule them out.
 _DJANGOS_OWN: Final = ("django.tasks.", "django_tasks.")
 
 
 def wire(app: AppConfig) -> None:
-    """Connect the adapters and receivers, and import the project's jobs."""
+    """Connect the ports and receivers, and import the project's jobs."""
     ports.wire(
         ports.Ports(
-            intake=_Intake(),
-            jobs=_JobAccess(),
+            store=default_store,
+            operations=operations,
+            monitor=monitor,
             ancestors=DatabaseAncestors(),
-            flows=_WorkflowAccess(),
-            operators=_Operators(),
-            now=database_clock,
         )
     )
     registry.built_in[REQUEUE_REST.wire_name] = REQUEUE_REST
@@ -166,79 +154,3 @@ def _is_ours(path: str) -> bool:
     except ImportError:
         return False  # Django reports it where the alias is used
     return isinstance(backend, type) and issubclass(backend, BackwaveBackend)
-
-
-class _Intake:
-    """The adapter that sends new jobs to the store, on Django's connection."""
-
-    def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
-        return default_store().enqueue(jobs)
-
-    def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
-        return default_store().start_workflow(workflow, jobs)
-
-    def send_event(
-        self, job_id: UUID, name: str, value: str, *, actor: Actor | None, now: datetime
-    ) -> ActionAnswer:
-        return default_store().send_event(job_id, name, value, actor=actor, now=now)
-
-
-class _JobAccess:
-    """The adapter that reads jobs through the monitor and changes them through operations."""
-
-    def read(self, job_id: UUID) -> ports.JobRecord | None:
-        return monitor.read_record(job_id, using=get_config().database)
-
-    def history(self, job_id: UUID) -> ports.JobHistory | None:
-        return monitor.read_history(job_id, using=get_config().database)
-
-    def explain(self, job_id: UUID) -> tuple[ports.Reason, ...]:
-        return monitor.explain(job_id, clock=database_clock())
-
-    def cancel(self, job_id: UUID, *, actor: Actor) -> ActionAnswer:
-        return operations.cancel([job_id], actor=actor, now=database_clock())[0]
-
-
-class _Operators:
-    """The adapter for operators' code. It takes the time from the ports, for the harness."""
-
-    def find(self, conditions: Mapping[str, str]) -> list[UUID]:
-        now, zone = ports.get_ports().now(), timezone.get_current_timezone()
-        wanted = monitor.JobConditions(conditions, now, zone)
-        # A job that changes its state meanwhile may be read twice.
-        return list(dict.fromkeys(monitor.Selection(wanted, states=tuple(JobState)).ids()))
-
-    def on_job(self, action: str, job_id: UUID, *, actor: Actor, **options: Any) -> ActionAnswer:
-        now = ports.get_ports().now()
-        (answer,) = operations.on_jobs(action, [job_id], actor=actor, now=now, **options)
-        return answer
-
-    def queues(self) -> set[str]:
-        return monitor.queue_names()
-
-    def change(self, action: str, target: str, *, actor: Actor, **options: Any) -> None:
-        getattr(operations, action)(target, actor=actor, now=ports.get_ports().now(), **options)
-
-    def status(self) -> dict[str, Any]:
-        plain: dict[str, Any] = json.loads(
-            json.dumps(monitor.status(clock=ports.get_ports().now()))
-        )
-        return plain
-
-
-class _WorkflowAccess:
-    """The adapter that reads workflows through the monitor and changes them through operations."""
-
-    def read(self, workflow_id: UUID) -> ports.WorkflowRecord | None:
-        return monitor.read_workflow(workflow_id)
-
-    def cancel(self, workflow_id: UUID, *, actor: Actor) -> WorkflowAnswer:
-        return operations.cancel_workflow(workflow_id, actor=actor, now=database_clock())
-
-    def retry(self, workflow_id: UUID, *, scope: RetryScope, actor: Actor) -> WorkflowAnswer:
-        return operations.retry_workflow(
-            workflow_id, scope=scope, actor=actor, now=database_clock()
-        )
-
-    def restart(self, workflow_id: UUID, *, actor: Actor) -> WorkflowAnswer:
-        return operations.restart_workflow(workflow_id, actor=actor, now=database_clock())

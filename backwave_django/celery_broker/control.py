@@ -10,6 +10,7 @@ from celery.backends.base import DisabledBackend
 from kombu.matcher import match
 from kombu.utils.functional import maybe_list
 
+from backwave_django import operations
 from backwave_django.celery_broker.apps import main_app, queue_name
 from backwave_django.celery_broker.messages import (
     ANY_REVOCATION,
@@ -64,7 +65,7 @@ def waiting(queue: str) -> list[UUID]:
 
 
 def _cancel(job_id: UUID) -> None:
-    ports.get_ports().jobs.cancel(job_id, actor=_ACTOR)
+    operations.cancel([job_id], actor=_ACTOR, now=ports.get_ports().now())
 
 
 def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 def settle(event: OutcomeEvent) -> None:
     """Tell Celery how the job of a task has ended."""
-    history = ports.get_ports().jobs.history(event.job_id)
+    history = ports.get_ports().monitor.read_history(event.job_id)
     is_requeued = history is not None and history.record.state is not event.state
     if history is None or is_requeued or tables.read([end_mark(event.job_id)]):
         return

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import TypeVar
 
-    from backwave_django.core.actions import ActionAnswer, WorkflowAnswer
+    from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
     from backwave_django.core.durations import Duration
     from backwave_django.core.jobs.job import Enqueued
     from backwave_django.core.jobs.workflows import WorkflowStatus
@@ -110,7 +110,7 @@ class JobHandle(Generic[R_co]):
 
     def refresh(self) -> Self:
         """Read the job again, and return this handle. Raises ``JobGone`` if it was deleted."""
-        record = ports.get_ports().jobs.read(self.id)
+        record = ports.get_ports().monitor.read_record(self.id)
         if record is None:
             raise JobGone(self.id)
         return self.set_record(record)
@@ -121,7 +121,7 @@ class JobHandle(Generic[R_co]):
 
     def history(self) -> JobHistory:
         """Read the job with its arguments and all its attempts. Raises ``JobGone``."""
-        history = ports.get_ports().jobs.history(self.id)
+        history = ports.get_ports().monitor.read_history(self.id)
         if history is None:
             raise JobGone(self.id)
         self.set_record(history.record)
@@ -168,7 +168,7 @@ class JobHandle(Generic[R_co]):
         ``actor`` is the name of the person or program that cancels, for the operator log. The
         ``result`` of the answer is ``done``, ``requested``, ``refused`` or ``gone``.
         """
-        return ports.get_ports().jobs.cancel(self.id, actor=actor_of(actor, reason))
+        return self._act("cancel", actor_of(actor, reason))
 
     async def acancel(self, *, actor: str, reason: str = "") -> ActionAnswer:
         """``cancel`` for async code."""
@@ -196,17 +196,22 @@ class JobHandle(Generic[R_co]):
 
         It continues from its saved position, unless ``from_beginning``. See ``cancel``.
         """
-        return ports.get_ports().operators.on_job(
-            "requeue", self.id, from_beginning=from_beginning, actor=actor_of(actor, reason)
-        )
+        return self._act("requeue", actor_of(actor, reason), from_beginning=from_beginning)
 
     def run_now(self, *, actor: str, reason: str = "") -> ActionAnswer:
         """Make a scheduled job due now. See ``cancel``."""
-        return ports.get_ports().operators.on_job("run_now", self.id, actor=actor_of(actor, reason))
+        return self._act("run_now", actor_of(actor, reason))
 
     def delete(self, *, actor: str, reason: str = "") -> ActionAnswer:
         """Delete a job that has ended, with its attempts. See ``cancel``."""
-        return ports.get_ports().operators.on_job("delete", self.id, actor=actor_of(actor, reason))
+        return self._act("delete", actor_of(actor, reason))
+
+    def _act(self, action: str, actor: Actor, **options: Any) -> ActionAnswer:
+        wired = ports.get_ports()
+        (answer,) = wired.operations.on_jobs(
+            action, [self.id], actor=actor, now=wired.now(), **options
+        )
+        return answer
 
     def explain(self) -> tuple[Reason, ...]:
         """Return the reasons why the job is not running, the decisive one first.
@@ -214,7 +219,8 @@ class JobHandle(Generic[R_co]):
         If the job is running or has ended, the reasons say where it runs, or how it ended. They
         never contain arguments or error messages. Reads the job again. Raises ``JobGone``.
         """
-        reasons = ports.get_ports().jobs.explain(self.id)
+        wired = ports.get_ports()
+        reasons = wired.monitor.explain(self.id, clock=wired.now())
         if not reasons:
             raise JobGone(self.id)
         return reasons
@@ -307,7 +313,7 @@ class WorkflowHandle:
 
     def refresh(self) -> Self:
         """Read the workflow again and return this handle. Raises ``WorkflowGone``."""
-        self._record = ports.get_ports().flows.read(self.id)
+        self._record = ports.get_ports().monitor.read_workflow(self.id)
         if self._record is None:
             raise WorkflowGone(self.id)
         return self
@@ -351,7 +357,8 @@ class WorkflowHandle:
 
         ``actor`` is your name for the operator log.
         """
-        return ports.get_ports().flows.cancel(self.id, actor=actor_of(actor, reason))
+        wired, who = ports.get_ports(), actor_of(actor, reason)
+        return wired.operations.cancel_workflow(self.id, actor=who, now=wired.now())
 
     def retry(
         self, scope: RetryScope | str = RetryScope.FAILED, *, actor: str, reason: str = ""
@@ -362,12 +369,15 @@ class WorkflowHandle:
         """
         if scope not in tuple(RetryScope):
             raise InvalidOption("scope", scope, "must be 'failed' or 'failed_and_below'")
-        flows, who = ports.get_ports().flows, actor_of(actor, reason)
-        return flows.retry(self.id, scope=RetryScope(scope), actor=who)
+        wired, who = ports.get_ports(), actor_of(actor, reason)
+        return wired.operations.retry_workflow(
+            self.id, scope=RetryScope(scope), actor=who, now=wired.now()
+        )
 
     def restart(self, *, actor: str, reason: str = "") -> WorkflowAnswer:
         """Enqueue a copy of a workflow that has ended.
 
         The answer's ``restarted_as`` is the ID of the copy.
         """
-        return ports.get_ports().flows.restart(self.id, actor=actor_of(actor, reason))
+        wired, who = ports.get_ports(), actor_of(actor, reason)
+        return wired.operations.restart_workflow(self.id, actor=who, now=wired.now())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
@@ -11,7 +12,7 @@ from django.db.models import Model
 from backwave_django.core.bounds import MAX_CAP
 from backwave_django.core.durations import as_duration
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import queue_key
+from backwave_django.core.limits.keys import CapChange, queue_key
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.settings.validators import optional, whole
 from backwave_django.core.texts import same_word
@@ -40,7 +41,8 @@ def find_jobs(**conditions: object) -> list[JobHandle]:
     if not conditions:
         raise InvalidOption("conditions", conditions, 'pass at least one, such as type="mail.*"')
     texts = {name: _as_text(name, value) for name, value in conditions.items()}
-    return [JobHandle(job_id) for job_id in ports.get_ports().operators.find(texts)]
+    wired = ports.get_ports()
+    return [JobHandle(job_id) for job_id in wired.monitor.find_jobs(texts, now=wired.now())]
 
 
 def _as_text(name: str, value: object) -> str:
@@ -59,7 +61,9 @@ def _as_text(name: str, value: object) -> str:
 
 def status() -> dict[str, Any]:
     """Return the data of ``backwave_status --format json``: ``status()["healthy"]`` and more."""
-    return ports.get_ports().operators.status()
+    wired = ports.get_ports()
+    plain: dict[str, Any] = json.loads(json.dumps(wired.monitor.status(clock=wired.now())))
+    return plain
 
 
 class QueueHandle:
@@ -87,11 +91,13 @@ class QueueHandle:
         wired = ports.get_ports()
         if until is not None and not isinstance(until, datetime):
             until = wired.now() + as_duration(until, option="until")
-        wired.operators.change("pause", self._known(), until=until, actor=actor_of(actor, reason))
+        who = actor_of(actor, reason)
+        wired.operations.pause(self._known(), until=until, actor=who, now=wired.now())
 
     def resume(self, *, actor: str, reason: str = "") -> None:
         """End the pause, whoever began it."""
-        ports.get_ports().operators.change("resume", self._known(), actor=actor_of(actor, reason))
+        wired = ports.get_ports()
+        wired.operations.resume(self._known(), actor=actor_of(actor, reason), now=wired.now())
 
     def set_limit(
         self,
@@ -105,7 +111,7 @@ class QueueHandle:
 
         A value that you leave out does not change. With ``None``, the settings apply again.
         """
-        change: dict[str, object] = {}
+        change: CapChange = {}
         if number is not ...:
             change["number"] = optional(whole(minimum=0, maximum=MAX_CAP))(number, "number")
         if rate is not ...:
@@ -113,10 +119,11 @@ class QueueHandle:
         if not change:
             raise InvalidOption("number", number, "pass a number, a rate=, or both")
         key, who = queue_key(self._known()), actor_of(actor, reason)
-        ports.get_ports().operators.change("set_limit", key, actor=who, **change)
+        wired = ports.get_ports()
+        wired.operations.set_limit(key, actor=who, now=wired.now(), **change)
 
     def _known(self) -> str:
-        queues = ports.get_ports().operators.queues()
+        queues = ports.get_ports().monitor.queue_names()
         found = same_word(self.name, queues)
         if found is None:
             raise InvalidOption("queue", self.name, f"must be one of {', '.join(sorted(queues))}")

@@ -6,7 +6,7 @@ So decorating and enqueueing import neither models nor store.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, Unpack
 
 from django.core.exceptions import AppRegistryNotReady
 from msgspec import Struct
@@ -15,7 +15,7 @@ from backwave_django.core.errors import UndecodablePayload
 from backwave_django.jobs.payload.codec import UNNAMED, decode_call
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
@@ -24,10 +24,15 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs.outcomes import Failure, OutcomeKind
     from backwave_django.core.jobs.states import Cause, JobState
     from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
+    from backwave_django.core.limits.keys import CapChange
 
 
 class Intake(Protocol):
-    """Inserts new jobs and events."""
+    """Inserts new jobs and events, and tells the time."""
+
+    def clock(self) -> datetime:
+        """Return the database's time, or that of an open harness."""
+        ...
 
     def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Insert ``jobs`` on the jobs' database, in the transaction that is open there."""
@@ -135,26 +140,6 @@ class JobHistory:
         return {UNNAMED: list(args), **kwargs} if args else kwargs
 
 
-class JobAccess(Protocol):
-    """Reads and cancels single jobs."""
-
-    def read(self, job_id: UUID) -> JobRecord | None:
-        """Return the job as it stands, or ``None`` when there is none."""
-        ...
-
-    def history(self, job_id: UUID) -> JobHistory | None:
-        """Return the job with its attempts, or ``None`` when there is none."""
-        ...
-
-    def explain(self, job_id: UUID) -> tuple[Reason, ...]:
-        """Return why the job is not running; nothing for a job that does not exist."""
-        ...
-
-    def cancel(self, job_id: UUID, *, actor: Actor) -> ActionAnswer:
-        """Cancel the job, or ask its job function to stop. Audited."""
-        ...
-
-
 class Ancestors(Protocol):
     """Looks up the ancestors of a running job."""
 
@@ -189,63 +174,82 @@ class WorkflowRecord(Struct, frozen=True, kw_only=True):
     steps: Mapping[str, UUID]
 
 
-class Flows(Protocol):
-    """Reads and changes single workflows. Actions are audited."""
+class Monitor(Protocol):
+    """The functions of the package ``monitor`` that handles read with. ``None``: not found."""
 
-    def read(self, workflow_id: UUID) -> WorkflowRecord | None:
-        """Return the workflow as it stands, or ``None`` when there is none."""
-        ...
+    def read_record(self, job_id: UUID) -> JobRecord | None:
+        """Return the job as it stands."""
 
-    def cancel(self, workflow_id: UUID, *, actor: Actor) -> WorkflowAnswer:
-        """Cancel the workflow's unfinished jobs."""
-        ...
+    def read_history(self, job_id: UUID) -> JobHistory | None:
+        """Return the job with its attempts."""
 
-    def retry(self, workflow_id: UUID, *, scope: RetryScope, actor: Actor) -> WorkflowAnswer:
-        """Requeue the workflow's failed jobs in place."""
-        ...
+    def read_workflow(self, workflow_id: UUID) -> WorkflowRecord | None:
+        """Return the workflow as it stands."""
 
-    def restart(self, workflow_id: UUID, *, actor: Actor) -> WorkflowAnswer:
-        """Insert a copy of the workflow, with new IDs."""
-        ...
+    def explain(self, job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
+        """Return why the job is not running; nothing for a job that does not exist."""
 
-
-class Operators(Protocol):
-    """Finds jobs, and does what operators can do, at the time of ``Ports.now``. Audited."""
-
-    def find(self, conditions: Mapping[str, str]) -> list[UUID]:
+    def find_jobs(self, conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
         """Return the jobs that meet conditions as commands take them."""
-        ...
 
-    def on_job(self, action: str, job_id: UUID, *, actor: Actor, **options: Any) -> ActionAnswer:
-        """Requeue, run or delete a job."""
-        ...
-
-    def queues(self) -> set[str]:
+    def queue_names(self) -> set[str]:
         """Return the queues that are in use, or that an operator has changed."""
-        ...
 
-    def change(self, action: str, target: str, *, actor: Actor, **options: Any) -> None:
-        """Pause or resume a queue, or set a limit."""
-        ...
+    def status(self, *, clock: datetime) -> dict[str, Any]:
+        """Return the state of the whole system."""
 
-    def status(self) -> dict[str, Any]:
-        """Return the state of the whole system, as JSON holds it."""
-        ...
+
+class Operations(Protocol):
+    """The functions of the module ``operations`` that handles act with."""
+
+    def on_jobs(
+        self, action: str, job_ids: Iterable[UUID], *, actor: Actor, now: datetime, **options: Any
+    ) -> Iterator[ActionAnswer]:
+        """Cancel, requeue, run or delete jobs."""
+
+    def pause(self, queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None:
+        """Pause a queue."""
+
+    def resume(self, queue: str, *, actor: Actor, now: datetime) -> None:
+        """Resume a queue."""
+
+    def set_limit(
+        self, key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]
+    ) -> None:
+        """Set the operators' limit of a key."""
+
+    def cancel_workflow(self, workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
+        """Cancel the workflow's unfinished jobs."""
+
+    def retry_workflow(
+        self, workflow_id: UUID, *, scope: RetryScope, actor: Actor, now: datetime
+    ) -> WorkflowAnswer:
+        """Requeue the workflow's failed jobs in place."""
+
+    def restart_workflow(self, workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
+        """Insert a copy of the workflow, with new IDs."""
 
 
 class Ports(Struct, frozen=True, kw_only=True):
-    """One complete wiring. ``now`` is the clock that ``delay`` and ``deadline`` count from.
+    """One complete wiring.
 
     Only a harness sets ``advance``. It runs jobs over virtual time, until a condition is true.
     """
 
-    intake: Intake
-    jobs: JobAccess
+    store: Callable[[], Intake]
+    operations: Operations
+    monitor: Monitor
     ancestors: Ancestors
-    flows: Flows
-    operators: Operators
-    now: Callable[[], datetime]
     advance: Callable[[timedelta, Callable[[], bool]], object] | None = None
+
+    @property
+    def intake(self) -> Intake:
+        """The store on Django's connection of the calling thread."""
+        return self.store()
+
+    def now(self) -> datetime:
+        """Return the store's time, from which ``delay``, ``deadline`` and all actions count."""
+        return self.store().clock()
 
 
 class _Wiring:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from django.db.models import Min
+from django.db.models import Min, Q
 
 from backwave_django.conf import get_config
 from backwave_django.core.jobs.states import JobState
@@ -15,7 +15,7 @@ from backwave_django.monitor.jobs.records import record_of
 from backwave_django.monitor.limits import limit_views, opens_at
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator
     from datetime import datetime
 
     from django.db.models import QuerySet
@@ -23,14 +23,19 @@ if TYPE_CHECKING:
     from backwave_django.jobs.ports import JobRecord
 
 
-def next_instant(*, after: datetime, using: str) -> datetime | None:
+def next_instant(
+    *, after: datetime, using: str, schedules: Collection[str] | None = None
+) -> datetime | None:
     """Return the next instant past ``after`` at which something may be done.
 
     That is a due time, a deadline, a lease's expiry, a scheduled time or the end of a pause. Where
     a job is waiting, it is also the opening of its queue or the next start under a rate limit.
+    ``schedules`` are the names or wire names of the only schedules that count.
     """
     scheduled = Job.objects.using(using).filter(state=JobState.SCHEDULED)
     of_schedules = Schedule.objects.using(using).filter(enabled=True, retired_at__isnull=True)
+    if schedules is not None:
+        of_schedules = of_schedules.filter(Q(name__in=schedules) | Q(wire_name__in=schedules))
     sources = (
         (scheduled, "due_at"),
         (scheduled, "deadline"),
@@ -79,3 +84,8 @@ def list_waiting_jobs(wire_name: str | None, *, using: str) -> list[JobRecord]:
     if wire_name is not None:
         rows = rows.filter(wire_name=wire_name)
     return [record_of(job) for job in rows.order_by("due_at", "priority", "pk")]
+
+
+def list_schedule_names(*, using: str) -> list[tuple[str, str]]:
+    """Return the name and the wire name of each stored schedule."""
+    return list(Schedule.objects.using(using).values_list("name", "wire_name"))

@@ -39,6 +39,7 @@ from backwave_django.monitor.jobs.selection import (
     Kind,
     Selection,
     ended_by,
+    find_jobs,
 )
 from backwave_django.monitor.labels import (
     cause_label,
@@ -151,6 +152,7 @@ __all__ = [
     "failure_groups",
     "failure_samples",
     "failure_trials",
+    "find_jobs",
     "find_stranded",
     "find_unapplied",
     "format_duration",

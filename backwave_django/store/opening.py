@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
 
 from django.db import DatabaseError, connections, transaction
 
@@ -18,7 +18,7 @@ from backwave_django.jobs.observers import observers
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
     from contextlib import AbstractContextManager
-    from datetime import timedelta
+    from datetime import datetime, timedelta
 
     from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -183,10 +183,26 @@ def load_database(using: str) -> Database:
     return database_of(using)
 
 
-def _open(executor: Executor, settings: StoreSettings, *, hints: bool) -> DatabaseStore:
+#: The clocks that replace those of databases, by alias.
+_clocks: Final[dict[str, Callable[[], datetime]]] = {}
+
+
+@contextmanager
+def override_clock(using: str, clock: Callable[[], datetime]) -> Iterator[None]:
+    """Let each store on Django's connection ``using`` take its time from ``clock``, in tests."""
+    before = dict(_clocks)
+    _clocks[using] = clock
+    try:
+        yield
+    finally:
+        _clocks.clear()
+        _clocks.update(before)
+
+
+def _open(executor: Executor, settings: StoreSettings, **options: Any) -> DatabaseStore:
     from backwave_django.store.store import DatabaseStore  # noqa: PLC0415 - see above
 
-    return DatabaseStore(executor, settings, hints=hints)
+    return DatabaseStore(executor, settings, **options)
 
 
 def default_store(using: str | None = None, *, config: Config | None = None) -> DatabaseStore:
@@ -197,7 +213,8 @@ def default_store(using: str | None = None, *, config: Config | None = None) -> 
     """
     config = config or get_config()
     executor = DjangoExecutor(using or config.database)
-    return _open(executor, with_observers(config.store_settings), hints=config.hints)
+    settings, clock = with_observers(config.store_settings), _clocks.get(executor.using)
+    return _open(executor, settings, hints=config.hints and clock is None, fixed_clock=clock)
 
 
 @lru_cache(maxsize=4)

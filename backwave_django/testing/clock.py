@@ -2,7 +2,19 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
+from contextlib import AbstractContextManager
+from datetime import UTC, datetime, timedelta, tzinfo
+from typing import Any
+from unittest import mock
+
+from django.utils import timezone
+
+
+class _LikeDatetime(type):
+    """The type of a stand-in for ``datetime``, of which each ``datetime`` is an instance."""
+
+    def __instancecheck__(cls, instance: object) -> bool:
+        return isinstance(instance, datetime)
 
 
 class VirtualClock:
@@ -17,6 +29,17 @@ class VirtualClock:
     def now(self) -> datetime:
         """Return the virtual time, in UTC."""
         return self._now
+
+    def as_timezone_now(self) -> AbstractContextManager[Any]:
+        """Return a block in which Django's ``timezone.now()`` returns the virtual time."""
+
+        def now(tz: tzinfo | None = None) -> datetime:
+            local = self._now.astimezone(tz)
+            return local if tz else local.replace(tzinfo=None)
+
+        # The function itself stays, because fields and other modules hold references to it.
+        stand_in = _LikeDatetime("datetime", (datetime,), {"now": staticmethod(now)})
+        return mock.patch.object(timezone, "datetime", stand_in)
 
     def move_to(self, instant: datetime) -> None:
         """Move forward to ``instant``. A time in the past changes nothing."""

@@ -7,6 +7,8 @@ inside ``TestCase``, and a test of a job that is due in two days takes milliseco
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from contextlib import ExitStack
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Self
 
@@ -16,16 +18,14 @@ from msgspec.structs import replace
 from backwave_django.conf import get_config
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.logs import SafeLogger
-from backwave_django.monitor.jobs.explain import explain
 from backwave_django.monitor.next_due import list_waiting_jobs, next_instant, queues_in_use
-from backwave_django.store.opening import DjangoExecutor, with_observers
-from backwave_django.store.store import DatabaseStore
+from backwave_django.store.opening import DjangoExecutor, override_clock, with_observers
 from backwave_django.testing.clock import VirtualClock
 from backwave_django.testing.commit_hooks import CommitHooks
 from backwave_django.testing.inline import InlineAttempts
+from backwave_django.testing.schedules import HarnessStore
 from backwave_django.testing.turns import Round, Run
 
 if TYPE_CHECKING:
@@ -33,9 +33,7 @@ if TYPE_CHECKING:
     from types import TracebackType
     from uuid import UUID
 
-    from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
     from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.core.jobs.workflows import RetryScope
 
 logger = SafeLogger("backwave")
 
@@ -52,41 +50,52 @@ class Harness:
 
     If a job function raises an exception, the harness records the failure, and then raises the
     exception in your test. To test retries and dead letters, set ``raises`` to ``False``.
+
+    All stored schedules run, unless ``schedules`` lists some by name or job type, or is ``False``.
+    With ``virtual_now=True``, Django's ``timezone.now()`` returns the virtual time.
     """
 
-    def __init__(self, *, now: datetime | None = None, raises: bool = True) -> None:
+    def __init__(
+        self,
+        *,
+        now: datetime | None = None,
+        raises: bool = True,
+        schedules: Iterable[Any] | bool = True,
+        virtual_now: bool = False,
+    ) -> None:
         if now is not None and now.tzinfo is None:
             raise ValueError(f"now={now!r}: pass an aware datetime, timezone.make_aware(...)")
         self.raises = raises
+        self._virtual_now = virtual_now
+        self._restarts_schedules = now is not None
         config = get_config()
         self._using = config.database
         self._clock = VirtualClock(now or timezone.now())
-        self._store = DatabaseStore(
+        self._store = HarnessStore(
             DjangoExecutor(self._using),
             with_observers(config.store_settings),
             exact=True,
             hints=False,
             fixed_clock=self._clock.now,
         )
+        self.schedules = schedules
         self._hooks = CommitHooks()
         self._attempts = InlineAttempts(clock=self._clock, store=self._store, hooks=self._hooks)
-        self._wired: ports.Ports | None = None
+        self._exits: ExitStack | None = None
         self._is_running = False
         self._has_run = False
 
     def __enter__(self) -> Self:
-        self._wired = ports.get_ports()
-        ports.wire(
-            replace(
-                self._wired,
-                intake=self._store,
-                jobs=_JobAccess(self._store, self._wired.jobs, self._clock),
-                flows=_Flows(self._store, self._wired.flows, self._clock),
-                now=self._clock.now,
-                advance=self._advance,
+        with ExitStack() as exits:
+            exits.enter_context(override_clock(self._using, self._clock.now))
+            if self._virtual_now:
+                exits.enter_context(self._clock.as_timezone_now())
+            exits.callback(
+                ports.wire, ports.wire(replace(ports.get_ports(), advance=self._advance))
             )
-        )
-        self._hooks.open()
+            self._hooks.open()
+            exits.callback(self._hooks.close)
+            self._exits = exits.pop_all()
         return self
 
     def __exit__(
@@ -95,14 +104,25 @@ class Harness:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._hooks.close()
-        ports.wire(self._wired)
-        self._wired = None
+        exits, self._exits = self._exits, None
+        if exits is not None:
+            exits.close()
 
     @property
     def now(self) -> datetime:
         """The virtual time, in UTC."""
         return self._clock.now()
+
+    @property
+    def schedules(self) -> Iterable[Any] | bool:
+        """The names of the schedules or job types whose schedules run, or ``True`` for all."""
+        return True if self._store.chosen is None else self._store.chosen
+
+    @schedules.setter
+    def schedules(self, chosen: Iterable[Any] | bool) -> None:
+        if isinstance(chosen, str) or not isinstance(chosen, Iterable | bool):
+            raise TypeError(f"schedules={chosen!r}: pass a list of names or job types, or False")
+        self._store.chosen = None if chosen is True else frozenset(map(_wire_name, chosen or ()))
 
     def run_until_idle(self) -> int:
         """Run all jobs that are due now, and return the number of attempts.
@@ -118,10 +138,12 @@ class Harness:
                 "opened: open it before the code that enqueues, or use captureOnCommitCallbacks"
             )
         self._has_run = True
-        errors = self._attempts.take_errors()
+        errors, lost_writes = self._attempts.take_errors(), self._attempts.take_lost_writes()
         if errors and self.raises:
             errors[0].add_note("A job raised this. To let jobs fail, use Harness(raises=False).")
             raise errors[0]
+        if lost_writes is not None:
+            raise lost_writes
         return done
 
     def advance(self, delta: timedelta | None = None, **spans: float) -> int:
@@ -140,7 +162,7 @@ class Harness:
         target = self.now + step
         done = self.run_until_idle()
         while self.now < target and not is_enough():
-            instant = next_instant(after=self.now, using=self._using)
+            instant = next_instant(after=self.now, using=self._using, schedules=self._store.chosen)
             self._clock.move_to(min(instant or target, target))
             done += self.run_until_idle()
         return done
@@ -189,6 +211,10 @@ class Harness:
                 "a job waits for another job, but a harness runs one job at a time; "
                 "use options(after=...) or a workflow, or raise backwave.Snooze"
             )
+        self._store.check_chosen()
+        if self._restarts_schedules:
+            self._restarts_schedules = False
+            self._store.restart_later_schedules()
         self._is_running = True
         try:
             return Round(
@@ -202,7 +228,7 @@ class Harness:
             self._is_running = False
 
     def _check_open(self) -> None:
-        if self._wired is None:
+        if self._exits is None:
             raise RuntimeError("the harness is not open: use `with Harness() as harness:`")
 
 
@@ -215,49 +241,3 @@ def _wire_name(job: Any) -> str:
     if hasattr(job, "apply_async"):  # a task of Celery
         job = registry.get(job.name)
     return job if isinstance(job, str) else str(as_job(job).wire_name)
-
-
-class _JobAccess:
-    """Reads and cancels jobs at the harness's time."""
-
-    def __init__(self, store: DatabaseStore, wired: ports.JobAccess, clock: VirtualClock) -> None:
-        self._store = store
-        self._wired = wired
-        self._clock = clock
-
-    def read(self, job_id: UUID) -> ports.JobRecord | None:
-        return self._wired.read(job_id)
-
-    def history(self, job_id: UUID) -> ports.JobHistory | None:
-        return self._wired.history(job_id)
-
-    def explain(self, job_id: UUID) -> tuple[ports.Reason, ...]:
-        return explain(job_id, clock=self._clock.now())
-
-    def cancel(self, job_id: UUID, *, actor: Actor) -> ActionAnswer:
-        return self._store.cancel([job_id], actor=actor, now=self._clock.now())[0]
-
-
-class _Flows:
-    """Reads and changes workflows at the harness's time."""
-
-    def __init__(self, store: DatabaseStore, wired: ports.Flows, clock: VirtualClock) -> None:
-        self._store = store
-        self._wired = wired
-        self._clock = clock
-
-    def read(self, workflow_id: UUID) -> ports.WorkflowRecord | None:
-        return self._wired.read(workflow_id)
-
-    def cancel(self, workflow_id: UUID, *, actor: Actor) -> WorkflowAnswer:
-        return self._store.cancel_workflow(workflow_id, actor=actor, now=self._clock.now())
-
-    def retry(self, workflow_id: UUID, *, scope: RetryScope, actor: Actor) -> WorkflowAnswer:
-        return self._store.retry_workflow(
-            workflow_id, scope=scope, actor=actor, now=self._clock.now()
-        )
-
-    def restart(self, workflow_id: UUID, *, actor: Actor) -> WorkflowAnswer:
-        return self._store.restart_workflow(
-            workflow_id, new_id=new_id, actor=actor, now=self._clock.now()
-        )

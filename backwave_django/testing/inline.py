@@ -7,9 +7,10 @@ from contextlib import ExitStack, suppress
 from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from django.db import DatabaseError, connections
+from django.db.transaction import TransactionManagementError
 from django.utils import timezone, translation
 
 from backwave_django.conf import get_config
@@ -20,7 +21,6 @@ from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.jobs.runtime.carried import applied
 from backwave_django.jobs.tags import CARRIED
-from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
 from backwave_django.pumps.attempts.execution import make_failure_event
@@ -47,10 +47,9 @@ if TYPE_CHECKING:
     from backwave_django.testing.clock import VirtualClock
     from backwave_django.testing.commit_hooks import CommitHooks
 
-logger = SafeLogger("backwave.job")
-
 #: A job function that waits more often polls for something that cannot happen.
 MAX_WAITS: Final = 100_000
+_NOT_WRITES: Final = ("SELECT", "SAVEPOINT", "RELEASE", "ROLLBACK")
 
 
 class TestsConnections:
@@ -151,6 +150,7 @@ class InlineAttempts:
         )
         self._failures: dict[str, list[BaseException]] = {}
         self._stops: dict[str, list[int]] = {}
+        self._lost_writes: Exception | None = None
 
     def fail_next(self, wire_name: str, error: BaseException) -> None:
         """Let the next attempt of this job type fail with ``error`` instead of running."""
@@ -165,6 +165,11 @@ class InlineAttempts:
         raised, self._errors.raised = self._errors.raised, []
         return raised
 
+    def take_lost_writes(self) -> Exception | None:
+        """Return an error if a job has lost writes since the last call that a pump would keep."""
+        error, self._lost_writes = self._lost_writes, None
+        return error
+
     def run(self, job: LeasedJob, pump_id: UUID) -> tuple[e.Event, ...]:
         """Run the job function. Return its messages to the pump, and how it ended."""
         planned = self._failures.get(job.wire_name)
@@ -178,10 +183,18 @@ class InlineAttempts:
         assignment.signals = _VirtualSignals(partial(self._pass_time, assignment))
         self._pass_time(assignment, timedelta(0))  # jobs of the same claim may have waited
         inside = [wrapper for wrapper in connections.all() if wrapper.in_atomic_block]
-        savepoints = [(wrapper, wrapper.savepoint()) for wrapper in inside]
-        ended = copy_context().run(self._run_attempt, assignment)
-        for wrapper, savepoint in savepoints:
-            _end_savepoint(wrapper, savepoint)
+        savepoints = [_Savepoint(wrapper) for wrapper in inside]
+        with ExitStack() as stack:
+            for savepoint in savepoints:
+                stack.enter_context(savepoint.wrapper.execute_wrapper(savepoint))
+            ended = copy_context().run(self._run_attempt, assignment)
+        for savepoint in savepoints:
+            if not savepoint.end() and savepoint.has_writes:
+                self._lost_writes = TransactionManagementError(
+                    f"a database error in {job.wire_name} broke the test's transaction: the job's "
+                    "earlier writes are lost here, but a pump would keep them; put "
+                    "transaction.atomic() around the statement, or use TransactionTestCase"
+                )
         raised = self._errors.raised
         for error in self._run_hooks(job):
             raised.append(error)
@@ -220,18 +233,30 @@ class InlineAttempts:
         )
 
 
-def _end_savepoint(wrapper: BaseDatabaseWrapper, savepoint: str | None) -> None:
-    """Keep a job's writes, unless it left a broken transaction behind.
+class _Savepoint:
+    """The part of a test's transaction in which one attempt runs. It sees each statement."""
 
-    In that case its writes are lost, as they would be on its own connection, and the test's
-    transaction continues.
-    """
-    assert savepoint is not None, "inside an atomic block there are savepoints"
-    try:
-        if not wrapper.needs_rollback:
-            wrapper.savepoint_commit(savepoint)
-            return
-    except DatabaseError:
-        logger.warning("a job left a broken transaction behind, its writes are rolled back")
-    wrapper.needs_rollback = False
-    wrapper.savepoint_rollback(savepoint)
+    def __init__(self, wrapper: BaseDatabaseWrapper) -> None:
+        savepoint = wrapper.savepoint()
+        assert savepoint is not None, "inside an atomic block there are savepoints"
+        self.wrapper = wrapper
+        self.has_writes = False
+        self._id = savepoint
+
+    def __call__(self, execute: Callable[..., object], sql: object, *rest: Any) -> object:
+        result = execute(sql, *rest)
+        self.has_writes |= not str(sql).lstrip().upper().startswith(_NOT_WRITES)
+        return result
+
+    def end(self) -> bool:
+        """Keep the job's writes and return true, unless it left a broken transaction behind.
+
+        In that case its writes are lost, and the test's transaction continues.
+        """
+        with suppress(DatabaseError):
+            if not self.wrapper.needs_rollback:
+                self.wrapper.savepoint_commit(self._id)
+                return True
+        self.wrapper.needs_rollback = False
+        self.wrapper.savepoint_rollback(self._id)
+        return False

@@ -158,7 +158,8 @@ def test_a_broken_savepoint_of_a_job_function_does_not_break_the_test(harness):
 
 def test_a_broken_transaction_of_a_job_function_does_not_break_the_test(harness):
     handle = leaves_broken.enqueue()
-    harness.run_until_idle()
+    with pytest.raises(transaction.TransactionManagementError, match="a pump would keep them"):
+        harness.run_until_idle()
     assert handle.refresh().state in {"succeeded", "scheduled", "dead_lettered"}
     assert not connection.needs_rollback
 

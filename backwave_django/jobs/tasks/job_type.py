@@ -90,7 +90,7 @@ class TaskSignals:
         # The lease knows all about a first attempt. Only a task that looks at its context can see
         # what came of earlier ones, so others need no connection to the database.
         if self._task.takes_context and ctx.leased.run > 1:
-            history = ports.get_ports().jobs.history(ctx.job_id)
+            history = ports.get_ports().monitor.read_history(ctx.job_id)
             if history is not None:
                 return result_from_history(self._task, history, backend=self._task.backend)
         return result_of_attempt(self._task, ctx, *call_as_given(ctx.leased.payload), at=at)

@@ -22,14 +22,16 @@ if TYPE_CHECKING:
     from django.db.models import QuerySet
 
 
-def read_record(job_id: UUID, *, using: str) -> JobRecord | None:
-    """Return the job in its current state on the connection ``using``, or ``None``."""
+def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:
+    """Return the job in its current state, or ``None``. ``using`` names another connection."""
+    using = using or get_config().database
     job = Job.objects.using(using).defer("payload").filter(pk=job_id).first()
     return None if job is None else record_of(job, lease=_lease_of(job, using=using))
 
 
-def read_history(job_id: UUID, *, using: str) -> JobHistory | None:
-    """Return the job with its attempts on the connection ``using``, or ``None``."""
+def read_history(job_id: UUID, *, using: str | None = None) -> JobHistory | None:
+    """Return the job with its attempts, or ``None``. ``using`` names another connection."""
+    using = using or get_config().database
     job = Job.objects.using(using).filter(pk=job_id).first()
     if job is None:
         return None

@@ -16,6 +16,7 @@ from django.db.models.expressions import RawSQL
 from django.db.models.fields.json import KeyTextTransform
 from django.db.models.functions import Cast, Collate
 from django.db.models.lookups import Exact, IsNull
+from django.utils import timezone
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
@@ -353,3 +354,10 @@ class Selection:
         for part in self._parts:
             for step in walk(*part, size=bounds.MAX_BATCH):
                 yield from (job.pk for job in step)
+
+
+def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
+    """Return the jobs in any state that meet conditions, with times in the current zone."""
+    wanted = JobConditions(conditions, now, timezone.get_current_timezone())
+    # A job that changes its state meanwhile may be read twice.
+    return list(dict.fromkeys(Selection(wanted, states=tuple(JobState)).ids()))

@@ -1,0 +1,124 @@
+"""The one clock of a harness, and the schedules that a test chooses."""
+
+from datetime import UTC, datetime, timedelta
+from io import StringIO
+
+import pytest
+from django.contrib.auth.models import Group, User
+from django.core.management import call_command
+from django.db import IntegrityError, transaction
+from django.utils import timezone
+from django.utils.timezone import now as imported_now
+
+import backwave_django as backwave
+from backwave_django.jobs.schedules import schedules
+from backwave_django.store import default_store
+from backwave_django.store.sync import sync_schedules
+from backwave_django.testing import Harness
+
+pytestmark = pytest.mark.django_db
+
+PAST = datetime(2025, 3, 1, tzinfo=UTC)
+ran = []
+
+
+@backwave.job("tests.clock.note")
+def note(name="plain"):
+    ran.append(name)
+
+
+@backwave.job("tests.clock.other")
+def other():
+    ran.append("other")
+
+
+@backwave.job("tests.clock.catches")
+def catches(*, guarded):
+    Group.objects.create(name="once")
+    try:
+        (transaction.atomic()(Group.objects.create) if guarded else Group.objects.create)(
+            name="once"
+        )
+    except IntegrityError:
+        ran.append("caught")
+
+
+@pytest.fixture
+def stored(monkeypatch):
+    monkeypatch.setattr(schedules, "_declared", [])
+    backwave.add_schedule("often", every=3600, job=note.s("often"))
+    backwave.add_schedule("daily", "0 2 * * *", job=note.s("daily"))
+    backwave.add_schedule("third", every=timedelta(hours=12), job=other)
+    sync_schedules(default_store(), now=default_store().clock())
+
+
+@pytest.fixture(autouse=True)
+def _nothing_ran():
+    ran.clear()
+
+
+def test_commands_count_from_the_virtual_time():
+    with Harness() as harness:
+        harness.advance(days=1)
+        call_command("backwave_pause", "default", "--for", "1h", stdout=StringIO())
+        note.enqueue()
+        assert harness.advance(minutes=59) == 0
+        assert harness.advance(minutes=1) == 1
+    assert abs(default_store().clock() - timezone.now()) < timedelta(hours=1)
+
+
+def test_timezone_now_follows_on_request():
+    with Harness(now=PAST):
+        assert timezone.now().year > PAST.year
+    with Harness(now=PAST, virtual_now=True) as harness:
+        harness.advance(days=1)
+        joined = User.objects.create(username="ada").date_joined
+        assert timezone.now() == imported_now() == joined == PAST + timedelta(days=1)
+        with timezone.override("Asia/Tokyo"):
+            assert timezone.template_localtime(PAST).hour == 9
+    assert timezone.now().year > PAST.year
+
+
+def test_timezone_now_stays_naive_without_time_zones(settings):
+    settings.USE_TZ = False
+    with Harness(now=PAST, virtual_now=True):
+        assert timezone.now() == PAST.astimezone().replace(tzinfo=None)
+
+
+@pytest.mark.usefixtures("stored")
+@pytest.mark.parametrize(
+    ("chosen", "counts"),
+    [(True, (24, 1, 2)), (False, (0, 0, 0)), (["daily"], (0, 1, 0)), ([other, "daily"], (0, 1, 2))],
+)
+def test_chosen_schedules_run_from_a_time_in_the_past(chosen, counts):
+    with Harness(now=PAST, schedules=chosen) as harness:
+        harness.advance(days=1)
+    assert tuple(map(ran.count, ("often", "daily", "other"))) == counts
+
+
+@pytest.mark.usefixtures("stored")
+def test_other_schedules_cost_no_rounds(django_assert_max_num_queries):
+    with Harness(schedules=False) as harness, django_assert_max_num_queries(60):
+        harness.advance(days=30)
+
+
+@pytest.mark.usefixtures("stored")
+def test_unknown_schedule_is_refused():
+    with Harness(schedules=["dayly"]) as harness, pytest.raises(ValueError, match="daily, often"):
+        harness.run_until_idle()
+    with pytest.raises(TypeError, match="pass a list"):
+        Harness(schedules="daily")
+
+
+def test_writes_that_a_pump_would_keep_are_not_lost_silently():
+    with Harness(raises=False) as harness:
+        catches.enqueue(guarded=False)
+        with pytest.raises(transaction.TransactionManagementError, match="a pump would keep"):
+            harness.run_until_idle()
+
+
+def test_caught_error_in_its_own_block_keeps_the_writes():
+    with Harness() as harness:
+        catches.enqueue(guarded=True)
+        harness.run_until_idle()
+    assert (ran, Group.objects.count()) == (["caught"], 1)
