@@ -14,7 +14,7 @@ from backwave_django import conf
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.settings.fields import settings_of
 from backwave_django.core.settings.validators import DottedPath
-from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -105,7 +105,7 @@ def check_job_options(**_kwargs: object) -> list[checks.CheckMessage]:
         return []
     from backwave_django.jobs.declare.overrides import matches  # noqa: PLC0415
 
-    names = [name for name, _version in registry.known()]
+    names = [MAIL_TYPE, *(name for name, _version in registry.known())]
     return [
         checks.Warning(
             f'BACKWAVE["JOB_OPTIONS"] has {key!r}, which matches no job type.',
@@ -121,16 +121,27 @@ def check_job_options(**_kwargs: object) -> list[checks.CheckMessage]:
 
 @checks.register(TAG)
 def check_tenants(**_kwargs: object) -> list[checks.CheckMessage]:
-    """Warn if the project has django-tenants, and its jobs would run in the public schema."""
+    """Warn if the project has django-tenants, and its jobs would run without their tenant."""
     if conf.problems() or not apps.is_installed("django_tenants"):
         return []
-    words = repr(dict(conf.get_config().carry)).lower()
+    carry = conf.get_config().carry
+    words = repr(dict(carry)).lower()
     if "tenant" in words or "schema" in words:
-        return []
+        return [
+            checks.Warning(
+                f'BACKWAVE["CARRY"]["{name}"] uses schema_context, so jobs get no tenant object.',
+                hint='Set it to ("backwave_django.tenants.current_schema", '
+                '"backwave_django.tenants.in_schema").',
+                id="backwave.W024",
+            )
+            for name, (_read, apply) in carry.items()
+            if apply.endswith(".schema_context")
+        ]
     return [
         checks.Warning(
             "django_tenants is installed, but jobs carry no tenant: they run in the public schema.",
-            hint='Add an entry "tenant" to BACKWAVE["CARRY"].',
+            hint='In BACKWAVE["CARRY"], set "tenant" to '
+            '("backwave_django.tenants.current_schema", "backwave_django.tenants.in_schema").',
             id="backwave.W021",
         )
     ]

@@ -28,6 +28,7 @@ from backwave_django.core.texts import make_storable, object_in
 from backwave_django.jobs.declare.decorators import job
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.tags import CAUSED_BY, OBSERVES
 from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.jobs.validators import is_task
 
@@ -41,9 +42,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-#: The tag on an observer's job, which holds the ID of the observed job. It also shows a process
-#: that does not know the observer that this job's own end must not be observed.
-MARK: Final = "backwave.observes"
+MARK: Final = OBSERVES
 _MESSAGE_CHARS: Final = 1_000
 
 
@@ -83,7 +82,10 @@ class ObserverRegistry:
         return self._states
 
     def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
-        """Return a job for each observer of this end. There is none for an observer's own end."""
+        """Return a job for each observer of this end, except those that led to it.
+
+        There is none for an observer's own end.
+        """
         observers = self._observers_of(ended.wire_name, ended.state)
         if not observers:
             return ()
@@ -93,7 +95,8 @@ class ObserverRegistry:
         event = _event(ended, tags)
         mark = {MARK: str(ended.job_id)}
         wanting = dict.fromkeys(each.job_type for each in observers if each.wants(event))
-        jobs = (one.options().new_job((event,), {}, carries=False) for one in wanting)
+        others = (one for one in wanting if not _has_caused(one, tags))
+        jobs = (one.options().new_job((event,), {}, carries=False) for one in others)
         tagged = (replace(job, tags=_with_tags(job.tags, tags | mark)) for job in jobs)
         return tuple(replace(job, about=ended.about, trace=ended.trace) for job in tagged)
 
@@ -143,8 +146,10 @@ def on_outcome(
     matches anything, job types and tasks. The function gets one argument, an ``OutcomeEvent``.
 
     The job is enqueued exactly once for each outcome, in the transaction that records it. Jobs that
-    observe others are not observed themselves. Put this decorator above ``@backwave.job`` or
-    ``@task``. Raises ``InvalidOption`` or ``InvalidDeclaration``.
+    observe others are not observed themselves, and no observer observes a job that it led to. Put
+    this decorator above ``@backwave.job`` or ``@task``.
+
+    Raises ``InvalidOption`` or ``InvalidDeclaration``.
     """
     wanted = _states(states)
     patterns = _patterns(jobs)
@@ -208,6 +213,12 @@ def _check(job_type: JobType[..., Any]) -> None:
             f"{job_type.label} observes outcomes, so its jobs take about from the job "
             "that ended: remove about="
         )
+
+
+def _has_caused(observer: JobType[..., Any], tags: dict[str, object]) -> bool:
+    """Return whether an observer led to a job. Observing that job could go on without an end."""
+    causes = f" {tags.get(CAUSED_BY, '')} "
+    return any(f" {name} " in causes for name in (observer.wire_name, *observer.aliases))
 
 
 def _replaces(new: DeclaredObserver, old: DeclaredObserver) -> bool:

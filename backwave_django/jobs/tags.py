@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from typing import Final, TypeAlias
 
 from backwave_django.core.bounds import MAX_TAGS_BYTES
 from backwave_django.core.errors import InvalidOption, PayloadTooLarge
+from backwave_django.core.texts import object_in
 from backwave_django.jobs.payload.codec import encode
 
 TagValue: TypeAlias = str | int | float | bool
@@ -16,6 +18,15 @@ TagValue: TypeAlias = str | int | float | bool
 NO_TAGS: Final = "{}"
 #: The beginning of the tags that hold the values of ``BACKWAVE["CARRY"]``.
 CARRIED: Final = "backwave.carry."
+#: The tag on an observer's job, which holds the ID of the observed job. It also shows a process
+#: that does not know the observer that this job's own end must not be observed.
+OBSERVES: Final = "backwave.observes"
+#: The tag that names the observers that led to a job, with blanks between them.
+CAUSED_BY: Final = "backwave.observers"
+#: The beginning of both.
+OBSERVING: Final = "backwave.observe"
+#: The value of ``CAUSED_BY`` for the jobs that are enqueued now.
+causes: Final = ContextVar("backwave_causes", default="")
 
 
 class _Carrier:
@@ -25,6 +36,12 @@ class _Carrier:
 
 
 carrier: Final = _Carrier()
+
+
+def causes_in(wire_name: str, tags: str) -> str:
+    """Return the value of ``causes`` for an attempt of the job with this name and these tags."""
+    stored = object_in(json.loads(tags))
+    return f"{stored.get(CAUSED_BY, '')} {wire_name if OBSERVES in stored else ''}".strip()
 
 
 def validate_tags(tags: object) -> dict[str, TagValue]:

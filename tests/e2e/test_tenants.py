@@ -17,15 +17,42 @@ def manage(environ, *arguments, **more):
     return done
 
 
-def test_each_kind_of_job_and_its_child_run_in_their_tenants_schema(child_environ):
-    done = manage(child_environ, "shell", "-c", "from tests.e2e.tenants.jobs import main; main()")
-    kinds = ("apart", "async", "atomic", "plain")
-    assert json.loads(done.stdout.splitlines()[-1]) == {
-        schema: [f"{schema} {kind}{child}" for kind in kinds for child in ("", " child")]
-        for schema in ("acme", "globex", "public")
-    }, done.stderr
-    assert "backwave.W021" not in done.stderr
+def told(environ, story, **more):
+    code = f"from tests.e2e.tenants import stories; stories.tell(stories.{story})"
+    done = manage(environ, "shell", "-c", code, **more)
+    return json.loads(done.stdout.splitlines()[-1]), done.stderr
+
+
+@pytest.mark.parametrize("recipe", ["ours", "by hand"])
+def test_each_kind_of_job_and_its_child_run_in_their_own_tenant_or_not_at_all(
+    child_environ, recipe
+):
+    seen, log = told(child_environ, "running", RECIPE=recipe)
+    kinds, living = ("apart", "async", "atomic", "plain"), ("acme", "globex", "public")
+    assert seen["groups"] == {
+        "rowless": [],
+        "replaced": [],
+        **{
+            schema: [f"{schema} {kind}{child}" for kind in kinds for child in ("", " child")]
+            for schema in living
+        },
+    }, log
+    assert seen["lost"] == [["dead_lettered", 1]]
+    assert "backwave.W021" not in log
+    assert ("backwave.W024" in log) == (recipe == "by hand")
+    if recipe == "ours":
+        assert seen["who"] == {name: ["Tenant", f"{name}.test"] for name in living}
+
+
+def test_superuser_of_a_tenant_reaches_no_route_and_no_panel(child_environ):
+    seen, _log = told(child_environ, "browsing")
+    assert seen.pop("routes") > 50
+    assert seen == {
+        "statuses": [404],
+        "acme": {"pages": [404, 404], "panels": [False] * 3, "shared": [200] * 3},
+        "public": {"pages": [200, 200], "panels": [True] * 3, "shared": [200] * 3},
+    }
 
 
 def test_check_warns_if_jobs_carry_no_tenant(child_environ):
-    assert "backwave.W021" in manage(child_environ, "check", WITHOUT_CARRY="1").stderr
+    assert "backwave.W021" in manage(child_environ, "check", RECIPE="none").stderr

@@ -285,3 +285,37 @@ def test_observer_with_a_share_is_refused(apart):
 
     with pytest.raises(backwave.InvalidDeclaration, match="remove share="):
         backwave.on_outcome("succeeded", jobs="sharing.work")(hear)
+
+
+@pytest.mark.django_db
+def test_observers_see_each_others_jobs_but_none_that_they_led_to(monkeypatch):
+    for name, empty in (("_declared", ()), ("_states", frozenset()), ("_matching", {})):
+        monkeypatch.setattr(observers, name, empty)
+    seen = []
+
+    @backwave.job("chained.relay")
+    def relay():
+        refund.enqueue()
+
+    def observe(name, enqueue):
+        def observer(event):
+            seen.append((name, event.tags.get("backwave.observers")))
+            assert len(seen) < 10
+            enqueue()
+
+        observer.__qualname__ = name
+        backwave.on_outcome("dead_lettered")(backwave.job(name, retry=ONCE)(observer))
+
+    observe("chained.a", relay.enqueue)
+    observe("chained.b", lambda: backwave.chain(refund.s()).enqueue())
+    with Harness(raises=False) as harness:
+        refund.enqueue()
+        harness.run_until_idle()
+        assert set(seen) == {
+            ("chained.a", None),
+            ("chained.b", None),
+            ("chained.a", "chained.b"),
+            ("chained.b", "chained.a"),
+        }
+        assert len(seen) == 4
+        assert refund.enqueue().id == Job.objects.get(state="scheduled", tags={}).pk

@@ -7,6 +7,7 @@ from contextvars import ContextVar
 import pytest
 from asgiref.sync import sync_to_async
 from django.db import transaction
+from django.db.models import F
 from django.utils import timezone, translation
 
 import backwave_django as backwave
@@ -81,6 +82,7 @@ def note(name):
 
 
 child = backwave.job("carry.child", retry=ONCE)(note)
+once = backwave.job("carry.once", at_most_once=True)(lambda: note("job"))
 
 
 @backwave.job("carry.atomic", atomic=True)
@@ -139,11 +141,23 @@ def test_steps_and_observers_have_the_values_but_schedules_do_not(run, monkeypat
     assert (seen, spec.tags) == (dict.fromkeys(("first", "second", "carry.child"), values), "{}")
 
 
-@pytest.mark.parametrize("entries", [{}, CARRY | {"user": (CARRY["user"][0], "builtins.int")}])
-def test_value_that_cannot_be_applied_fails_the_attempt_before_it_starts(entries, set_carry, run):
+@pytest.mark.parametrize("job", [once, on_loop], ids=["at most once", "async"])
+def test_pump_without_the_entry_leaves_the_job_to_one_that_has_it(job, set_carry, run):
+    with swiss() as values:
+        job.enqueue()
+    set_carry({})
+    run()
+    assert (seen, Job.objects.values_list("state", "spent").get()) == ({}, ("scheduled", 0))
+    set_carry(CARRY)
+    Job.objects.update(due_at=F("created_at"))
+    run()
+    assert seen["job"] == values
+
+
+def test_value_that_cannot_be_applied_fails_the_attempt_before_it_starts(set_carry, run):
     with swiss("ada"):
         child.enqueue("job")
-    set_carry(entries)
+    set_carry(CARRY | {"user": (CARRY["user"][0], "builtins.int")})
     run()
     assert (seen, Job.objects.get().state) == ({}, "dead_lettered")
 

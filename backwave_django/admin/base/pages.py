@@ -15,7 +15,7 @@ from django.urls import reverse
 from django.utils.text import capfirst
 
 from backwave_django import monitor
-from backwave_django.admin.base.permissions import APP
+from backwave_django.admin.base.permissions import APP, is_in_tenant
 from backwave_django.conf import get_config
 
 if TYPE_CHECKING:
@@ -27,15 +27,15 @@ if TYPE_CHECKING:
     from django.urls import URLPattern
 
 
-def _without_nul(view: Callable[..., HttpResponse]) -> Callable[..., HttpResponse]:
-    """Respond with 404 to a URL that contains NUL, because no stored text does.
+def _guarded(view: Callable[..., HttpResponse]) -> Callable[..., HttpResponse]:
+    """Respond with 404 in a tenant, and to a URL that contains NUL, because no stored text does.
 
-    PostgreSQL refuses such a value wherever it is looked up: as a key, a filter or a search.
+    PostgreSQL refuses NUL wherever it is looked up: as a key, a filter or a search.
     """
 
     @wraps(view)
     def checked(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
-        if "\0" in url_decoded(request.get_full_path()):
+        if is_in_tenant() or "\0" in url_decoded(request.get_full_path()):
             raise Http404
         return view(request, *args, **kwargs)
 
@@ -56,13 +56,22 @@ class ReadOnlyAdmin(admin.ModelAdmin):
         """The URL patterns of these pages, including those that Django adds."""
         patterns: list[URLPattern] = self.get_urls()
         for pattern in patterns:
-            pattern.callback = _without_nul(pattern.callback)
+            pattern.callback = _guarded(pattern.callback)
         return patterns
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         """Read from the database that stores the jobs, regardless of database routers."""
         model: type[Model] = self.model
-        return model._default_manager.using(get_config().database).order_by("-pk")  # noqa: SLF001 - documented
+        rows = model._default_manager.using(get_config().database).order_by("-pk")  # noqa: SLF001 - documented
+        return rows.none() if is_in_tenant() else rows
+
+    def has_module_permission(self, request: HttpRequest) -> bool:
+        """Return whether the site's index lists these pages. It never does in a tenant."""
+        return not is_in_tenant() and super().has_module_permission(request)
+
+    def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
+        """Return whether the user may see the rows. Nobody may in a tenant."""
+        return not is_in_tenant() and super().has_view_permission(request, obj)
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         """Return false."""

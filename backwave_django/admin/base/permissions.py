@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from django.apps import apps
+
 from backwave_django.conf import get_config
 
 if TYPE_CHECKING:
@@ -12,9 +14,21 @@ if TYPE_CHECKING:
 APP: Final = "backwave"
 
 
+def is_in_tenant() -> bool:
+    """Return whether this request is in the schema of a tenant of django-tenants.
+
+    Jobs, queues and logs belong to all tenants together, so there nobody may see any of them.
+    """
+    if not apps.is_installed("django_tenants"):
+        return False
+    from backwave_django.tenants import private_schema  # noqa: PLC0415 - It imports that package.
+
+    return private_schema() is not None
+
+
 def has_perm(request: HttpRequest, permission: str) -> bool:
     """Return whether the user has a permission, ``cancel_job`` for example."""
-    return request.user.has_perm(f"{APP}.{permission}")
+    return not is_in_tenant() and request.user.has_perm(f"{APP}.{permission}")
 
 
 def sees_sensitive(request: HttpRequest) -> bool:

@@ -23,7 +23,7 @@ from backwave_django.jobs.enqueue.shares import share_of
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.tags import carrier, encode_tags
+from backwave_django.jobs.tags import CAUSED_BY, carrier, causes, encode_tags
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
@@ -241,7 +241,7 @@ class BoundOptions(Generic[P, R]):
         by = target.share
         share = "" if by is None else share_of(by, target.parameters, args, kwargs)
         about = options.about or _about(target, args, kwargs)
-        has_more = options.tags or carrier.read is not None
+        has_more = options.tags or carrier.read is not None or causes.get()
         tags = _tags(target, options, carries=carries) if has_more else target.encoded_tags
         rule = target.unique
         if options is NO_OPTIONS and rule is None:
@@ -327,8 +327,10 @@ def _unique_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]
 
 
 def _tags(target: Target, options: Options, *, carries: bool) -> str:
-    """Return a job's tags. With ``carries``, they have the values of ``BACKWAVE["CARRY"]``."""
+    """Return a job's tags. With ``carries``, they have the values of ``CARRY`` and ``causes``."""
     carried = carrier.read() if carrier.read is not None and carries else {}
+    if carries and causes.get():
+        carried[CAUSED_BY] = causes.get()
     return encode_tags({**target.tags, **options.tags, **carried})
 
 

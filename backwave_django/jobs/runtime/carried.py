@@ -9,6 +9,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 from asgiref.sync import sync_to_async
+from django.apps import apps
 from django.db import connections
 from django.utils.module_loading import import_string
 
@@ -19,10 +20,15 @@ from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
+    from types import ModuleType
 
     from backwave_django.jobs.tags import TagValue
 
 logger = SafeLogger("backwave.job")
+
+
+class NoEntry(ConfigurationError):
+    """A job carries a value that the settings of this process do not name."""
 
 
 def read_values() -> dict[str, TagValue]:
@@ -38,19 +44,33 @@ def read_values() -> dict[str, TagValue]:
         except InvalidOption as error:
             hint = f"{error.hint}, or None: change what {read} returns"
             raise InvalidOption(f'BACKWAVE["CARRY"]["{name}"]', value, hint) from None
+    if tenants := load_tenants():
+        found |= tenants.identity(found)
     return found
+
+
+def load_tenants() -> ModuleType | None:
+    """Return the module ``tenants``, if the project has django-tenants."""
+    if not apps.is_installed("django_tenants"):
+        return None
+    from backwave_django import tenants  # noqa: PLC0415 - It imports that package.
+
+    return tenants
 
 
 @contextmanager
 def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
-    """Apply the values in a job's tags, in the order of the setting. Leaving raises nothing."""
+    """Apply the values in a job's tags, in the order of the setting. Leaving raises nothing.
+
+    Raises ``NoEntry``, ``GiveUp`` for a deleted tenant, and what the entries raise.
+    """
     stored = json.loads(tags)
     values = {
         name.removeprefix(CARRIED): stored[name] for name in stored if str(name).startswith(CARRIED)
     }
     entries = get_config().carry
     for name in values.keys() - entries.keys():
-        raise ConfigurationError(
+        raise NoEntry(
             f'The job carries {name!r}, but BACKWAVE["CARRY"] has no such entry.',
             "Keep an entry until the jobs that carry its value have ended.",
         )
@@ -61,6 +81,8 @@ def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
                 continue
             with _refusing_thread_state(name, read) if shares_threads else ExitStack():
                 stack.enter_context(import_string(apply)(values[name]))
+        if tenants := load_tenants():
+            tenants.verify(stored)
         yield
     finally:
         try:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.monitor.formats import local
 from backwave_django.monitor.stats.attempts import MAX_COUNTED, Runs
 from backwave_django.store import default_store
@@ -146,4 +146,5 @@ def _last_hour(clock: datetime) -> datetime:
 def _empty(name: str, clock: datetime) -> TypeView:
     last = _last_hour(clock)
     hours = tuple(Runs(last - age * HOUR) for age in range(HOURS))
-    return TypeView(name, registry.declared(name), Runs(hours[-1].at), hours)
+    declared = registry.find(name) if name == MAIL_TYPE else registry.declared(name)
+    return TypeView(name, declared, Runs(hours[-1].at), hours)

@@ -19,6 +19,7 @@ from backwave_django.jobs.tags import encode_tags
 from backwave_django.pumps.attempts.interruption import Interruption
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd
 from backwave_django.pumps.reporting.tracebacks import describe
+from backwave_django.pumps.reporting.variables import hidden
 from backwave_django.pumps.retries import decide
 
 if TYPE_CHECKING:
@@ -166,9 +167,10 @@ class Execution(Struct, kw_only=True, eq=False):
             listener.succeeded(self.context, self._value, at=self.clock.now())
 
     def _fail(self, error: BaseException, *, tags: str | None) -> e.AttemptFailed:
-        decision = decide(error, job=self.assignment.job, job_type=self.job_type)
-        if decision.final and (self.assignment.counts or isinstance(error, JobTimedOut)):
-            self._notify_failure()
+        with hidden(error, self.assignment.job):  # Django's tasks log it, as may ``decide``.
+            decision = decide(error, job=self.assignment.job, job_type=self.job_type)
+            if decision.final and (self.assignment.counts or isinstance(error, JobTimedOut)):
+                self._notify_failure()
         return make_failure_event(
             error,
             job=self.assignment.job,

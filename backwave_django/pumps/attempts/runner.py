@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING
 from asgiref.sync import sync_to_async
 
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.jobs.outcomes import OutcomeKind, Unroutable
 from backwave_django.core.jobs.retries import Retry
 from backwave_django.jobs.declare.registry import CannotRun, registry, route
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.context import JobContext
-from backwave_django.jobs.tags import CARRIED
+from backwave_django.jobs.tags import CARRIED, OBSERVING, causes, causes_in
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.checkpoints import LeasedCheckpoints
@@ -234,7 +234,7 @@ class AttemptRunner:
             try:
                 stack.enter_context(applied(assignment.job.tags))
             except Exception as error:
-                return self._fail(assignment.job, error, started_at=started_at)
+                return self._refuse(assignment.job, error, started_at=started_at)
             stack.callback(services.close)
             return self._run_in_scope(assignment, services, started_at=started_at)
 
@@ -247,9 +247,22 @@ class AttemptRunner:
             try:
                 await stack.enter_async_context(aapplied(assignment.job.tags))
             except Exception as error:
-                return self._fail(assignment.job, error, started_at=started_at)
+                return self._refuse(assignment.job, error, started_at=started_at)
             stack.push_async_callback(services.aclose)
             return await self._arun_in_scope(assignment, services, started_at=started_at)
+
+    def _refuse(self, job: LeasedJob, error: Exception, *, started_at: datetime) -> e.AttemptEnded:
+        """Return the event for a job whose carried values cannot be applied."""
+        from backwave_django.jobs.runtime.carried import NoEntry  # noqa: PLC0415 - as above
+
+        if not isinstance(error, NoEntry):
+            return self._fail(job, error, started_at=started_at)
+        return e.AttemptUnroutable(  # Another pump may have the entry.
+            lease_id=job.lease_id,
+            started_at=started_at,
+            reason=Unroutable.ARGUMENTS,
+            failure=describe(error),
+        )
 
     def _run_in_scope(
         self, assignment: Assignment, services: Services, *, started_at: datetime
@@ -295,6 +308,8 @@ class AttemptRunner:
         log = JobLog(job, pump=self.activity.pump, board=self._progress)
         current_log.set(log)
         current_signals.set(assignment.signals)
+        if OBSERVING in job.tags:
+            causes.set(causes_in(job.wire_name, job.tags))
         try:
             routed = route(job.wire_name, job.payload, job.payload_version)
         except BaseException as error:  # an upcast is the author's code

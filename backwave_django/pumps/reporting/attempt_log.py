@@ -24,6 +24,7 @@ from backwave_django.core.jobs.retries import Retry
 from backwave_django.core.signals import RetryAfter
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.reporting.tracebacks import is_printable
+from backwave_django.pumps.reporting.variables import hidden
 from backwave_django.telemetry import trace_id
 
 if TYPE_CHECKING:
@@ -174,21 +175,22 @@ class AttemptLogger:
             return
         job, printable = end.job, is_printable(error)
         follows = _follows(job, decision)
-        logger.log(
-            logging.WARNING if follows else logging.ERROR,
-            "job %s (%s) failed on attempt %d, %s: %s, queue %s, waited %.2f s, ran %.2f s",
-            job.job_id,
-            job.wire_name,
-            job.attempt,
-            follows or "no further attempt",
-            # Handlers would fail on text that cannot be encoded as UTF-8.
-            failure.error_class if printable else failure.traceback,
-            job.queue,
-            end.waited,
-            end.ran,
-            exc_info=error if printable else None,
-            extra=self.fields(job),
-        )
+        with hidden(error, job):
+            logger.log(
+                logging.WARNING if follows else logging.ERROR,
+                "job %s (%s) failed on attempt %d, %s: %s, queue %s, waited %.2f s, ran %.2f s",
+                job.job_id,
+                job.wire_name,
+                job.attempt,
+                follows or "no further attempt",
+                # Handlers would fail on text that cannot be encoded as UTF-8.
+                failure.error_class if printable else failure.traceback,
+                job.queue,
+                end.waited,
+                end.ran,
+                exc_info=error if printable else None,
+                extra=self.fields(job),
+            )
 
     def forget(self, error: BaseException, *, on_loop: bool) -> None:
         """Free the frames of an exception that has been logged.

@@ -1,19 +1,13 @@
 import asyncio
-import json
-import subprocess
-import sys
 
 from django.contrib.auth.models import Group
 from django.db import connection, transaction
-from django_tenants.utils import schema_context
 
 import backwave_django as backwave
 
-SCHEMAS = ("acme", "globex")
-
 
 def current_schema():
-    return None if connection.schema_name == "public" else connection.schema_name
+    return connection.schema_name
 
 
 @backwave.job("tenants.child")
@@ -40,22 +34,11 @@ KINDS = {
 }
 
 
-def main():
-    with connection.cursor() as cursor:
-        for schema in SCHEMAS:
-            cursor.execute(f"CREATE SCHEMA {schema}")
-            cursor.execute(f"CREATE TABLE {schema}.auth_group (LIKE auth_group INCLUDING ALL)")
-    try:
-        for kind, job_type in KINDS.items():
-            for schema in (*SCHEMAS, "public"):
-                with schema_context(schema):
-                    job_type.enqueue(f"{schema} {kind}")
-        subprocess.run([sys.executable, "-m", "django", "runpumps", "--drain"], check=True)
-        found = {}
-        for schema in (*SCHEMAS, "public"):
-            with schema_context(schema):
-                found[schema] = sorted(Group.objects.values_list("name", flat=True))
-        sys.stdout.write(f"\n{json.dumps(found)}\n")
-    finally:
-        with connection.cursor() as cursor:
-            cursor.execute(f"DROP SCHEMA {', '.join(SCHEMAS)} CASCADE")
+@backwave.job("tenants.who")
+def who():
+    return [type(connection.tenant).__name__, getattr(connection.tenant, "domain_url", None)]
+
+
+@backwave.job("tenants.reset")
+def reset(link):
+    raise backwave.GiveUp(link)

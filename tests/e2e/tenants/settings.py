@@ -6,13 +6,45 @@ SECRET_KEY = "for tests"  # noqa: S105
 DATABASES = {"default": environ.Env().db_url()}
 DATABASES["default"]["ENGINE"] = "django_tenants.postgresql_backend"
 DATABASE_ROUTERS = ["django_tenants.routers.TenantSyncRouter"]
-SHARED_APPS = ["django_tenants", "backwave_django", "tests.e2e.tenants"]
 TENANT_APPS = ["django.contrib.contenttypes", "django.contrib.auth"]
-INSTALLED_APPS = [*SHARED_APPS, *TENANT_APPS]
+SHARED_APPS = INSTALLED_APPS = [
+    "django_tenants",
+    "backwave_django.apps.BackwaveConfig",
+    "tests.e2e.tenants",
+    *TENANT_APPS,
+    *(f"django.contrib.{app}" for app in ("admin", "sessions", "messages")),
+]
+MIDDLEWARE = [
+    "django_tenants.middleware.main.TenantMainMiddleware",
+    "django.contrib.sessions.middleware.SessionMiddleware",
+    "django.contrib.auth.middleware.AuthenticationMiddleware",
+    "django.contrib.messages.middleware.MessageMiddleware",
+]
+PROCESSORS = [
+    "django.template.context_processors.request",
+    "django.contrib.auth.context_processors.auth",
+    "django.contrib.messages.context_processors.messages",
+]
+TEMPLATES = [
+    {
+        "BACKEND": "django.template.backends.django.DjangoTemplates",
+        "APP_DIRS": True,
+        "OPTIONS": {"context_processors": PROCESSORS},
+    }
+]
+ALLOWED_HOSTS = [".test"]
+ROOT_URLCONF = "tests.e2e.tenants.urls"
+STATIC_URL = "/static/"
+TENANT_DOMAIN_MODEL = "tenants.Domain"
 TENANT_MODEL = "tenants.Tenant"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 BACKWAVE = {"GROUPS": {"default": {"POOL_SIZE": 3}}}
-if not os.environ.get("WITHOUT_CARRY"):
-    BACKWAVE["CARRY"] = {
+BACKWAVE["CARRY"] = {
+    "none": {},
+    "by hand": {
         "tenant": ("tests.e2e.tenants.jobs.current_schema", "django_tenants.utils.schema_context")
-    }
+    },
+    "ours": {
+        "tenant": ("backwave_django.tenants.current_schema", "backwave_django.tenants.in_schema")
+    },
+}[os.environ.get("RECIPE", "ours")]

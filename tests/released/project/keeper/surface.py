@@ -27,6 +27,7 @@ MODULES = {
     ".models": (),
     ".pumps.joblog": ("JobFilter",),
     ".tasks": (),
+    ".tenants": (),
     ".testing": (),
     ".testing.plugin": ("backwave_harness",),
     ".views": ("health", "metrics"),

@@ -1,0 +1,110 @@
+"""What happens in the project. Each story returns what it saw."""
+
+import json
+import re
+import subprocess
+import sys
+
+from django.contrib import admin
+from django.contrib.auth.models import Group, User
+from django.db import connection
+from django.test import Client
+from django_tenants.utils import schema_context, tenant_context
+
+from backwave_django.models import Job
+from tests.e2e.tenants.jobs import KINDS, reset, who
+from tests.e2e.tenants.models import Domain, Tenant
+
+LIVING = ("acme", "globex", "public")
+LOST = ("dropped", "rowless", "schemaless", "replaced")
+
+
+def execute(sql):
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+
+
+def add_tenant(name):
+    tenant = Tenant.objects.create(schema_name=name)
+    Domain.objects.create(tenant=tenant, domain=f"{name}.test")
+    if name != "public":
+        execute(f"CREATE SCHEMA {name}")
+        for table in ("auth_group", "auth_user"):
+            execute(f"CREATE TABLE {name}.{table} (LIKE {table} INCLUDING ALL)")
+    return tenant
+
+
+def tell(story):
+    with connection.schema_editor() as editor:
+        editor.create_model(Tenant)
+        editor.create_model(Domain)
+    try:
+        seen = story({name: add_tenant(name) for name in (*LIVING, *LOST)})
+        sys.stdout.write(f"\n{json.dumps(seen)}\n")
+    finally:
+        connection.set_schema_to_public()
+        execute(f"DROP SCHEMA IF EXISTS acme, globex, {', '.join(LOST)} CASCADE")
+        execute("DROP TABLE tenants_domain, tenants_tenant")
+
+
+def drain():
+    subprocess.run([sys.executable, "-m", "django", "runpumps", "--drain"], check=True)
+
+
+def running(tenants):
+    jobs, asked = {}, {}
+    for name, tenant in tenants.items():
+        with schema_context(name):
+            jobs[name] = [each.enqueue(f"{name} {kind}").id for kind, each in KINDS.items()]
+        with tenant_context(tenant):
+            asked[name] = who.enqueue()
+    tenants["dropped"].delete(force_drop=True)
+    tenants["rowless"].delete()
+    execute("DROP SCHEMA schemaless CASCADE")
+    tenants["replaced"].delete(force_drop=True)
+    add_tenant("replaced")
+    drain()
+    groups = {}
+    for name in (*LIVING, "rowless", "replaced"):
+        with schema_context(name):
+            groups[name] = sorted(Group.objects.values_list("name", flat=True))
+    lost = Job.objects.filter(pk__in=[each for name in LOST for each in jobs[name]])
+    return {
+        "groups": groups,
+        "lost": list(lost.order_by().values_list("state", "run").distinct()),
+        "who": {name: asked[name].output for name in LIVING},
+    }
+
+
+def routes(key):
+    """Yield each address of Backwave's pages, with ``key`` wherever it takes one."""
+    for model, page in admin.site._registry.items():
+        if model._meta.app_label == "backwave":
+            for each in page.urls:
+                rest = re.sub(r"<.*?>", str(key), str(each.pattern))
+                yield f"/admin/backwave/{model._meta.model_name}/{rest}"
+
+
+def browsing(tenants):
+    clients = {}
+    for name in LIVING:
+        with tenant_context(tenants[name]):
+            row = Group.objects.create(pk=1, name="staff")
+            job = reset.options(about=row).enqueue(f"link-of-{name}")
+            clients[name] = Client(headers={"host": f"{name}.test"})
+            clients[name].force_login(User.objects.create_superuser(name))
+    drain()
+    ours = [*routes(job.id), "/admin/backwave/", "/admin/backwave/job/?q=reset"]
+    action = {"action": "requeue", "_selected_action": job.id}
+    shared = ["/admin/", "/admin/auth/group/1/change/", "/dashboard/"]
+    seen = {"routes": len(ours)}
+    for name in ("acme", "public"):
+        client = clients[name]
+        seen[name] = {
+            "pages": [client.get(url).status_code for url in (ours[-1], ours[-2])],
+            "panels": ["/admin/backwave/" in client.get(url).text for url in shared],
+            "shared": [client.get(url).status_code for url in shared],
+        }
+    client = clients["acme"]
+    answers = (each for url in ours for each in (client.get(url), client.post(url, action)))
+    return {**seen, "statuses": sorted({each.status_code for each in answers})}
