@@ -86,7 +86,8 @@ def test_release_is_dated_built_committed_and_tagged(project):
     answer = project.release("7.1.0")
     assert answer.returncode == 0, answer.stdout + answer.stderr
     assert project.git("describe", "--tags", "--dirty").strip() == "v7.1.0"
-    assert project.git("show", "--format=%s", "--name-only").split() == [
+    shown = project.git("show", "--format=%s", "--name-only").split()
+    assert [each for each in shown if not each.endswith(("mariadb.txt", "mysql.txt"))] == [
         *("Release", "7.1.0"),
         *("docs/changelog.md", "hatch_version.py"),
         *(f"tests/released/data/7.1.0.{end}" for end in ("json", "postgresql.txt", "sqlite.txt")),

@@ -2,7 +2,7 @@
 
 The code in FOLDER, or that of this checkout, stores jobs in every state. Its rows go to
 ``data/NAME.json``, and its public surface is added to ``surface.txt``. Without a name, only the
-surface is added.
+surface is added. The tables of MariaDB and MySQL are recorded if their servers are installed.
 """
 
 import json
@@ -11,9 +11,11 @@ import re
 import socket
 import subprocess
 import sys
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from testproject.devmysql import PROGRAMS, MySQLUnavailable, PrivateMySQL
 from testproject.devpostgres import PrivatePostgres
 
 HERE = Path(__file__).resolve().parent
@@ -44,15 +46,19 @@ def record_surface(code):
 
 def record_data(name, code):
     with TemporaryDirectory() as folder:
-        run("store", folder=folder, code=code, RECORDING="yes")
-        text = Path(folder, "data.json").read_text().replace(socket.gethostname(), "host")
+        run("store", folder=folder, code=code, RECORDING="yes", RELEASE=name)
+        text = Path(folder, "data.json").read_text()
+        text = re.sub(rf'"{re.escape(socket.gethostname())}(?=[":])', '"host', text)
         text = re.sub(r'File \\"[^"]*/(keeper|backwave_django)/', r'File \\"\1/', text)
         path = HERE / "data" / f"{name}.json"
         path.write_text(_one_row_in_each_line(json.loads(text)))
-        with PrivatePostgres() as server:
+        with PrivatePostgres() as server, ExitStack() as servers:
             urls = {"sqlite": None, "postgresql": server.create_database("keeper")}
+            for kind in PROGRAMS:
+                with suppress(MySQLUnavailable, ImportError):
+                    urls[kind] = servers.enter_context(PrivateMySQL(kind)).create_database("keeper")
             for vendor, url in urls.items():
-                run("upgrade", folder=folder, url=url, RELEASE_DATA=str(path))
+                run("upgrade", folder=folder, url=url, RELEASE=name)
                 path.with_suffix(f".{vendor}.txt").write_text(
                     Path(folder, "schema.txt").read_text()
                 )

@@ -3,10 +3,13 @@
 import re
 
 import pytest
+from django.db import connection
 
+from testproject.devmysql import GivenMySQL
 from tests.released.record import HERE, ROOT, SURFACE, run
 
 RELEASES = sorted(path.stem for path in (HERE / "data").glob("*.json"))
+BEFORE_MYSQL = ("956c0f3", "ffc2410")
 #: Where two releases contradict each other. The upgrade notes give each edit.
 CONTRADICTIONS = {
     "backwave.Cancelled is a AttemptSignal",
@@ -46,9 +49,24 @@ def test_data_opens_whole_and_unfinished_jobs_end(release, vendor, tmp_path, req
     if vendor == "postgresql":
         server = request.getfixturevalue("postgres_server")
         url = server.create_database("release_" + re.sub(r"\W", "_", release))
-    run("upgrade", folder=tmp_path, url=url, RELEASE_DATA=str(data))
+    run("upgrade", folder=tmp_path, url=url, RELEASE=release)
     # Released migrations still make the tables that they made then.
     assert (tmp_path / "schema.txt").read_text() == data.with_suffix(f".{vendor}.txt").read_text()
+
+
+@pytest.mark.vendor("mysql")
+@pytest.mark.parametrize("release", [each for each in RELEASES if each not in BEFORE_MYSQL])
+def test_data_on_mysql_opens_whole_and_unfinished_jobs_end(release, tmp_path, database_url):
+    data = HERE / "data" / f"{release}.json"
+    with GivenMySQL(database_url) as server:
+        run(
+            "upgrade",
+            folder=tmp_path,
+            url=server.create_database("release"),
+            RELEASE=release,
+        )
+    kind = "mariadb" if connection.mysql_is_mariadb else "mysql"
+    assert (tmp_path / "schema.txt").read_text() == data.with_suffix(f".{kind}.txt").read_text()
 
 
 def test_ids_of_removed_checks_are_not_used_again():

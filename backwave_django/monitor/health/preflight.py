@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
-from backwave_django.core.jobs.checkpoints import LOOP_PREFIX, POSITION
+from backwave_django.core.jobs.checkpoints import LOOP_PREFIX, POSITION, TIMED_OUT
 from backwave_django.core.jobs.states import JobState
 from backwave_django.core.signals import SavedByNewerVersion
 from backwave_django.jobs.declare.registry import CannotRun, declared_limits, route
@@ -109,7 +109,7 @@ def _read_checkpoints(jobs: list[Job]) -> dict[UUID, list[Checkpoint]]:
     saved: dict[UUID, list[Checkpoint]] = {}
     rows = Checkpoint.objects.using(get_config().database).filter(job__in=jobs)
     with _read_only():
-        for row in rows.only("job", "name", "value", "version"):
+        for row in rows.exclude(value=TIMED_OUT).only("job", "name", "value", "version"):
             saved.setdefault(row.job_id, []).append(row)
     return saved
 

@@ -28,3 +28,13 @@ TEMPLATES = [
     }
 ]
 BACKWAVE = {"UNROUTABLE_GRACE": 0, "GROUPS": {"default": {"QUEUES": ["default", "mail"]}}}
+#: Whether the project is that of 341cac7 or a later release.
+HAS_FEATURES = os.environ.get("RELEASE") not in {None, "956c0f3", "ffc2410"}
+if HAS_FEATURES:
+    EMAIL_BACKEND = "backwave_django.mail.EmailBackend"
+    _LANGUAGE = ("django.utils.translation.get_language", "django.utils.translation.override")
+    BACKWAVE |= {
+        "MAIL": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend", "QUEUE": "mail"},
+        "SECRET_KEYS": ["a2VlcGVyLWtlZXBlci1rZWVwZXIta2VlcGVyLWtlZXA="],
+        "CARRY": {"language": _LANGUAGE},
+    }

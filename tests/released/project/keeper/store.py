@@ -3,11 +3,14 @@
 import json
 import subprocess
 import sys
+from base64 import b64encode
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from importlib import import_module
 from pathlib import Path
 
 from django.apps import apps
+from django.conf import settings
 from django.core.management import call_command
 from django.db.migrations.recorder import MigrationRecorder
 from django.utils import timezone
@@ -44,6 +47,10 @@ def enqueue():
     return handles
 
 
+def as_text(value):
+    return b64encode(value).decode() if isinstance(value, bytes) else str(value)
+
+
 def main():
     call_command("migrate", verbosity=0)
     call_command("backwave_manifest", file="manifest.json")
@@ -51,6 +58,9 @@ def main():
     call_command("backwave_limit", "--queue", "mail", "3", reason="quota")
     call_command("backwave_limit", "--key", "gateway", "1", reason="quota")
     handles = enqueue()
+    if settings.HAS_FEATURES:
+        handles |= import_module("keeper.features").begin()
+        run_pumps()
     run_pumps()
     handles["leased"] = jobs.killed.enqueue()
     run_pumps()
@@ -63,4 +73,4 @@ def main():
         "manifest": Path("manifest.json").read_text(),
         "rows": {model.__name__: list(model.objects.values()) for model in models},
     }
-    Path("data.json").write_text(json.dumps(found, default=str))
+    Path("data.json").write_text(json.dumps(found, default=as_text))

@@ -3,11 +3,14 @@
 import json
 import os
 from datetime import datetime
+from importlib import import_module
 from pathlib import Path
 from uuid import UUID
 
 from django.apps import apps
+from django.conf import settings
 from django.contrib.auth.models import User
+from django.core import mail
 from django.core.management import call_command
 from django.core.management.color import no_style
 from django.db import connection, transaction
@@ -15,10 +18,11 @@ from django.db.migrations.executor import MigrationExecutor
 from django.test import Client
 
 import backwave_django as backwave
-from backwave_django.models import Job, Limit, Schedule
+from backwave_django.models import Job, Limit
 from backwave_django.testing import Harness
 from keeper.store import VALUE
 
+DATA = Path(__file__).resolve().parents[2] / "data"
 CAUSES = (
     *("succeeded", "failed", "gave_up", "timed_out", "output_refused"),
     *("expired", "unroutable", "operator", "parent"),
@@ -87,28 +91,34 @@ def check_admin(handles):
         name: client.get(f"/admin/backwave/job/{handle.id}/change/").content.decode()
         for name, handle in handles.items()
     }
+    assert not any("hunter2" in text for text in texts.values())
     assert "Zoë" in texts["delayed"]
     assert "deadline passed before it could finish" in texts["expired"]
     assert "after 1 attempt: no attempts left" in texts["failed"]
 
 
 def check_unfinished_jobs_end(handles, data):
+    features, mail.outbox = settings.HAS_FEATURES and import_module("keeper.features"), []
     with Harness(now=datetime.fromisoformat(data["at"])) as harness:
+        if features:
+            features.send_events(handles)
         harness.advance(days=2)
         assert handles["paused"].refresh().state == "scheduled"
         call_command("backwave_resume", "mail")
         harness.run_until_idle()
-    outputs = {name: handle.refresh().output for name, handle in handles.items()}
+        outputs = {name: handle.refresh().output for name, handle in handles.items()}
+        if features:
+            features.check_results(outputs)
     assert [outputs[name] for name in ("delayed", "awaiting", "paused")] == [VALUE] * 3
     assert outputs["retrying"] == 2
     saved = data["rows"].get("Checkpoint")
     assert outputs["leased"] == ([[2, 3, 4, 5], True] if saved else [[0, 1, 2, 3, 4, 5], False])
     assert not Job.objects.filter(terminal_at=None).exists()
-    assert Job.objects.filter(schedule=Schedule.objects.get().name, state="succeeded").count() == 2
+    assert Job.objects.filter(schedule="keeper.nightly", state="succeeded").count() == 2
 
 
 def main():
-    data = json.loads(Path(os.environ["RELEASE_DATA"]).read_text())
+    data = json.loads((DATA / f"{os.environ['RELEASE']}.json").read_text())
     load(data)
     Path("manifest.json").write_text(data["manifest"])
     call_command("backwave_preflight", manifest="manifest.json")

@@ -1,0 +1,8 @@
+"""Lets pumps find the jobs that need a later release than the first."""
+
+from importlib import import_module
+
+from django.conf import settings
+
+if settings.HAS_FEATURES:
+    import_module("keeper.features")
