@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import traceback
 from contextlib import suppress
+from functools import cached_property
 from typing import Any
 
 from backwave_django.core.texts import printable
@@ -18,8 +19,14 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
     """
 
     def __init__(self, name: str) -> None:
-        super().__init__(logging.getLogger(name))
+        self._name = name
+        self.extra = None
         self._has_failed = False
+
+    @cached_property
+    def logger(self) -> logging.Logger:  # type: ignore[override]  # an attribute of the base class
+        """The logger. ``LOGGING`` would disable one that an import had created before."""
+        return logging.getLogger(self._name)
 
     def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
         """Log a line as ``Logger.log`` does, with control characters in ``args`` spelled out.

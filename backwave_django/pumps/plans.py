@@ -23,11 +23,15 @@ if TYPE_CHECKING:
 
 
 class NodePlan(Struct, frozen=True, kw_only=True):
-    """The groups that a process runs, in the order given, and when it ends by itself."""
+    """The groups that a process runs, in the order given, and when it ends by itself.
+
+    Above ``max_memory`` bytes, it finishes its jobs and ends, so that its parent replaces it.
+    """
 
     groups: tuple[GroupSettings, ...]
     stop: StopRule = field(default_factory=StopRule)
     health_file: Path | None = None
+    max_memory: int | None = None
 
     @property
     def slots(self) -> int:

@@ -12,6 +12,9 @@ spec:
     spec:
       # More than SHUTDOWN_TIMEOUT, which is 30 s.
       terminationGracePeriodSeconds: 40
+      # Keeps runpumps from being process 1, which would miss a SIGTERM while Django starts. The pod's
+      # own process 1 then cleans up after programs that jobs leave behind.
+      shareProcessNamespace: true
       containers:
         - name: pumps
           image: registry.example.com/shop:1.0

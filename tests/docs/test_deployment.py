@@ -2,6 +2,8 @@
 
 import re
 import shlex
+import subprocess
+import sys
 from configparser import ConfigParser
 from pathlib import Path
 
@@ -61,6 +63,25 @@ def test_pods_are_scaled_by_their_slots():
     assert int(trigger["metadata"]["threshold"]) == DEFAULTS.pool_size * DEFAULTS.pumps
     assert "backwave_slots_wanted{" in trigger["metadata"]["query"]
     assert trigger["metadata"]["ignoreNullValues"] == "false"
+
+
+def test_systemd_spares_programs_of_jobs_and_restarts_after_any_exit():
+    lines = (FILES / "backwave.service").read_text().splitlines()
+    assert {"KillMode=mixed", "OOMPolicy=continue", "Restart=always"} <= set(lines)
+
+
+def test_systemd_accepts_each_line_of_the_unit(need_program, tmp_path):
+    unit = (FILES / "backwave.service").read_text()
+    (tmp_path / "backwave.service").write_text(unit.replace(systemd()[0][0], sys.executable))
+    command = [need_program("systemd-analyze"), "verify", tmp_path / "backwave.service"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert "backwave.service" not in done.stderr
+
+
+def test_runpumps_is_not_process_1_of_a_container():
+    deployment, _ = yaml.safe_load_all((FILES / "kubernetes.yaml").read_text())
+    assert deployment["spec"]["template"]["spec"]["shareProcessNamespace"] is True
+    assert yaml.safe_load((FILES / "compose.yaml").read_text())["services"]["pumps"]["init"] is True
 
 
 def test_containers_come_back_after_a_reboot():

@@ -1,6 +1,7 @@
 """Attempts that have a process to themselves."""
 
 import json
+import sys
 
 from django.contrib.auth.models import Group
 
@@ -69,3 +70,22 @@ def test_collector_that_hangs_does_not_turn_a_success_into_a_timeout(field):
     unheard.enqueue()
     assert field.runpumps("--max-jobs", "1", environ=TRACED).wait() == 0
     assert Outcome.objects.get().kind == "succeeded"
+
+
+def test_job_gets_its_own_process_after_another_has_changed_the_directory(field):
+    jobs.wander.enqueue(), jobs.apart_and_idle.enqueue()
+    command = [sys.executable, "testproject/manage.py", "runpumps", "--group", "field", "--drain"]
+    assert field.start(*command, environ={"FIELD_SETTINGS": '{"POOL_SIZE": 1}'}).wait() == 0
+    assert set(Job.objects.values_list("state", flat=True)) == {"succeeded"}
+
+
+def test_without_a_temporary_folder_jobs_are_released_or_run_in_the_pump(field):
+    declared, suspect = jobs.apart_and_idle.enqueue(), jobs.noop.enqueue()
+    Job.objects.filter(pk=suspect.id).update(lost=1)
+    start = "import tempfile, runpy; tempfile.tempdir = '/no/such'; runpy.run_module('django', "
+    start += "run_name='__main__')"
+    process = field.start(sys.executable, "-c", start, "runpumps", "--group", "field", "--once")
+    assert process.wait() == 0
+    assert "could not start a process for a job" in process.log
+    assert (declared.refresh().state, suspect.refresh().state) == ("scheduled", "succeeded")
+    assert Job.objects.get(pk=declared.id).spent == 0

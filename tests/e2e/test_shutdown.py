@@ -1,6 +1,9 @@
 """Signals, exit codes, and what bodies leave behind."""
 
+import os
 import signal
+import sys
+from pathlib import Path
 
 import pytest
 from django.utils import timezone
@@ -9,7 +12,7 @@ from backwave_django.core.actions import Actor
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import default_store
-from tests.e2e.processes import enqueue_unknown
+from tests.e2e.processes import ROOT, children_of, descendants_of, enqueue_unknown
 from tests.fieldapp import jobs
 
 
@@ -132,3 +135,59 @@ def test_a_process_behind_a_rolling_deploy_hands_back_what_it_does_not_know(fiel
     (entry,) = ledger.entries()
     assert (entry.job_id, entry.attempt) == (job_id, 1)
     assert Job.objects.get(pk=job_id).state == "succeeded"
+
+
+def begin_to_convert(field):
+    handle = jobs.convert.enqueue(str(field.gate))
+    field.until(Path(f"{field.gate}.begun").exists)
+    return handle
+
+
+def test_signal_to_the_main_process_alone_lets_programs_of_jobs_finish(field):
+    parent = field.runpumps("--processes", "2", SHUTDOWN_TIMEOUT=300)
+    handle = begin_to_convert(field)
+    parent.terminate()  # as with KillMode=mixed
+    field.until(lambda: "waiting up to" in parent.log)
+    field.open_gate()
+    assert (parent.wait(), handle.refresh().state) == (0, "succeeded")
+
+
+#: Does what the pause container of a pod does: it reaps all processes that have lost their parent.
+PAUSE = """
+import os, subprocess, sys
+main = subprocess.Popen(sys.argv[1:]).pid
+while (ended := os.wait())[0] != main: pass
+os._exit(abs(os.waitstatus_to_exitcode(ended[1])))
+"""
+
+
+@pytest.fixture
+def namespace(field, need_program):
+    prefix = [need_program("unshare"), "--user", "--map-root-user", "--pid", "--kill-child"]
+    probe = field.start(*prefix, "true")
+    probe.was_told = True
+    if probe.wait():
+        pytest.skip("needs the right to create namespaces")
+    return prefix
+
+
+def test_process_1_warns_and_a_shared_namespace_leaves_no_zombies(field, namespace):
+    alone = field.runpumps("--drain", prefix=namespace)
+    assert (alone.wait(), "shareProcessNamespace" in alone.log) == (0, True)
+    pod = field.runpumps(prefix=[*namespace, sys.executable, "-c", PAUSE])
+    handle = begin_to_convert(field)
+    (pause,) = children_of(pod.pid)
+    field.until(lambda: len(children_of(pause)) == 1)
+    assert "shareProcessNamespace" not in pod.log
+    os.kill(*children_of(pause), signal.SIGTERM)
+    field.open_gate()
+    assert (pod.wait(), handle.refresh().state) == (0, "succeeded")
+
+
+def test_in_a_shared_namespace_a_signal_during_the_start_is_not_lost(field, namespace, tmp_path):
+    (tmp_path / "slow.py").write_text("import signal\nprint('loading')\nsignal.pause()\n")
+    environ = {"FIELD_APPS": "slow", "PYTHONPATH": f"{tmp_path}{os.pathsep}{ROOT}"}
+    pod = field.runpumps(prefix=[*namespace, sys.executable, "-c", PAUSE], environ=environ)
+    field.until(lambda: "loading" in pod.log)
+    os.kill(descendants_of(pod.pid)[-1], signal.SIGTERM)
+    assert pod.wait() == signal.SIGTERM

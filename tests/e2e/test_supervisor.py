@@ -1,13 +1,19 @@
-"""Parents and their children: ``--processes`` and ``--reload``."""
+"""Parents and their children. A command serves all that it was asked to serve, or ends."""
 
 import os
 import signal
 import socket
 
+import pytest
+from django.core.management import call_command
+from django.utils import timezone
+
+from backwave_django import monitor, operations
+from backwave_django.core.actions import Actor
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
-from backwave_django.models import Job, Pump
-from tests.e2e.processes import await_death, children_of, enqueue_unknown
+from backwave_django.models import Job, Lease, Pump
+from tests.e2e.processes import ROOT, await_death, children_of, enqueue_unknown
 from tests.fieldapp import jobs
 from tests.pumps.supervisor.test_probes import answer
 from tests.pumps.waiting import until
@@ -129,3 +135,108 @@ def output_of_a_run() -> object:
     enqueue_unknown("reloaded.version", job_id=job_id)
     until(lambda: Job.objects.get(pk=job_id).state == "succeeded")
     return JobHandle(job_id).refresh().output
+
+
+QUICK = {"HEARTBEAT_INTERVAL": 0.2}
+FROZEN = "has not responded"
+
+
+def shut_down(pump):
+    operations.drain(pump.pk, actor=Actor(name="maria"), now=timezone.now())
+
+
+def test_children_that_stop_or_die_are_replaced_and_three_deaths_raise_an_alert(field):
+    def replace(end):
+        field.until(lambda: len(pids()) == 2)
+        pump = Pump.objects.filter(stopped_at=None).latest("started_at")
+        end(pump)
+        field.until(lambda: len(found := pids()) == 2 and pump.pid not in found)
+
+    def codes():
+        return [each.code for each in monitor.alerts(clock=monitor.database_clock()) if each.severe]
+
+    parent = field.runpumps("--processes", "2", **QUICK)
+    replace(lambda pump: os.kill(pump.pid, signal.SIGTERM))
+    replace(shut_down)
+    assert parent.log.count("has stopped, replacing it") == 2
+    for _ in range(3):
+        assert codes() == []
+        replace(lambda pump: os.kill(pump.pid, signal.SIGKILL))
+    assert codes() == ["dying"]
+    parent.terminate()
+    assert parent.wait() == 0
+
+
+def test_frozen_child_is_replaced_and_its_job_runs_again(field):
+    handle = jobs.freeze.enqueue()
+    parent = field.runpumps("--max-memory", "9GB", LEASE_DURATION=5)
+    field.until(lambda: handle.refresh().state == "succeeded")
+    assert FROZEN in parent.log
+
+
+def test_frozen_child_does_not_hold_up_the_shutdown(field, ledger):
+    jobs.freeze.enqueue()
+    parent = field.runpumps("--max-memory", "9GB", LEASE_DURATION=600, SHUTDOWN_TIMEOUT=0)
+    field.until(lambda: ledger.of("start"))
+    parent.terminate()
+    assert (parent.wait(), FROZEN in parent.log) == (5, True)
+    assert (Job.objects.get().state, Lease.objects.count()) == ("scheduled", 0)
+
+
+def test_large_process_finishes_its_jobs_and_is_replaced(field, ledger):
+    long = jobs.until.enqueue(str(field.gate))
+    parent = field.runpumps("--max-memory", " 0.3 GiB", SHUTDOWN_TIMEOUT=0, **QUICK)
+    field.until(lambda: ledger.of("start"))
+    (first,) = pids()
+    jobs.leak.enqueue(320)
+    field.until(Pump.objects.filter(health="draining").exists)
+    later = jobs.sleep.enqueue(0)
+    field.open_gate()
+    field.until(lambda: later.refresh().state == "succeeded")
+    assert long.refresh().output == first != later.output
+    assert (Job.objects.get(pk=long.id).run, ledger.of("asked")) == (1, [])
+    assert "finishing its jobs to be replaced" in parent.log
+
+
+def test_size_that_cannot_work_is_refused(field):
+    wrong = {"500": "use a unit", "1MB": "a new process already has"}
+    started = {size: field.runpumps("--max-memory", size) for size in wrong}
+    for size, process in started.items():
+        assert process.wait() != 0
+        assert wrong[size] in process.log
+
+
+@pytest.mark.parametrize("more", [["--group", "other"], ["--processes", "2"]])
+def test_command_ends_when_one_pump_has_made_its_attempts(field, more):
+    jobs.noop.enqueue()
+    assert field.runpumps("--max-jobs", "1", *more).wait() == 0
+    assert Job.objects.get().state == "succeeded"
+
+
+def test_process_ends_when_an_operator_shuts_one_of_its_pumps_down(field):
+    process = field.runpumps("--group", "other", **QUICK)
+    field.until(lambda: Pump.objects.count() == 2)
+    shut_down(Pump.objects.get(group="field"))
+    assert process.wait() == 0
+
+
+@pytest.mark.parametrize("options", ["--once", "--max-jobs 1", "--drain --reload"])
+def test_jobs_that_stay_behind_are_counted(field, options):
+    call_command("backwave_limit", "--queue", "default", "--rate", "1/hour")
+    jobs.noop.enqueue_many([()] * 3)
+    process = field.runpumps(*options.split())
+    assert process.wait() == 0
+    assert process.log.count("due jobs in queue default, left for the next run: 2") == 1
+
+
+def test_reload_notices_a_new_module_of_jobs(field, tmp_path):
+    (tmp_path / "reloaded").mkdir()
+    (tmp_path / "reloaded" / "__init__.py").touch()
+    environ = {"FIELD_APPS": "reloaded", "PYTHONPATH": f"{tmp_path}{os.pathsep}{ROOT}"}
+    field.runpumps("--reload", environ=environ)
+    first = field.until(pids)
+    code = "import backwave_django\nbackwave_django.job('reloaded.version')(lambda: 1)\n"
+    (tmp_path / "draft").write_text(code)
+    (tmp_path / "draft").rename(tmp_path / "reloaded" / "tasks.py")
+    field.until(lambda: pids() - first)
+    assert output_of_a_run() == 1

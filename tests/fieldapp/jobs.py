@@ -265,3 +265,39 @@ def deaf(ctx: backwave.JobContext = backwave.context()) -> None:
     ctx.progress(os.getpid())
     logging.getLogger(__name__).warning("hearing nothing")
     _NEVER.wait()
+
+
+@backwave.job("field.apart_and_idle", own_process=True, retry=ONCE)
+def apart_and_idle() -> None:
+    """Do nothing, in a process of its own."""
+
+
+@backwave.job("field.wander")
+def wander() -> None:
+    """Change the working directory of the process."""
+    os.chdir("/")
+
+
+@backwave.job("field.freeze", retry=QUICK)
+def freeze(ctx: backwave.JobContext = backwave.context()) -> None:
+    """Hold the interpreter for years on the first run."""
+    ledger.write(ctx, "start")
+    if ctx.lease_token == 1:
+        re.match(r"(a+)+$", "a" * 60 + "b")
+
+
+_LEAKED: list[bytes] = []
+
+
+@backwave.job("field.leak")
+def leak(megabytes: int) -> None:
+    """Keep memory until the process ends."""
+    _LEAKED.append(b"x" * (megabytes * 2**20))
+
+
+@backwave.job("field.convert", at_most_once=True)
+def convert(path: str, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Run a program until there is a file. It leaves another one behind, which ends at once."""
+    script = '(true &); touch "$0.begun"; until [ -e "$0" ]; do sleep 0.05; done'
+    subprocess.run(["/bin/sh", "-c", script, path], check=True)
+    ledger.write(ctx, "finish")

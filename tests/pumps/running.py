@@ -17,19 +17,25 @@ QUICK = {"POLL_INTERVAL": 0.1, "MAINTENANCE_INTERVAL": 0.2}
 
 
 class RunningNode:
-    """Pumps of one group ``test`` as long as it is entered; ``code`` says how they ended."""
+    """Pumps of one group as long as it is entered; ``code`` says how they ended."""
 
     def __init__(
-        self, *, stop: StopRule | None = None, middleware: Sequence[str] = (), **settings: Any
+        self,
+        *,
+        stop: StopRule | None = None,
+        middleware: Sequence[str] = (),
+        name: str = "test",
+        own_processes: Any = None,
+        **settings: Any,
     ) -> None:
         values = {
-            "GROUPS": {"test": {"POOL_SIZE": 4, **QUICK, **settings}},
+            "GROUPS": {name: {"POOL_SIZE": 4, **QUICK, **settings}},
             "MIDDLEWARE": list(middleware),
         }
         config, problems = conf.read(values)
         assert config is not None, problems
-        plan = plan_node(config, groups=["test"], stop=stop)
-        self.node = Node(plan, config=config)
+        plan = plan_node(config, groups=[name], stop=stop)
+        self.node = Node(plan, config=config, own_processes=own_processes)
         self.code: int | None = None
         self._thread = threading.Thread(target=self._run, name="test-node", daemon=True)
 

@@ -72,6 +72,8 @@ class Claiming:
         self._hinted: dict[tuple[str, int], None] = {}
         self._key_cursor = self._share_cursor = ""
         self._begun = 0
+        self._ends_when_idle = config.stop.when_idle
+        self._is_finished = False
         self.open = True
 
     def note_hint(self, event: DueHinted | LanesHinted) -> bool:
@@ -86,7 +88,13 @@ class Claiming:
         """Claim by ``config`` from now on. The job that was claimed without it does not count."""
         self._config = config
         self._begun -= 1
-        self.open = reopen
+        self.open = reopen and not self._is_finished
+
+    def finish(self, *, when_idle: bool) -> None:
+        """Stop claiming now, or once the pump is idle, unless the stop rule does so earlier."""
+        self._ends_when_idle = True
+        if not when_idle:
+            self._is_finished, self.open = True, False
 
     def size(self, free: int) -> int:
         """Return how many of ``free`` slots the next claims may fill."""
@@ -132,5 +140,5 @@ class Claiming:
         nothing_due = answer.next_due is None or answer.next_due > now
         done = idle and answer.short and not answer.jobs and nothing_due
         spent = stop.max_jobs is not None and self._begun >= stop.max_jobs
-        if stop.once or spent or (stop.when_idle and done):
+        if stop.once or spent or (self._ends_when_idle and done):
             self.open = False

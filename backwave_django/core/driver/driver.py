@@ -156,6 +156,9 @@ class Driver:
                 self._owed.note_lost_jobs()
             case e.DrainRequested():
                 return self._on_drain_requested()
+            case e.FinishRequested(when_idle=when_idle):
+                self._claiming.finish(when_idle=when_idle)
+                self._pacing.ask(now=self._now)
             case _:
                 self._on_attempts_ended(event)  # The type checker proves that nothing else is left.
         return ()

@@ -274,6 +274,12 @@ class DrainRequested(Struct, frozen=True, kw_only=True):
     """A drain was requested: finish the running jobs and claim no more."""
 
 
+class FinishRequested(Struct, frozen=True, kw_only=True):
+    """The pump is to claim no more, now or once it is idle. Running jobs get no deadline."""
+
+    when_idle: bool
+
+
 #: Ends whose outcome the driver must report.
 AttemptReported: TypeAlias = (
     AttemptSucceeded
@@ -334,6 +340,7 @@ Event: TypeAlias = (
     | RunsEnqueued
     | StoreFaulted
     | DrainRequested
+    | FinishRequested
 )
 
 

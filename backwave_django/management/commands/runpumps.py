@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import logging
 import os
+import re
 import socket
 import sys
 import threading
@@ -25,9 +26,11 @@ from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.groups import StopRule
 from backwave_django.core.settings.validators import whole
 from backwave_django.core.texts import same_word, trim
+from backwave_django.logs import SafeLogger
 from backwave_django.management import preload  # noqa: F401 - see there
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.clock import SystemClock
+from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.limitations import SERVER_TAG
 from backwave_django.pumps.node.leftovers import warn_of_due_jobs
 from backwave_django.pumps.node.node import Node
@@ -52,6 +55,7 @@ if TYPE_CHECKING:
 
     from django.db.backends.base.base import BaseDatabaseWrapper
 
+logger = SafeLogger("backwave.pump")
 
 EPILOG: Final = f"""\
 exit codes:
@@ -75,6 +79,11 @@ IN_A_TEST: Final = (
     "the jobs of this one. In a test, use TransactionTestCase (pytest: transactional_db), or "
     "run jobs on the test's own connection with backwave_django.testing.Harness "
     "(pytest: backwave_harness)."
+)
+
+AS_INIT: Final = (
+    "runpumps is process 1, so it misses a SIGTERM while Django starts, and programs that jobs "
+    "leave behind become zombies: use docker run --init, or shareProcessNamespace in Kubernetes"
 )
 
 
@@ -123,8 +132,19 @@ class Command(BaseCommand):
             "--max-jobs",
             type=_count,
             metavar="N",
-            help="exit after N attempts per pump (default: no limit)",
+            help="exit after N attempts per pump; when one pump has made them, idle pumps exit too "
+            "(default: no limit)",
         )
+        parser.add_argument(
+            "--max-memory",
+            type=_size,
+            metavar="SIZE",
+            help="replace a process above this size, such as 500MB, once its running jobs have "
+            "finished; needs Linux (default: no limit)",
+        )
+        self._add_process_arguments(parser)
+
+    def _add_process_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
             "--reload", action="store_true", help="restart when code changes; for development"
         )
@@ -184,13 +204,17 @@ class Command(BaseCommand):
         for option, is_given in (
             ("--reload", options["reload"]),
             ("--processes", options["processes"] > 1),
+            ("--max-memory", plan.max_memory is not None),
         ):
             if is_given and not options["dry_run"]:
                 self._require_command_line(option)
+        _check_memory(plan, reloads=options["reload"])
         _check_other_pumps(plan, config, processes=options["processes"])
         self._print_plan(plan, config, options)
         if options["dry_run"]:
             return DRAINED
+        if os.getpid() == 1:
+            logger.warning(AS_INIT)
         runner = self._runner(plan, config, options)
         with memory_databases_in_files(plan.stop), ExitStack() as stack:
             if options["http_bind"] is not None:
@@ -200,7 +224,7 @@ class Command(BaseCommand):
                 answers = probes.Probes(pids=runner.pids, pumps=pumps)
                 stack.enter_context(probes.serving(answers, options["http_bind"]))
             code = runner.run(ends_process=self._is_whole_process())
-            if plan.stop == StopRule(when_idle=True) and code == DRAINED and not runner.is_draining:
+            if plan.stop != StopRule() and code == DRAINED and not runner.is_draining:
                 warn_of_due_jobs(plan, using=config.database)
             return code
 
@@ -209,8 +233,9 @@ class Command(BaseCommand):
     ) -> Reloader | Supervisor | Node:
         if options["reload"]:
             return Reloader()
-        if options["processes"] > 1:
+        if options["processes"] > 1 or plan.max_memory is not None:
             return Supervisor(
+                plan,
                 processes=options["processes"],
                 clock=SystemClock(),
                 recover=partial(recover_jobs, using=config.database),
@@ -222,9 +247,9 @@ class Command(BaseCommand):
         node = self._node(plan, config, parent=parent)
         if options["reload"]:
             watch_files(parent.report_change)
-        parent.follow(drain=node.drain)
+        parent.follow(drain=node.drain, end_when_idle=node.end_when_idle)
         code = node.run(ends_process=self._is_whole_process())
-        parent.announce(code)
+        parent.announce(code, is_done=node.is_done)
         return code
 
     def _node(self, plan: NodePlan, config: Config, *, parent: ParentProcess | None = None) -> Node:
@@ -303,7 +328,7 @@ def _log_to_stderr() -> None:
 
 def _plan(config: Config, options: dict[str, Any]) -> NodePlan:
     queues = options["queues"]
-    return plan_node(
+    plan = plan_node(
         config,
         groups=[
             same_word(name, config.groups) or name
@@ -314,6 +339,7 @@ def _plan(config: Config, options: dict[str, Any]) -> NodePlan:
             when_idle=options["drain"], once=options["once"], max_jobs=options["max_jobs"]
         ),
     )
+    return replace(plan, max_memory=options["max_memory"])
 
 
 def _default_group(config: Config) -> Sequence[str]:
@@ -334,6 +360,21 @@ def _check_database(config: Config) -> None:
         raise CommandError(
             f"Database {config.database!r} lacks migrations of backwave: {', '.join(missing)}. "
             "Run manage.py migrate."
+        )
+
+
+def _check_memory(plan: NodePlan, *, reloads: bool) -> None:
+    """Refuse a ``--max-memory`` that would have no effect, or that each new process is above."""
+    if plan.max_memory is None:
+        return
+    if reloads or plan.stop.once:
+        raise CommandError("--max-memory does not work with --reload or --once: leave one out.")
+    size = memory_bytes()
+    if not size:
+        raise CommandError("--max-memory needs Linux: use --max-jobs instead.")
+    if size >= plan.max_memory:
+        raise CommandError(
+            f"--max-memory is too small: a new process already has {size // 2**20} MB."
         )
 
 
@@ -382,6 +423,13 @@ def _address(text: str) -> tuple[str, int]:
     if not host or not port.isdecimal() or int(port) >= 2**16:
         raise argparse.ArgumentTypeError(f"{text!r} is not valid: use HOST:PORT, 127.0.0.1:9100")
     return host.strip("[]"), int(port)
+
+
+def _size(text: str) -> int:
+    found = re.fullmatch(r"(?ai)(\d{1,9}(?:\.\d{1,9})?)\s*([kmg])i?b?", trim(text))
+    if found is None:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a size: use a unit, as in 500MB or 2GB")
+    return int(float(found[1]) * 1024 ** " kmg".index(found[2].lower()))
 
 
 def _count(text: str) -> int:

@@ -161,7 +161,10 @@ class AttemptRunner:
         now = event.finished_at if isinstance(event, e.AttemptSucceeded) else self._clock.now()
         end = AttemptEnd(assignment.job, kind, assignment.began_at or now, now, event, last)
         for observer in observers:
-            observer.ended(end)
+            try:
+                observer.ended(end)
+            except Exception:  # A job must not run again because its log line or span failed.
+                logger.exception("job %s: could not note the end of its attempt", end.job.job_id)
 
     def _run_in_own_process(
         self, assignment: Assignment, began: Callable[[], object]

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
     from traceback import FrameSummary
 
+    _Attempts = Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
+
 logger = SafeLogger("backwave.pump")
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -54,10 +56,13 @@ class EventLoop:
         self._thread.start()
 
     def begin(
-        self, attempts: Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
+        self, attempts: _Attempts, *, failed: Callable[[BaseException], object] | None = None
     ) -> None:
-        """Run each attempt in a task. Safe to call from any thread."""
-        self._loop.call_soon_threadsafe(self._begin, attempts)
+        """Run each attempt in a task. Safe to call from any thread.
+
+        ``failed`` gets the error if a task cannot start, raises, or is cancelled before it starts.
+        """
+        self._loop.call_soon_threadsafe(self._begin, attempts, failed or _raise)
 
     @property
     def blocked_for(self) -> float:
@@ -90,17 +95,27 @@ class EventLoop:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(_END_SECONDS)
 
-    def _begin(
-        self, attempts: Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
-    ) -> None:
-        for tasks_of_attempt, run in attempts:
-            name = f"job {tasks_of_attempt.job.job_id} ({tasks_of_attempt.job.wire_name})"
-            task = self._loop.create_task(run(), name=name, context=tasks_of_attempt.context())
-            self._attempts.add(tasks_of_attempt)
-            task.add_done_callback(partial(self._forget, tasks_of_attempt))
+    def _begin(self, attempts: _Attempts, failed: Callable[[BaseException], object]) -> None:
+        try:
+            for tasks_of_attempt, run in attempts:
+                name = f"job {tasks_of_attempt.job.job_id} ({tasks_of_attempt.job.wire_name})"
+                context = tasks_of_attempt.context()
+                task = self._loop.create_task(run(), name=name, context=context)
+                self._attempts.add(tasks_of_attempt)
+                task.add_done_callback(partial(self._forget, tasks_of_attempt, failed))
+        except Exception as error:
+            failed(error)
 
-    def _forget(self, tasks_of_attempt: AttemptTasks, _task: asyncio.Task[None]) -> None:
+    def _forget(
+        self,
+        tasks_of_attempt: AttemptTasks,
+        failed: Callable[[BaseException], object],
+        task: asyncio.Task[None],
+    ) -> None:
         self._attempts.discard(tasks_of_attempt)
+        error = asyncio.CancelledError() if task.cancelled() else task.exception()
+        if error is not None and not self._ends:
+            failed(error)
 
     def _turn(self) -> None:
         self._ticked_at = time.perf_counter()
@@ -179,6 +194,11 @@ class _DefaultExecutor(ThreadPoolExecutor):
                 connections.close_all()
 
         return super().submit(closing)
+
+
+def _raise(error: BaseException) -> None:
+    """Leave an error to the loop, which logs it."""
+    raise error
 
 
 def _place(stack: Sequence[FrameSummary]) -> FrameSummary | None:

@@ -25,7 +25,7 @@ from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor, SyncCallThreads
 from backwave_django.pumps.event_loop.loops import EventLoops
 from backwave_django.pumps.forks import default_sigterm_in_forks
-from backwave_django.pumps.identity import this_process
+from backwave_django.pumps.identity import memory_bytes, this_process
 from backwave_django.pumps.joblog import keep_log_lines
 from backwave_django.pumps.node.notifications import HintSource
 from backwave_django.pumps.node.restarts import Restarts
@@ -100,7 +100,7 @@ class Node:
         self.pumps: list[Pump] = [make() for make in self._makers]
         self._halts = Restarts(maximum=MAX_HALTS, window_seconds=WINDOW_SECONDS)
         self._restarts: list[tuple[float, Pump]] = []
-        self._gave_up = False
+        self._gave_up = self._is_retiring = self._ends_when_idle = False
         self._clock = SystemClock()
         self._health_file = plan.health_file and HealthFile(plan.health_file)
         self._manager = manager or ServiceManager()
@@ -120,6 +120,7 @@ class Node:
             signals = StopSignals(first=self.drain, ends_process=ends_process)
             stack.enter_context(signals)
             self._start_threads(stack)
+            self._manager.alive()  # The first job may freeze this process.
             for pump in self.pumps:
                 pump.start()
             left = set(self.pumps)
@@ -132,6 +133,7 @@ class Node:
                     left.discard(pump)
                     self._on_pump_ended(pump)
                 left.update(self._restart_due())
+                self._check_pumps()
                 self._loops.warn_if_blocked()
                 self._report_status()
             signals.ignore()
@@ -158,13 +160,37 @@ class Node:
         """Whether the pumps were asked to stop."""
         return self._shutdown.asked
 
+    @property
+    def is_done(self) -> bool:
+        """Whether the pumps have ended by their stop rule, so that none need replace them."""
+        # A replacement would count from zero, so the command might never end.
+        has_count = self._plan.stop.max_jobs is not None
+        return not self._shutdown.asked and (has_count or not self._is_retiring)
+
+    def end_when_idle(self) -> None:
+        """Let each pump stop once it is idle, or by its own count. Safe from any thread."""
+        self._ends_when_idle = True
+        for pump in self.pumps:
+            pump.finish(when_idle=True)
+
+    def retire(self) -> None:
+        """Start no more jobs, and end when the running ones have, however long they take."""
+        self._is_retiring = True
+        for pump in self.pumps:
+            pump.vitals.draining = True
+            pump.finish(when_idle=False)
+
     def pids(self) -> tuple[int, ...]:
         """Return the id of this process."""
         return (self._identity.pid,)
 
     def _on_pump_ended(self, pump: Pump) -> None:
         """Plan to start a pump again that halted, unless pumps have halted too often."""
-        if pump.ending is None or not pump.ending.problem or self._shutdown.asked:
+        if self._shutdown.asked or self._is_retiring:
+            return
+        if pump.ending is not None and not pump.ending.problem:
+            if self._plan.stop.max_jobs is not None:
+                self.end_when_idle()  # Idle pumps would wait for their counts forever.
             return
         now = self._clock.mark()
         wait = self._halts.wait_after(at=now)
@@ -177,10 +203,26 @@ class Node:
             logger.info("%s: starting again in %d s", pump.name, wait)
             self._restarts.append((now + wait, pump))
 
+    def _check_pumps(self) -> None:
+        """End this process if an operator has shut a pump down, or if it has grown too large."""
+        if self._shutdown.asked:
+            return
+        limit = self._plan.max_memory
+        if any(pump.driver is not None and pump.driver.draining for pump in self.pumps):
+            logger.info("an operator has shut down a pump, shutting down this process")
+            self.drain()
+        elif limit is not None and not self._is_retiring:
+            # Before its first job, a replacement would be just as large.
+            size = memory_bytes() if any(pump.has_worked for pump in self.pumps) else 0
+            if size > limit:
+                text = "this process has grown to %d MB, finishing its jobs to be replaced"
+                logger.warning(text, size // 2**20)
+                self.retire()
+
     def _restart_due(self) -> list[Pump]:
         """Start the pumps whose restart is due, unless the process is shutting down."""
         now = self._clock.mark()
-        if self._shutdown.asked:
+        if self._shutdown.asked or self._is_retiring:
             self._restarts.clear()
         started = []
         for planned in [each for each in self._restarts if each[0] <= now]:
@@ -190,6 +232,8 @@ class Node:
             pump.start()
             if self._shutdown.asked:  # a signal came before the pump was in the list
                 pump.drain()
+            elif self._ends_when_idle:
+                pump.finish(when_idle=True)
             started.append(pump)
         return started
 

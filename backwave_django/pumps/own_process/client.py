@@ -18,7 +18,7 @@ import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from django.conf import settings
 from django.core import mail
@@ -38,7 +38,6 @@ from backwave_django.pumps.reporting.attempt_log import fields_of
 from backwave_django.pumps.reporting.tracebacks import crash, cut
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from datetime import timedelta
     from typing import IO
 
@@ -55,6 +54,8 @@ ATTEMPT_OPTION: Final = "--attempt-of"
 ABORT, KILL = b"a", b"k"
 #: Groups for async jobs have more slots than a machine can run processes.
 MAX_ASYNC_SUSPECTS: Final = 20
+#: How long a process may take to load the project. The job's timeout begins only after that.
+START_SECONDS: Final = 120.0
 _LOOK_SECONDS: Final = 0.2
 #: How long a child may continue after a stop request. A shutdown ends 2 s after its request, and a
 #: timeout reassigns the slot after 5 s.
@@ -116,6 +117,10 @@ class OwnProcesses:
         self._async_suspects = threading.Semaphore(MAX_ASYNC_SUSPECTS)
         self._server: subprocess.Popen[bytes] | None = None
         self._requests: socket.socket | None = None
+        # Read now, because a job may change the working directory.
+        self._command: _Command | None = None
+        with suppress(OSError, RuntimeError):  # The first job that needs a process logs it.
+            self._command = _read_command(by_command_line=by_command_line)
 
     def run(
         self, assignment: Assignment, *, clock: Clock, progress: ProgressBoard
@@ -143,26 +148,33 @@ class OwnProcesses:
         with ExitStack() as stack:
             if not self._wait_for_process_slot(assignment, stack):
                 return None
-            job_socket, child_job_socket = map(stack.enter_context, socket.socketpair())
-            control, server_control = map(stack.enter_context, socket.socketpair())
-            trace = stack.enter_context(TemporaryFile())
-            if not self._ask(child_job_socket, server_control, trace):
-                return None
-            child_job_socket.close()
-            server_control.close()
-
-            def send_job() -> None:
-                Channel(job_socket).send(
-                    job=job_fields(assignment.job),
-                    group=config.name,
-                    span=telemetry.current() if telemetry.get_tracer() else None,
-                    pump_id=assignment.pump_id,
-                    now=clock.now(),
-                    mark=clock.mark(),
+            try:
+                job_socket, child_job_socket = map(stack.enter_context, socket.socketpair())
+                control, server_control = map(stack.enter_context, socket.socketpair())
+                trace = stack.enter_context(TemporaryFile())
+                if not self._ask(child_job_socket, server_control, trace):
+                    return None
+                child_job_socket.close()
+                server_control.close()
+                child = _Child(
+                    assignment, job_socket=job_socket, control=control, progress=progress
                 )
-
-            child = _Child(assignment, job_socket=job_socket, control=control, progress=progress)
-            if not child.begin(send_job):
+                if not child.wait_until_ready():
+                    return None
+            except OSError as error:
+                logger.warning("could not start a process for a job: %s", error)
+                return None
+            assert assignment.began is not None, "it wanted a process"
+            assignment.began()
+            if not Channel(job_socket).send(
+                job=job_fields(assignment.job),
+                group=config.name,
+                span=telemetry.current() if telemetry.get_tracer() else None,
+                pump_id=assignment.pump_id,
+                now=clock.now(),
+                mark=clock.mark(),
+            ):
+                logger.warning("could not send a job to its process")
                 return None
             child.watch(timeout=config.timeout_of(assignment.job))
             return child.get_event(clock=clock, trace=trace)
@@ -197,7 +209,7 @@ class OwnProcesses:
                         self._start()
                     assert self._requests is not None
                     socket.send_fds(self._requests, [b"c"], files)
-                except OSError as error:
+                except (OSError, RuntimeError) as error:
                     logger.warning("could not start a process for a job: %s", error)
                     self._requests = None
                 else:
@@ -205,25 +217,35 @@ class OwnProcesses:
         return False
 
     def _start(self) -> None:
+        command = self._command or _read_command(by_command_line=self._by_command_line)
         ours, theirs = socket.socketpair()
-        command, environ = (get_child_arguments(), None) if self._by_command_line else _runpumps()
         with theirs:
             self._server = subprocess.Popen(  # noqa: S603 - our own command line
-                [*command, "--skip-checks", FORKSERVER_OPTION, str(theirs.fileno())],
-                env=environ,
+                [*command.words, "--skip-checks", FORKSERVER_OPTION, str(theirs.fileno())],
+                env={**os.environ, **command.environ},
+                cwd=command.folder,
                 pass_fds=(theirs.fileno(),),
                 process_group=0,
             )
         self._requests = ours
 
 
-def _runpumps() -> tuple[list[str], dict[str, str]]:
-    """Return a command line and an environment that load the project as this process has."""
+class _Command(NamedTuple):
+    """How to start ``runpumps`` so that it loads the project as this process has."""
+
+    words: list[str]
+    environ: dict[str, str]
+    folder: Path
+
+
+def _read_command(*, by_command_line: bool) -> _Command:
+    if by_command_line:
+        return _Command(get_child_arguments(), {}, Path.cwd())
     python = Path(sys.executable)
     if not python.name.lower().startswith(("python", "pypy")):  # uWSGI names itself there
         python = Path(sys.exec_prefix, "bin", "python3")
-    environ = {**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
-    return [str(python), "-m", "django", "runpumps"], environ
+    environ = {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
+    return _Command([str(python), "-m", "django", "runpumps"], environ, Path.cwd())
 
 
 class _Child:
@@ -252,9 +274,10 @@ class _Child:
         self._began_at = 0.0
         self._code: int | None = None
 
-    def begin(self, send_job: Callable[[], None]) -> bool:
-        """Wait for the child, and send it the job. Return false if the job has not begun."""
+    def wait_until_ready(self) -> bool:
+        """Wait until the child has loaded the project. Return false if it cannot take the job."""
         ready, signals = None, self._assignment.signals
+        ends_at = time.perf_counter() + START_SECONDS
         with selectors.DefaultSelector() as selector:
             selector.register(self._job_channel, selectors.EVENT_READ)
             while ready is None:
@@ -265,6 +288,9 @@ class _Child:
                 if self._job_channel.closed:
                     logger.warning("the process for a job ended while it loaded the project")
                     return False
+                if ready is None and time.perf_counter() >= ends_at:
+                    logger.warning("the process for a job did not start in %d s", START_SECONDS)
+                    return False
         if ready["databases"] != database_addresses():
             logger.error(
                 "a new process finds other DATABASES than this one, so it cannot run a job: "
@@ -272,9 +298,6 @@ class _Child:
             )
             return False
         self._pid, self._began_at = ready["ready"], time.perf_counter()
-        assert self._assignment.began is not None, "it wanted a process"
-        self._assignment.began()
-        send_job()
         return True
 
     def watch(self, *, timeout: timedelta | None) -> None:

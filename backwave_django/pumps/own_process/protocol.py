@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
 _BYTES: Final = 65_536
+#: Unlike the default one, this needs no file descriptor, of which jobs may have left none.
+_Selector: Final = getattr(selectors, "PollSelector", selectors.SelectSelector)
 _ENDS: Final[dict[str, Any]] = {
     kind.__name__: kind for kind in get_args(e.AttemptEnded) if isinstance(kind, type)
 }
@@ -54,24 +56,29 @@ class Channel:
         """Return the file descriptor, for selectors."""
         return self._end.fileno()
 
-    def send(self, **message: object) -> None:
-        """Send one message. It is dropped if the other end is closed."""
-        with suppress(OSError):
+    def send(self, **message: object) -> bool:
+        """Send one message, and return whether that worked. The other end may be closed."""
+        try:
             self._end.sendall(json.dumps(message, default=_plain).encode() + b"\n")
+        except OSError:
+            return False
+        return True
 
     def try_send(self, **message: object) -> None:
         """Like ``send``, but drop the message if the buffer is full, so as never to block."""
-        with selectors.DefaultSelector() as selector:
+        with suppress(OSError), _Selector() as selector:
             selector.register(self._end, selectors.EVENT_WRITE)
             if selector.select(0):
                 self.send(**message)
 
     def receive(self) -> Iterator[dict[str, Any]]:
         """Yield the messages that have arrived, and skip invalid lines."""
-        with suppress(OSError):
+        try:
             while data := self._end.recv(_BYTES, socket.MSG_DONTWAIT):
                 self._rest += data
             self.closed = True
+        except OSError as error:
+            self.closed = self.closed or not isinstance(error, BlockingIOError)
         *lines, self._rest = self._rest.split(b"\n")
         for line in lines:
             with suppress(ValueError):

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from backwave_django.core.driver.config import DriverConfig
     from backwave_django.core.jobs.job import LeasedJob
     from backwave_django.core.jobs.leases import BeatAnswer, PumpInfo, PumpStatus
+    from backwave_django.pumps.attempts.assignment import Assignment
     from backwave_django.pumps.attempts.runner import AttemptRunner
     from backwave_django.pumps.clock import Clock
     from backwave_django.pumps.event_loop.loops import EventLoops
@@ -130,6 +131,15 @@ class Pump:
         """Ask the pump to finish its running jobs and stop. Safe in a signal handler."""
         self.inbox.put(e.DrainRequested())
 
+    def finish(self, *, when_idle: bool) -> None:
+        """Ask the pump to claim no more, now or once it is idle, and to stop after its last job."""
+        self.inbox.put(e.FinishRequested(when_idle=when_idle))
+
+    @property
+    def has_worked(self) -> bool:
+        """Whether the pump has begun a job."""
+        return self._workers.has_worked
+
     @property
     def executing(self) -> int:
         """How many job functions hold a slot."""
@@ -163,9 +173,11 @@ class Pump:
             logger.exception("%s: halted", self.name)
             self.ending = self.ending or PumpExit(problem=f"{type(error).__name__}: {error}")
         finally:
-            connections.close_all()
             self.vitals.over = True
-            self._ended(self)
+            try:
+                connections.close_all()
+            finally:
+                self._ended(self)
 
     def _work(self, client: StoreClient) -> None:
         if self._register(client):
@@ -217,25 +229,26 @@ class Pump:
     def _count_still_running(self) -> int:
         """Return how many cancelled jobs still run, after giving them a moment to stop."""
         ends_at = self._clock.mark() + _LAST_SECONDS
-        while self._workers.jobs() and (seconds := ends_at - self._clock.mark()) > 0:
+        while self._workers.assignments() and (seconds := ends_at - self._clock.mark()) > 0:
             self.inbox.wait(seconds=seconds)
-        return len(self._workers.jobs())
+        return len(self._workers.assignments())
 
     def log_left(self) -> None:
         """Log the jobs that are cut off, and those whose outcome could not be recorded."""
-        running = {job.job_id: job for job in self._workers.jobs()}
+        running = {each.job.job_id: each for each in self._workers.assignments()}
         jobs_by_consequence: dict[str, list[str]] = {}
-        for job_id, job in running.items():
-            consequence = _MUST_NOT_REPEAT if job.at_most_once else "they will run again"
-            jobs_by_consequence.setdefault(consequence, []).append(f"{job.wire_name} {job_id}")
+        for job_id, each in running.items():
+            name = f"{each.job.wire_name} {job_id}"
+            jobs_by_consequence.setdefault(_consequence(each), []).append(name)
         for job_id in self.driver.unrecorded if self.driver is not None else ():
             if job_id not in running:
                 jobs_by_consequence.setdefault(_MAY_REPEAT, []).append(str(job_id))
         for consequence, names in jobs_by_consequence.items():
             count = len(names)
             more = f" and {count - _MAX_NAMED} more" if count > _MAX_NAMED else ""
-            text = "%s: stopped without the results of %d jobs; %s: %s%s"
-            logger.warning(text, self.name, count, consequence, ", ".join(names[:_MAX_NAMED]), more)
+            jobs = "1 job" if count == 1 else f"{count} jobs"
+            text = "%s: stopped without the results of %s; %s: %s%s"
+            logger.warning(text, self.name, jobs, consequence, ", ".join(names[:_MAX_NAMED]), more)
 
     def _halt(self, client: StoreClient, problem: str) -> None:
         """Stop immediately: cancel the jobs, let their leases expire, and record the reason."""
@@ -257,6 +270,17 @@ class Pump:
         return self.vitals.status(
             executing=self._workers.executing, abandoned=self._workers.abandoned
         )
+
+
+def _consequence(assignment: Assignment) -> str:
+    """Return what happens to jobs like this one, whose function is cut off."""
+    if assignment.signals.timed_out:
+        return "they had timed out, which counts as a failed attempt"
+    if assignment.void:
+        return "they had lost their leases"
+    if assignment.signals.cancel_reason is c.CancelReason.OPERATOR:
+        return "an operator has cancelled them"
+    return _MUST_NOT_REPEAT if assignment.job.at_most_once else "they will run again"
 
 
 class _Loop:

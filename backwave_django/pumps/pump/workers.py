@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from django.db import connections
 
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.driver.events import AttemptBegan, JobTypesMeasured
+from backwave_django.core.driver.events import AttemptBegan, AttemptLost, JobTypesMeasured, Ticked
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.event_loop.task_groups import AttemptTasks
@@ -51,6 +51,8 @@ class Workers:
     All methods are for the pump's thread. The driver hands out no more jobs than there are slots,
     so that only held-back jobs wait behind others. Threads are daemons because a job function that
     never ends must not keep the process.
+
+    An error of ours never leaves a job in its slot: the attempt is lost, or else the pump halts.
     """
 
     def __init__(
@@ -72,6 +74,8 @@ class Workers:
         self._work_queue: WorkQueue[Assignment | None] = WorkQueue()
         self._threads: list[threading.Thread] = []
         self._started = 0
+        #: Whether any job was handed out.
+        self.has_worked = False
         self._running: dict[UUID, Assignment] = {}
         self._replaced: dict[UUID, Assignment] = {}
         self._ended: deque[LeasedJob] = deque(maxlen=_REMEMBERED * size)
@@ -81,6 +85,7 @@ class Workers:
         # Held for a moment when a job function ends and when its slot is given away: either the
         # thread sees that it was replaced, or the pump sees that the job function has ended.
         self._ending = threading.Lock()
+        self._fault: BaseException | None = None
 
     @property
     def executing(self) -> int:
@@ -95,6 +100,7 @@ class Workers:
 
     def execute(self, command: Execute, *, config: DriverConfig) -> None:
         """Give each job to a worker. ``config`` is the one by which the jobs were claimed."""
+        self.has_worked = True
         own_process = command.own_process
         tasks: list[Assignment] = []
         others: list[Assignment] = []
@@ -113,7 +119,12 @@ class Workers:
         self._timed += command.timed
 
     def observations(self) -> list[Event]:
-        """Return what the driver must know, and is not woken for: starts, and measurements."""
+        """Return what the driver must know, and is not woken for: starts, and measurements.
+
+        Raises ``RuntimeError`` if a worker has failed in a way that may have left a job behind.
+        """
+        if self._fault is not None:
+            raise RuntimeError(f"a worker failed with {self._fault!r}") from self._fault
         found: list[Event] = []
         if self._timed:
             timed = [each for each in map(self._running.get, self._timed) if each is not None]
@@ -136,9 +147,9 @@ class Workers:
         assignment = self._running.get(lease_id)
         return None if assignment is None or assignment.committing else assignment.job
 
-    def jobs(self) -> tuple[LeasedJob, ...]:
-        """Return the jobs whose functions still run, those that lost their slots included."""
-        return tuple(assignment.job for assignment in self._all())
+    def assignments(self) -> tuple[Assignment, ...]:
+        """Return those whose functions still run, even if they have lost their slots."""
+        return tuple(self._all())
 
     def ended_job(self, lease_id: UUID) -> LeasedJob | None:
         """Return the job that recently ended under a lease, if its result still counted."""
@@ -216,7 +227,8 @@ class Workers:
                 [
                     (AttemptTasks(each.job, pump=pump), partial(self._arun, each))
                     for each in assignments
-                ]
+                ],
+                failed=self._give_up,
             )
 
     def _begin_on_threads(
@@ -235,7 +247,25 @@ class Workers:
         return threads < sum(not each.is_task for each in tuple(self._running.values()))
 
     async def _arun(self, assignment: Assignment) -> None:
-        self._end(assignment, await self._attempts.arun(assignment))
+        try:
+            event = await self._attempts.arun(assignment)
+        except BaseException as error:
+            event = self._lose(assignment, error)
+        self._end(assignment, event)
+
+    def _lose(self, assignment: Assignment, error: BaseException) -> AttemptEnded:
+        """Log an error of ours, and return the end of its attempt."""
+        job = assignment.job
+        text = "%s: lost the attempt of job %s (%s) by an unexpected error"
+        logger.error(text, self._name, job.job_id, job.wire_name, exc_info=error)
+        assert assignment.config is not None, "a pump has claimed the job"
+        claimed_at = job.expires_at - assignment.config.lease_duration
+        return AttemptLost(lease_id=job.lease_id, started_at=assignment.began_at or claimed_at)
+
+    def _give_up(self, error: BaseException) -> None:
+        """Make the pump halt. Safe from any thread."""
+        self._fault = error
+        self._inbox.put(Ticked())
 
     def _end(self, assignment: Assignment, event: AttemptEnded) -> None:
         lease_id = assignment.job.lease_id
@@ -278,13 +308,18 @@ class Workers:
             while (assignment := self._next()) is not None:
                 assignment.thread = thread
                 began, used = clock(), cpu_clock()
-                event = run(assignment)
+                try:
+                    event = run(assignment)
+                except BaseException as error:
+                    event = self._lose(assignment, error)
                 self._load.note(assignment.job.wire_name, clock() - began, cpu_clock() - used)
                 self._end(assignment, event)
                 if assignment.replaced:
                     return
                 # A finished assignment must not keep its job's objects alive until the next one.
                 del assignment, event
+        except BaseException as error:
+            self._give_up(error)
         finally:
             # A thread that dies without this leaks its place in Django's connection pool.
             connections.close_all()

@@ -7,7 +7,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -22,6 +21,8 @@ if TYPE_CHECKING:
 CHILD_OPTION: Final = "--child-of"
 _KILL_SECONDS: Final = 1.0
 _LISTEN_SECONDS: Final = 0.2
+#: The requests of a parent to its child.
+_DRAIN, _END_WHEN_IDLE = b"d", b"i"
 
 
 class Child:
@@ -44,11 +45,16 @@ class Child:
         #: The exit code that it announced. A job function can end its process with any code, also
         #: with one that has a meaning, but it announces none.
         self.announced: int | None = None
+        #: Whether it announced that it has ended by its stop rule.
+        self.is_done = False
         #: Whether its pumps have started.
         self.is_ready = False
         #: A file of its code that has changed, under ``--reload``.
         self.changed = ""
-        self._last_message_at = time.perf_counter()
+        #: Whether it has loaded the project. From then on, it reports every second.
+        self.has_reported = False
+        #: How long it has not reported. Time in which this process was suspended does not count.
+        self.silent_seconds = 0.0
         self._ended = ended
         self._thread = threading.Thread(target=self._wait, name="backwave-child", daemon=True)
         self._thread.start()
@@ -63,15 +69,17 @@ class Child:
         """Its exit code: negative for a signal that killed it, ``None`` while it runs."""
         return self._process.returncode
 
-    @property
-    def silent_seconds(self) -> float:
-        """The seconds since the child last reported that it is alive, or was started."""
-        return time.perf_counter() - self._last_message_at
-
     def drain(self) -> None:
         """Ask it to drain. Asking again changes nothing."""
+        self._ask(_DRAIN)
+
+    def end_when_idle(self) -> None:
+        """Ask it to end once it is idle, if its stop rule has not ended it before."""
+        self._ask(_END_WHEN_IDLE)
+
+    def _ask(self, request: bytes) -> None:
         with suppress(OSError):  # it has ended, and the socket may be closed
-            self._socket.send(b"d")
+            self._socket.send(request)
 
     def kill(self) -> None:
         """Kill the child. It ends within a second."""
@@ -99,8 +107,10 @@ class Child:
             # The child's own children may hold the other end open, so do not wait for EOF.
             while not is_over:
                 is_over = self.wait(seconds=_LISTEN_SECONDS)
+                self.silent_seconds += _LISTEN_SECONDS
                 for message in channel.receive():
-                    self._last_message_at = time.perf_counter()
+                    self.silent_seconds, self.has_reported = 0.0, True
+                    self.is_done = message.get("done", self.is_done)
                     self.is_ready = message.get("ready", self.is_ready)
                     self.changed = message.get("changed", self.changed)
                     self.announced = message.get("exit", self.announced)
@@ -140,19 +150,20 @@ class ParentProcess:
         """Report that a file of this process's code has changed."""
         self._line.try_send(changed=path)
 
-    def follow(self, *, drain: Callable[[], object]) -> None:
-        """Call ``drain``, on a thread of its own, when the parent asks for it or dies."""
+    def follow(self, *, drain: Callable[[], object], end_when_idle: Callable[[], object]) -> None:
+        """Do what the parent asks for, on a thread of its own. Call ``drain`` if it dies."""
 
         def watch() -> None:
             asked = b""
             with suppress(ConnectionResetError):
-                asked = self._socket.recv(1)
-            if not asked:
+                while (asked := self._socket.recv(1)) == _END_WHEN_IDLE:
+                    end_when_idle()
+            if asked != _DRAIN:
                 sys.stderr.write("backwave: the parent process has died, shutting down\n")
             drain()
 
         threading.Thread(target=watch, name="backwave-parent", daemon=True).start()
 
-    def announce(self, code: int) -> None:
+    def announce(self, code: int, *, is_done: bool) -> None:
         """Report that this process exits with ``code`` on purpose, and not because of a job."""
-        self._line.send(exit=code)
+        self._line.send(exit=code, done=is_done)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import threading
+from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
+from django.apps import apps
 from django.utils.autoreload import (
     StatReloader,
     autoreload_started,
@@ -13,14 +15,14 @@ from django.utils.autoreload import (
     iter_all_python_module_files,
 )
 
+from backwave_django.jobs.validators import JOB_MODULES
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.event_loop.task_groups import LIBRARY_PATHS
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, StopSignals, code_of
 from backwave_django.pumps.supervisor.children import Child, end_all
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
+    from collections.abc import Callable, Iterator
 
 logger = SafeLogger("backwave.pump")
 
@@ -35,13 +37,21 @@ def snapshot() -> dict[Path, float]:
     paths = set(iter_all_python_module_files())
     folders = {path.parent for path in paths if not str(path).startswith(LIBRARY_PATHS)}
     paths.update(path for folder in folders for path in folder.glob("*.py"))
-    found: dict[Path, float] = {}
-    for path in paths:
+    found = dict.fromkeys(_job_modules(), 0.0)
+    for path in paths.union(found):
         try:
             found[path] = path.stat().st_mtime
         except OSError:
             continue  # deleted, or being replaced by an editor right now
     return found
+
+
+def _job_modules() -> Iterator[Path]:
+    """Yield the files that a pump would import from each app, whether they exist or not."""
+    for app in apps.get_app_configs():
+        for name in JOB_MODULES:
+            yield Path(app.path, f"{name}.py")
+            yield Path(app.path, name, "__init__.py")
 
 
 def watch_files(report: Callable[[str], None]) -> None:
@@ -73,7 +83,7 @@ class Reloader:
         self._files = snapshot()
         self._child: Child | None = None
         self._stale = False
-        self.is_draining = False
+        self.is_draining = self._is_done = False
         self._code = DRAINED
 
     def run(self, *, ends_process: bool = False) -> int:
@@ -84,7 +94,7 @@ class Reloader:
         put = self._events.put
         with StopSignals(first=put, again=put, ends_process=ends_process):
             self._start()
-            while not (self.is_draining and self._child is None):
+            while not (self._is_done or (self.is_draining and self._child is None)):
                 try:
                     event = self._events.get(timeout=LOOK_SECONDS)
                 except Empty:
@@ -133,6 +143,6 @@ class Reloader:
         if self._stale:
             self._start()
         elif child.announced in {DRAINED, ABANDONED}:
-            self.is_draining = True  # it stopped by its stop rule
+            self._is_done, self.is_draining = True, not child.is_done
         else:
             logger.error("the process ended with exit code %s, waiting for a change", child.code)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import signal
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
@@ -19,12 +20,14 @@ from backwave_django.pumps.node.shutdown import (
     code_of,
 )
 from backwave_django.pumps.node.systemd import ServiceManager
+from backwave_django.pumps.plans import drain_seconds
 from backwave_django.pumps.supervisor.children import Child, end_all
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from backwave_django.pumps.clock import Clock
+    from backwave_django.pumps.plans import NodePlan
 
 logger = SafeLogger("backwave.pump")
 
@@ -33,7 +36,11 @@ WINDOW_SECONDS: Final = 60.0
 _RECOVERY_SECONDS: Final = 5.0
 _LOOK_SECONDS: Final = 1.0
 #: Children report every second that they are alive.
-_SILENT_SECONDS: Final = 3.0
+_SILENT_SECONDS: Final = 5.0
+#: How long a child may take to load the project.
+_START_SECONDS: Final = 300.0
+#: A child that is not frozen ends within this time after its ``SHUTDOWN_TIMEOUT``.
+_EXIT_SECONDS: Final = 5.0
 #: The exit codes of an orderly stop: on a shutdown request, or by a stop rule.
 _ORDERLY: Final = frozenset({DRAINED, ABANDONED})
 
@@ -56,12 +63,22 @@ class ProcessSlot(Struct, eq=False):
 
 
 class Supervisor:
-    """Starts children, restarts dead ones, and forwards signals.
+    """Starts children, forwards signals, and replaces children that die, freeze or stop.
 
+    Only a child that ends by the stop rule of ``plan`` is not replaced. The others then end too.
     ``recover`` gets the pid of a child that did not end by itself, on a thread that may take long.
     """
 
-    def __init__(self, *, processes: int, clock: Clock, recover: Callable[[int], object]) -> None:
+    def __init__(
+        self, plan: NodePlan, *, processes: int, clock: Clock, recover: Callable[[int], object]
+    ) -> None:
+        self._plan = plan
+        # After so long without a heartbeat, a child has lost all its leases anyway.
+        leases = (group.lease_duration.total_seconds() for group in plan.groups)
+        self._frozen_seconds = max(_SILENT_SECONDS, *leases)
+        self._kill_at = math.inf
+        self._ends_when_idle = False
+        self._killed: set[Child] = set()
         self._clock = clock
         self._manager = ServiceManager()
         self._recover = recover
@@ -80,6 +97,7 @@ class Supervisor:
         with StopSignals(first=put, again=put, ends_process=ends_process):
             while True:
                 self._start_due()
+                self._kill_frozen()
                 self._notify_manager()
                 if not any(slot.child or slot.start_at is not None for slot in self._slots):
                     for child in self._dead:
@@ -99,18 +117,38 @@ class Supervisor:
         return tuple(child.pid for child in self._running_children())
 
     def _notify_manager(self) -> None:
-        """Report to systemd for the children, but not as healthy while any of them hangs."""
+        """Report to systemd for the children. A frozen one is no reason to restart them all."""
         if all(slot.child and slot.child.is_ready for slot in self._slots):
             self._manager.ready()
-        if all(child.silent_seconds < _SILENT_SECONDS for child in self._running_children()):
-            self._manager.alive()
+        self._manager.alive()
+
+    def _kill_frozen(self) -> None:
+        for child in set(self._running_children()) - self._killed:
+            limit = self._frozen_seconds if child.has_reported else _START_SECONDS
+            if self._clock.mark() >= self._kill_at:
+                limit = _SILENT_SECONDS
+            if child.silent_seconds >= limit:
+                text = "process with pid %d has not responded for %d s, killing it"
+                logger.error(text, child.pid, child.silent_seconds)
+                self._killed.add(child)
+                child.kill()
 
     def _start_due(self) -> None:
         for slot in self._slots:
             if slot.start_at is not None and slot.start_at <= self._clock.mark():
                 slot.start_at = None
-                slot.child = Child(ended=self._over)
-                logger.info("started process %d with pid %d", slot.number, slot.child.pid)
+                self._start(slot)
+
+    def _start(self, slot: ProcessSlot) -> None:
+        try:
+            slot.child = Child(ended=self._over)
+        except OSError:
+            logger.exception("could not start process %d", slot.number)
+            self._note_death(slot)
+            return
+        logger.info("started process %d with pid %d", slot.number, slot.child.pid)
+        if self._ends_when_idle:
+            slot.child.end_when_idle()
 
     def _over(self, child: Child) -> None:
         """Report the exit before recovering jobs, so the restart need not wait.
@@ -135,16 +173,34 @@ class Supervisor:
         code = child.code
         assert code is not None, "an ended child has a code"
         self._dead = [*(each for each in self._dead if each.is_waited_for()), child]
-        if child.announced in _ORDERLY or self.is_draining:
+        self._killed.discard(child)
+        if self.is_draining:
             # A child that SIGTERM killed before it set its handlers had not started any job.
             died = DRAINED if code == -signal.SIGTERM else DYING
             self._codes.append(died if child.announced is None else child.announced)
+            return
+        if child.announced in _ORDERLY:
+            self._on_child_stopped(slot, child)
             return
         logger.error("process %d (pid %d) died with exit code %d", slot.number, child.pid, code)
         if child.announced == HALTED:  # it has tried often enough
             self._codes.append(HALTED)
             self._drain()
             return
+        self._note_death(slot)
+
+    def _on_child_stopped(self, slot: ProcessSlot, child: Child) -> None:
+        if not child.is_done:
+            logger.info("process %d (pid %d) has stopped, replacing it", slot.number, child.pid)
+            slot.start_at = self._clock.mark()
+            return
+        self._codes.append(child.announced or DRAINED)
+        if self._plan.stop.max_jobs is not None:
+            self._ends_when_idle = True  # Idle children would wait for their counts forever.
+            for other in self._running_children():
+                other.end_when_idle()
+
+    def _note_death(self, slot: ProcessSlot) -> None:
         if slot.died(at=self._clock.mark()):
             logger.error("process %d died %d times in a minute", slot.number, MAX_DEATHS)
             self._codes.append(DYING)
@@ -152,6 +208,7 @@ class Supervisor:
 
     def _drain(self) -> None:
         self.is_draining = True
+        self._kill_at = self._clock.mark() + drain_seconds(self._plan) + _EXIT_SECONDS
         self._manager.stopping()
         for slot in self._slots:
             slot.start_at = None

@@ -325,6 +325,16 @@ def hang_once() -> None:
     GO.wait(60)
 
 
+@pytest.mark.usefixtures("_timeout_once_begun")
+def test_shutdown_does_not_promise_that_a_job_runs_again_after_its_last_timeout(caplog):
+    handle = block.enqueue()
+    Job.objects.update(own_attempts=1, own_timeout_seconds=0.1)
+    with RunningNode():
+        until(lambda: handle.refresh().state == "dead_lettered")
+    assert "without the results of 1 job; they had timed out" in caplog.text
+    assert "run again" not in caplog.text
+
+
 def test_shutdown_does_not_promise_that_an_at_most_once_job_runs_again(caplog):
     handle = hang_once.enqueue()
     with RunningNode(SHUTDOWN_TIMEOUT=0.1):

@@ -3,6 +3,8 @@
 import io
 import json
 import logging
+import subprocess
+import sys
 import time
 from datetime import timedelta
 
@@ -151,3 +153,17 @@ def test_counts_of_all_pumps_add_up_and_outlive_their_periods():
     store.purge(limit=10, now=store.clock() + timedelta(days=8))
     assert not rows.exclude(period=ALL_TIME).exists()
     assert sum(totals.values_list("number", flat=True)) == 4
+
+
+def test_logging_setting_with_the_filter_disables_none_of_our_loggers():
+    code = """
+import logging, django
+from django.conf import settings
+filters = {"job": {"()": "backwave_django.pumps.joblog.JobFilter"}}
+apps = ["django.contrib.auth", "django.contrib.contenttypes", "backwave_django"]
+settings.configure(LOGGING={"version": 1, "filters": filters}, INSTALLED_APPS=apps)
+django.setup()
+print(*(logging.getLogger(f"backwave{name}").disabled for name in ("", ".job", ".pump")))
+"""
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)
+    assert done.stdout.split() == [b"False"] * 3

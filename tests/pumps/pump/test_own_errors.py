@@ -1,0 +1,161 @@
+"""No error of ours strands a job: each call between a claim and its report fails once.
+
+The calls are found by tracing a job of each kind. ``INJECTIONS=all`` fails each of them, and the
+default is a sample.
+"""
+
+import os
+import threading
+from contextlib import contextmanager
+from pathlib import Path
+from random import Random  # noqa: TID251 - seeded
+
+import pytest
+
+import backwave_django as backwave
+from backwave_django.models import Job, Lease
+from backwave_django.pumps.own_process.client import OwnProcesses
+from backwave_django.pumps.pump.workers import Workers
+from tests.fieldapp import jobs as field_jobs
+from tests.pumps.running import RunningNode
+from tests.pumps.waiting import until
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+PACKAGE = str(Path(backwave.__file__).parent)
+SAMPLE = None if os.environ.get("INJECTIONS") == "all" else 8
+ONCE = backwave.Retry(max_attempts=1)
+#: The functions below which a job is on its way from a claim to a report.
+ROOTS = {"Workers.execute", "Workers._work", "Workers._arun", "EventLoop._begin"}
+#: These wait for the next job.
+IDLE = {"Workers._next", "Workers._give_up"}
+
+
+@backwave.job("errors.plain", retry=ONCE)
+def plain(ctx: backwave.JobContext = backwave.context()) -> int:
+    ctx.progress(1)
+    return 1
+
+
+@backwave.job("errors.failing", retry=ONCE)
+def failing() -> None:
+    raise ValueError
+
+
+@backwave.job("errors.on_loop", retry=ONCE)
+async def on_loop() -> int:
+    return 1
+
+
+@backwave.job("errors.atomic", retry=ONCE, atomic=True)
+def atomic() -> int:
+    return 1
+
+
+KINDS = {"plain": plain, "failing": failing, "async": on_loop, "atomic": atomic}
+KINDS |= {"own process": field_jobs.apart_and_idle, "pump": plain}
+
+
+class Injector:
+    """Notes the calls that our code makes, also into C. Raises ``OSError`` in place of one."""
+
+    def __init__(self, kind="plain"):
+        self.roots = {"_Loop._handle"} if kind == "pump" else ROOTS
+        self.seen, self.target, self.has_struck = {}, None, False
+
+    def __call__(self, frame, event, function):
+        if event == "call":
+            caller, name = frame.f_back, frame.f_code.co_qualname
+        elif event == "c_call":
+            caller, name = frame, function.__qualname__
+        else:
+            return
+        # No code can recover if Python's own release of a lock fails.
+        if caller is None or name.endswith(("lock.__exit__", "RLock.__exit__")):
+            return
+        if not caller.f_code.co_filename.startswith(PACKAGE) or not self._is_on_the_way(caller):
+            return
+        call = (caller.f_code.co_qualname, caller.f_lineno, name)
+        self.seen[call] = None
+        if call == self.target and name not in IDLE:
+            self.target, self.has_struck = None, True
+            raise OSError("injected")
+
+    def _is_on_the_way(self, frame):
+        while frame is not None and frame.f_code.co_qualname not in self.roots | IDLE:
+            frame = frame.f_back
+        return frame is not None and frame.f_code.co_qualname in self.roots
+
+
+@contextmanager
+def traced(injector):
+    threading.setprofile(injector)
+    try:
+        yield
+    finally:
+        threading.setprofile(None)
+
+
+@pytest.fixture
+def processes(child_environ, monkeypatch):
+    environ = child_environ | {"DJANGO_SETTINGS_MODULE": "tests.fieldapp.settings"}
+    for name in ("DATABASE_URL", "DJANGO_SETTINGS_MODULE", "SHOP_VAR_DIR"):
+        monkeypatch.setenv(name, environ[name])
+    shared = OwnProcesses(by_command_line=False)
+    close = shared.close
+    shared.close = lambda: None  # One fork server serves all nodes of a test.
+    yield shared
+    close()
+
+
+def attempt(job_type, injector, processes, *, seconds=60):
+    """Run one job under the injector. Return whether its attempt ended, or the pump halted."""
+    Job.objects.all().delete()
+    job_type.enqueue()
+    running = RunningNode(name="field", own_processes=processes, POOL_SIZE=1, SHUTDOWN_TIMEOUT=0)
+    (pump,) = running.node.pumps
+
+    def result():
+        if pump.ending is not None and pump.ending.problem:
+            return "halted"
+        is_over = Job.objects.filter(run__gt=0).exists() and not Lease.objects.exists()
+        return is_over and not pump.executing and "ended"
+
+    with traced(injector), running:
+        return until(result, seconds=seconds, what=f"the attempt ends: {injector.target}")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_attempt_ends_or_pump_halts_whichever_call_fails(kind, processes, caplog):
+    tracer = Injector(kind)
+    assert attempt(KINDS[kind], tracer, processes) == "ended"
+    tracer.seen.clear()  # The first attempt fills caches.
+    attempt(KINDS[kind], tracer, processes)
+    calls = sorted(tracer.seen)
+    assert len(calls) > 50
+    results = []
+    rng = Random(kind)  # noqa: S311 - no secret
+    for call in calls if SAMPLE is None else rng.sample(calls, SAMPLE):
+        caplog.clear()
+        injector = Injector(kind)
+        injector.target = call
+        result = attempt(KINDS[kind], injector, processes)
+        assert result == "ended" or "halted" in caplog.text, call
+        results += [result] * injector.has_struck
+    print(kind, len(calls), {each: results.count(each) for each in set(results)})  # noqa: T201
+    assert results
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
+def test_injection_catches_a_worker_that_dies_in_silence(processes, monkeypatch):
+    def die(_workers, *arguments):
+        raise arguments[-1]
+
+    tracer = Injector()
+    attempt(plain, tracer, processes)
+    monkeypatch.setattr(Workers, "_lose", die)
+    monkeypatch.setattr(Workers, "_give_up", die)
+    injector = Injector()
+    injector.target = next(call for call in tracer.seen if call[2] == "AttemptRunner._run")
+    with pytest.raises(AssertionError, match="the attempt ends"):
+        attempt(plain, injector, processes, seconds=1)
