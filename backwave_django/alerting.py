@@ -9,28 +9,34 @@ from __future__ import annotations
 import threading
 from contextlib import contextmanager
 from datetime import timedelta
+from functools import partial
 from inspect import iscoroutinefunction
+from socket import gethostname
 from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
 from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core.mail import mail_admins
+from django.db import Error as DatabaseError
 from django.db import connections
 from django.utils.module_loading import import_string
+from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django import monitor
 from backwave_django.conf import get_config
 from backwave_django.conf.config import ADMINS
-from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.errors import ConfigurationError, StoreError
 from backwave_django.core.texts import printable
 from backwave_django.jobs import ports
 from backwave_django.logs import SafeLogger
+from backwave_django.monitor.database import statement_timeout
 from backwave_django.store import notices
+from backwave_django.store.database.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 logger = SafeLogger("backwave")
 
@@ -38,6 +44,7 @@ logger = SafeLogger("backwave")
 LOOK_SECONDS: Final = 60.0
 #: How late a check is before a web process takes over.
 WEB_AFTER: Final = timedelta(minutes=3)
+_NO_DATABASE: Final = (DatabaseError, StoreError, StatementTimeout)
 
 
 def check(*, late: timedelta = timedelta(0)) -> None:
@@ -45,39 +52,70 @@ def check(*, late: timedelta = timedelta(0)) -> None:
     now = ports.get_ports().now()
     with notices.turn_to_check(late=late, now=now) as is_elected:
         if is_elected:
-            found = monitor.alerts_by_cause(clock=now)
+            with statement_timeout():
+                found = monitor.alerts_by_cause(clock=now)
             if new := notices.note(found, now=now):
                 _deliver([found[cause] for cause in new])
                 notices.mark_reported(new, now=now)
 
 
 def _deliver(alerts: list[ports.Alert]) -> None:
+    """Tell the recipient. Mail bypasses the queue, which may be the problem."""
+    from backwave_django.mail.backend import directly  # noqa: PLC0415 - Few checks report anything.
+
     recipient = get_config().alerts
     assert recipient is not None, "only projects with the setting check"
-    if recipient != ADMINS:
-        function = import_string(recipient)
+    function = _mail_admins if recipient == ADMINS else import_string(recipient)
+    token = directly.set(True)
+    try:
         (async_to_sync(function) if iscoroutinefunction(function) else function)(alerts)
-        return
+    finally:
+        directly.reset(token)
+
+
+def _mail_admins(alerts: list[ports.Alert]) -> None:
     if not settings.ADMINS:
         raise ConfigurationError('BACKWAVE["ALERTS"] is "admins", but ADMINS is empty.')
-    from backwave_django.mail.backend import directly  # noqa: PLC0415 - Few checks send mail.
-
     subject = ngettext(
         "Background jobs: %(count)d new problem",
         "Background jobs: %(count)d new problems",
         len(alerts),
     )
     body = "\n\n".join(f"{printable(each.text)}\n{printable(each.remedy)}" for each in alerts)
-    token = directly.set(True)
-    try:
-        mail_admins(subject % {"count": len(alerts)}, body)
-    finally:
-        directly.reset(token)
+    mail_admins(subject % {"count": len(alerts)}, body)
 
 
-def _check_quietly(late: timedelta) -> None:
+def _database_alert(error: Exception) -> ports.Alert:
+    text = _("Pumps on %(host)s cannot use the database: %(error)s")
+    words = {"host": gethostname(), "error": " ".join(str(error).split())}
+    return ports.Alert(
+        "database", text % words, _("Check the database. Pumps retry automatically.")
+    )
+
+
+class _Outage:
+    """Reports once that the database cannot be used. Only this process can remember that."""
+
+    def __init__(self) -> None:
+        self._checks = 0
+        self._is_reported = False
+
+    def check(self) -> None:
+        """Make a check, and report the second one in a row that the database fails."""
+        try:
+            check()
+        except _NO_DATABASE as error:
+            self._checks += 1
+            if self._checks > 1 and not self._is_reported:
+                _deliver([_database_alert(error)])
+                self._is_reported = True
+            raise
+        self._checks, self._is_reported = 0, False
+
+
+def _quietly(look: Callable[[], None]) -> None:
     try:
-        check(late=late)
+        look()
     except Exception:
         logger.warning("could not check for alerts or report them, retrying", exc_info=True)
     finally:
@@ -87,11 +125,11 @@ def _check_quietly(late: timedelta) -> None:
 @contextmanager
 def checking() -> Iterator[None]:
     """Check each minute on a thread of its own, while the block runs."""
-    ended = threading.Event()
+    ended, outage = threading.Event(), _Outage()
 
     def run() -> None:
         while not ended.wait(LOOK_SECONDS):
-            _check_quietly(timedelta(0))
+            _quietly(outage.check)
 
     threading.Thread(target=run, name="backwave-alerts", daemon=True).start()
     try:
@@ -105,12 +143,13 @@ class _AfterRequests:
 
     next_look = float("-inf")
 
-    def __call__(self, sender: object, **_: object) -> None:
+    def __call__(self, sender: object, **_named: object) -> None:
         # Django's test client sends the signal without a sender.
         if sender is not None and (now := perf_counter()) >= self.next_look:
             self.next_look = now + LOOK_SECONDS
+            look = partial(check, late=WEB_AFTER)
             threading.Thread(
-                target=_check_quietly, args=(WEB_AFTER,), name="backwave-alerts", daemon=True
+                target=_quietly, args=(look,), name="backwave-alerts", daemon=True
             ).start()
 
 

@@ -177,6 +177,8 @@ def test_unknown_group_is_answered_with_the_groups_there_are():
         ({"JOB_OPTIONS": {"a.*": 3}}, "E050", '["a.*"] is 3. Set a dict of options'),
         ({"CARRY": {"zone": "a.b"}}, "E051", "Set two dotted paths"),
         ({"SECRET_KEYS": ["hunter2"]}, "E052", "is <not shown>. Set a list of keys"),
+        ({"MAX_WAIT": "soon"}, "E075", '["MAX_WAIT"]'),
+        ({"MAX_WAIT": {"mail": 0}}, "E075", '["MAX_WAIT"]["mail"]'),
         ({"ALERTS": True}, "E053", 'Set "admins" or the dotted path'),
         ({"MAIL": {"QUEUE": 1}}, "E054", '["QUEUE"] is 1. Set a text'),
         ({"HINTS": 1}, "E027", "Set True or False."),

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 MAX_ALERTS: Final = 5
 #: Alerts about jobs that wait for a requeue.
 _ENDED: Final = frozenset({"failing", "quarantined"})
+#: Alerts that name the types of running jobs.
+_NAME_JOBS: Final = frozenset({"hung", "starved", "backlog", "skipped", "dying"})
 #: The permission to see an alert, by the kind of its subject.
 _VIEW: Final = {
     "jobs": "view_job",
@@ -155,6 +157,8 @@ class _Panel:
     def _may_see(self, alert: Alert) -> bool:
         if alert.code == "unreadable":  # names a queue or a limit key
             return self._sees["queue"] and has_perm(self._request, "view_limit")
+        if alert.code in _NAME_JOBS and not self._sees["jobs"]:
+            return False
         return alert.about is None or self._sees[alert.about[0]]
 
     def _alert(self, alert: Alert) -> AlertRow:
@@ -199,6 +203,8 @@ class _Panel:
                 and has_perm(self._request, "move_job")
             ):
                 yield Link(_("Change queue…"), jobs, action="move")
+            if code in {"hung", "starved"}:
+                yield Link(_("Show running jobs"), self._jobs(state="leased"))
             yield Link(_("Show jobs"), jobs)
 
     def _tiles(self) -> Iterator[Tile]:

@@ -35,6 +35,8 @@ from backwave_django.core.store_settings import StoreSettings
 from backwave_django.core.texts import same_word
 
 if TYPE_CHECKING:
+    from datetime import timedelta
+
     from backwave_django.core.limits.keys import Cap
 
 
@@ -189,6 +191,13 @@ class Config(StoreSettings, JobDefaults):
         check="E053",
         meaning='Who [hears of problems](../how-to/get-alerts.md): `"admins"`, or the dotted path '
         "of a function that gets a list of alerts.",
+    )
+    max_wait: Mapping[str, timedelta] = setting(
+        queues.waits,
+        {},
+        check="E075",
+        meaning="How long jobs may be due before the [health check](../how-to/monitor.md#health) "
+        'fails: one duration, or one for each queue, as in `{"mail": "5m", "*": "2h"}`.',
     )
     mail: MailSettings = setting(
         Nested(MailSettings),

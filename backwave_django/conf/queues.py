@@ -1,16 +1,23 @@
-"""Readers of the settings for single queues: their limits and their windows."""
+"""Readers of the settings for single queues: their limits, windows and waits."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from backwave_django.core.bounds import MAX_CAP, MAX_QUEUE_CHARS
+from backwave_django.core.durations import ABOVE_ZERO
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import Cap
 from backwave_django.core.limits.rates import Rate
-from backwave_django.core.settings.validators import by_name, refusal, text, whole
+from backwave_django.core.settings.validators import by_name, duration, refusal, text, whole
 
+if TYPE_CHECKING:
+    from datetime import timedelta
+
+#: Stands for all queues that ``MAX_WAIT`` does not name.
+ANY_QUEUE: Final = "*"
+_WAIT: Final = duration(minimum=ABOVE_ZERO)
 _NUMBER: Final = whole(minimum=0, maximum=MAX_CAP)
 _QUEUE: Final = text(maximum=MAX_QUEUE_CHARS)
 
@@ -42,6 +49,13 @@ def _cap(value: object, name: str) -> Cap:
         _NUMBER(value["LIMIT"], f'{name}["LIMIT"]') if "LIMIT" in value else None,
         _rate(value["RATE"], f'{name}["RATE"]') if "RATE" in value else None,
     )
+
+
+def waits(value: object, name: str) -> Mapping[str, timedelta]:
+    """One duration for all queues, or a dict of durations by queue."""
+    if isinstance(value, Mapping):
+        return by_name(_WAIT, named=_QUEUE, example='{"mail": "5m"}')(value, name)
+    return {} if value is None else {ANY_QUEUE: _WAIT(value, name)}
 
 
 windows: Final = by_name(_window, named=_QUEUE, example='{"reports": "20:00-06:00 Europe/Zurich"}')

@@ -33,6 +33,8 @@ class Lease(PartlyIndexed):
     progress_total = models.BigIntegerField(null=True)
     progress_message = models.CharField(max_length=200, null=True)  # noqa: DJ001
     log = models.TextField(null=True)  # noqa: DJ001 - the last lines, as of the last heartbeat
+    #: When the attempt last reported progress or logged a line. Earlier releases write none.
+    active_at = models.DateTimeField(null=True)
 
     class Meta:
         default_permissions = ("view",)

@@ -1,4 +1,4 @@
-"""Django's connection to the jobs' database: its clock, and a time limit for reads."""
+"""Django's connection to the jobs' database: its clock, its mode, and a time limit for reads."""
 
 from __future__ import annotations
 
@@ -18,6 +18,12 @@ if TYPE_CHECKING:
 
 
 TIMEOUT_SECONDS: Final = 3
+_READ_ONLY: Final = {
+    "postgresql": "SELECT pg_is_in_recovery()"
+    " OR current_setting('default_transaction_read_only')::boolean",
+    "mysql": "SELECT CONCAT(@@global.read_only) NOT IN ('0', 'OFF')",
+    "sqlite": "PRAGMA query_only",
+}
 
 
 @contextmanager
@@ -31,6 +37,16 @@ def statement_timeout() -> Iterator[None]:
 def connection() -> BaseDatabaseWrapper:
     """Return Django's connection to the database that stores the jobs."""
     return connections[get_config().database]
+
+
+def is_read_only() -> bool:
+    """Return whether the server refuses writes, as a replica does."""
+    question = _READ_ONLY.get(connection().vendor)
+    if question is None:
+        return False
+    with connection().cursor() as cursor:
+        cursor.execute(question)
+        return bool(cursor.fetchone()[0])
 
 
 def database_clock() -> datetime:

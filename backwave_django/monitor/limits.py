@@ -64,9 +64,19 @@ class LimitView(NamedTuple):
         return self.holding.cap
 
 
-def limit_views(keys: Sequence[str], *, clock: datetime) -> dict[str, LimitView]:
-    """Return the limit of each of ``keys``. ``clock`` is the database's time."""
-    chosen, known = _read_operator_limits(keys), declared_limits().limits_of(_job_types_of(keys))
+def limit_views(
+    keys: Sequence[str], *, clock: datetime, job_types: Mapping[str, str] | None = None
+) -> dict[str, LimitView]:
+    """Return the limit of each of ``keys``. ``clock`` is the database's time.
+
+    A caller that knows the wire name of a waiting job of each key saves queries with ``job_types``.
+    """
+    declared = declared_limits()
+    names = _job_types_of(keys) if job_types is None else job_types
+    known = declared.limits_of(
+        {k: name for k, name in names.items() if name in declared.by_job_type}
+    )
+    chosen = _read_operator_limits(keys)
     held = {key: resolve_limit(key, chosen=chosen, declared=known) for key in keys}
     running = _count_running(keys)
     full = _buckets([key for key, found in held.items() if found.cap.rate is not None])

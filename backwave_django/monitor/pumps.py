@@ -126,6 +126,8 @@ def _liveness(pump: Pump, lease: timedelta, *, clock: datetime) -> PumpLiveness:
 _UNHEALTHY: Final = frozenset({PumpLiveness.LATE, PumpLiveness.DEGRADED})
 #: How long a vanished pump counts against its group. Its row is deleted at this age.
 LOST_FOR: Final = timedelta(days=1)
+#: Pumps keep dying if so many die within this time, until none has died for a while.
+_DEATHS, _DEATHS_WITHIN, _DEATHS_OVER_AFTER = 3, timedelta(hours=1), timedelta(minutes=15)
 
 
 class GroupHealth(StrEnum):
@@ -151,6 +153,36 @@ def missed_pumps(views: Iterable[PumpView], pulse: PumpLiveness) -> Sequence[Pum
     return [view for view in missed if view.pulse is pulse]
 
 
+def dying_pumps(views: Iterable[PumpView], *, clock: datetime) -> Mapping[str, list[PumpView]]:
+    """Return the pumps that have died or halted lately, in this order, where that keeps happening.
+
+    Pumps that die together, as with their machine, are one event. So a replacement must be among
+    them.
+    """
+
+    def noticed_at(view: PumpView) -> datetime:
+        return view.pump.stopped_at or view.pump.seen_at
+
+    recent = (v for v in views if _has_failed(v) and clock - noticed_at(v) < _DEATHS_WITHIN)
+    return {
+        group: dead
+        for group, dead in _by_group(sorted(recent, key=noticed_at)).items()
+        if any(view.pump.started_at > noticed_at(dead[0]) for view in dead)
+        and _count_deaths(dead) >= _DEATHS
+        and clock - noticed_at(dead[-1]) < _DEATHS_OVER_AFTER
+    }
+
+
+def _count_deaths(dead: Sequence[PumpView]) -> int:
+    """Count the pumps of one process once. A container restarts with the same process ID."""
+    count = 0
+    ends: dict[str, datetime] = {}
+    for view in dead:
+        if view.pump.node not in ends or view.pump.started_at >= ends[view.pump.node]:
+            count, ends[view.pump.node] = count + 1, _ended_at(view)
+    return count
+
+
 def _by_group(views: Iterable[PumpView]) -> Mapping[str, list[PumpView]]:
     groups: defaultdict[str, list[PumpView]] = defaultdict(list)
     for view in views:
@@ -162,7 +194,7 @@ def _health(group: Sequence[PumpView]) -> GroupHealth:
     running = [view for view in group if view.pulse not in ENDED]
     if not running:
         last = max(group, key=_ended_at)
-        return GroupHealth.STOPPED if last.pulse is PumpLiveness.STOPPED else GroupHealth.HALTED
+        return GroupHealth.HALTED if _has_failed(last) else GroupHealth.STOPPED
     if _unreplaced(group) or any(view.pulse in _UNHEALTHY for view in running):
         return GroupHealth.DEGRADED
     return GroupHealth.HEALTHY
@@ -171,7 +203,7 @@ def _health(group: Sequence[PumpView]) -> GroupHealth:
 def _unreplaced(group: Sequence[PumpView]) -> list[PumpView]:
     """Return the unreplaced losses. Each loss, latest first, takes the last start after it."""
     starts = sorted(view.pump.started_at for view in group)
-    halted = [view for view in group if view.pulse is PumpLiveness.HALTED or _is_lost(view)]
+    halted = [view for view in group if _has_failed(view)]
     missed = []
     for view in sorted(halted, key=_ended_at, reverse=True):
         if starts and starts[-1] >= _ended_at(view):
@@ -179,6 +211,10 @@ def _unreplaced(group: Sequence[PumpView]) -> list[PumpView]:
         else:
             missed.append(view)
     return missed
+
+
+def _has_failed(view: PumpView) -> bool:
+    return view.pulse is PumpLiveness.HALTED or _is_lost(view)
 
 
 def _is_lost(view: PumpView) -> bool:

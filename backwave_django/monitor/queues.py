@@ -117,9 +117,14 @@ class QueueView(NamedTuple):
         return self.limit.next_start
 
     @property
+    def is_held(self) -> bool:
+        """Whether a pause, a window, a limit of 0 or a rate lets no job start now."""
+        return bool(self.paused or self.opens_at or self.cap.number == 0 or self.next_token)
+
+    @property
     def unserved(self) -> bool:
-        """Whether jobs are due but no pump serves the queue, which is not paused."""
-        return bool(self.counts.due) and not self.pumps and not self.paused
+        """Whether jobs could start now, but no pump serves the queue."""
+        return bool(self.counts.due) and not self.pumps and not self.is_held
 
 
 def is_paused(queue: Queue, *, now: datetime) -> bool:
@@ -173,7 +178,7 @@ def _views(names: Sequence[str], pumps: Sequence[PumpView], clock: datetime) -> 
     config = get_config()
     switches = Queue.objects.using(config.database).in_bulk(names)
     counts = lane_counts(names, now=clock)
-    limits = limit_views([queue_key(name) for name in names], clock=clock)
+    limits = limit_views([queue_key(name) for name in names], clock=clock, job_types={})
     windows = declared_limits().windows
     return [
         QueueView(

@@ -2,6 +2,13 @@
 groups:
   - name: backwave
     rules:
+      - alert: BackwaveUnhealthy
+        expr: backwave_alerts{severe="true"} > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Work is not being done: {{ $labels.code }}."
+          remedy: "Run manage.py backwave_status. It names the problem."
       - alert: BackwaveGroupHalted
         expr: backwave_group_health{health="halted"} == 1
         for: 1m

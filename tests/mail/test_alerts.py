@@ -8,10 +8,12 @@ from io import StringIO
 
 import django
 import pytest
+from asgiref.sync import sync_to_async
 from django.core.handlers.wsgi import WSGIHandler
+from django.core.mail import send_mail
 from django.core.management import CommandError, call_command
 from django.core.signals import request_finished
-from django.db import connections
+from django.db import DatabaseError, connections, transaction
 from django.utils import timezone
 
 import backwave_django as backwave
@@ -171,6 +173,36 @@ def test_cron_mails_the_admins_without_a_job(harness, set_alerts, smtp, settings
     assert received["Subject"] == "[Django] Background jobs: 1 new problem"
     assert "1 job is due in queue default, but no pump serves it." in received.get_content()
     assert Job.objects.count() == 1
+
+
+def mail_somebody(alerts):
+    send_mail("Jobs", alerts[0].text, "shop@example.com", ["ops@example.com"])
+
+
+async def mail_somebody_later(alerts):
+    await sync_to_async(mail_somebody)(alerts)
+
+
+@pytest.mark.parametrize("function", ["mail_somebody", "mail_somebody_later"])
+def test_mail_of_a_function_does_not_wait_in_the_queue(checks, set_alerts, smtp, function):
+    set_alerts(f"{__name__}.{function}")
+    idle.enqueue()
+    checks(2)
+    (received,) = smtp.accepted
+    assert "no pump serves it" in received.get_content()
+    assert Job.objects.count() == 1
+
+
+@pytest.mark.vendor("postgresql", "sqlite")
+def test_each_outage_of_the_database_is_reported_once(db):
+    outage = alerting._Outage()
+    for number in (1, 2):
+        for _ in range(4):
+            with pytest.raises(DatabaseError), transaction.atomic():  # noqa: PT012 - rolled back
+                connections["default"].cursor().execute("DROP TABLE backwave_notice")
+                outage.check()
+        assert [[alert.code for alert in each] for each in reports] == [["database"]] * number
+        outage.check()
 
 
 def join_checkers():

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from django.core.management import call_command
-from django.db import connections
+from django.db import connection, connections
 from django.urls import reverse
 from django.utils import timezone
 
@@ -24,7 +24,7 @@ from backwave_django import monitor, operations
 from backwave_django.core.actions import Actor
 from backwave_django.core.jobs.leases import Beat
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.models import Job, Limit, Pump, Queue, Schedule
+from backwave_django.models import Job, Lease, Limit, Pump, Queue, Schedule
 from backwave_django.monitor.health import doctor
 from backwave_django.pumps.identity import this_process
 from backwave_django.store import default_store
@@ -50,6 +50,7 @@ NOT_FOLLOWED = {
     *(f"reason {code}" for code in ("line", "first_in_line")),
 }
 SEEN: list[int] = []
+EMPTY = '{"args": [], "kwargs": {}}'
 
 
 @backwave.job("remedies.step", retry=ONCE)
@@ -428,6 +429,99 @@ def test_schedule_continues_when_its_error_is_fixed(admin_client):
     run_pumps()
     assert "succeeded" in Job.objects.values_list("state", flat=True)
     assert "schedule" not in alerts()
+
+
+def a_hung_job(pump: Pump, **values: Any) -> Job:
+    job = f.JobFactory.create(
+        state="leased", run=1, wire_name="remedies.step", payload=EMPTY, **values
+    )
+    f.LeaseFactory.create(job=job, pump_id=pump.pk, expires_at=timezone.now() + HOUR)
+    return job
+
+
+def an_old_job(**values: Any) -> None:
+    f.JobFactory.create(wire_name="remedies.step", payload=EMPTY, **values)
+
+
+def a_lasting_pump(**values: Any) -> Pump:
+    pump = a_pump(silent=1, call_rate=1, **values)
+    Pump.objects.filter(pk=pump.pk).update(started_at=f.T0)
+    return pump
+
+
+def stop(pump: Pump) -> None:
+    """End a pump as its shutdown would."""
+    Job.objects.filter(lease__pump_id=pump.pk).update(state="scheduled")
+    Lease.objects.filter(pump_id=pump.pk).delete()
+    default_store().retire(pump_id=pump.pk, problem="", now=timezone.now())
+
+
+@follows("alert hung", "alert unclaimed")
+@pytest.mark.parametrize("code", ["hung", "unclaimed"])
+def test_restarted_pump_runs_the_jobs_that_stood_still(code):
+    pump = a_lasting_pump(pool_size=1)
+    an_old_job()
+    if code == "hung":
+        a_hung_job(pump)
+    found = alert(code)
+    stop(pump)
+    follow(found.remedy, jobs=Job.objects.count())
+    assert_finished()
+
+
+@follows("alert starved", "alert backlog")
+@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.parametrize(("code", "queue"), [("starved", "mail"), ("backlog", "default")])
+def test_another_pump_takes_the_jobs_that_wait_behind_others(code, queue):
+    a_hung_job(a_lasting_pump(pool_size=1, queues=["default", "mail"]))
+    Lease.objects.update(active_at=timezone.now())
+    an_old_job(queue=queue)
+    follow(alert(code).remedy)
+    assert (Job.objects.get(lease=None).state, alerts()) == ("succeeded", [])
+
+
+@follows("alert skipped")
+@pytest.mark.parametrize("reason", ["missed", "overlap"])
+def test_schedule_that_kept_being_skipped_runs_again(reason):
+    skips = {"skipped": 9, "last_skipped_at": timezone.now(), "last_skip_reason": reason}
+    a_schedule(name="often", cron=None, every_seconds=1, no_overlap=True, **skips)
+    Schedule.objects.update(next_at=timezone.now(), last_skipped_at=timezone.now() - HOUR)
+    if reason == "overlap":
+        an_old_job(schedule="often", scheduled_for=f.T0, due_at=timezone.now() + HOUR)
+    follow(alert("skipped").remedy)
+    if reason == "overlap":
+        run_pumps()
+    assert "succeeded" in Job.objects.values_list("state", flat=True)
+    assert "skipped" not in alerts()
+
+
+@follows("alert dying")
+def test_advice_for_dying_pumps_is_a_valid_command_and_the_alert_ends():
+    for minutes in (1, 3, 5):
+        at = timezone.now() - timedelta(minutes=minutes)
+        times = {"started_at": at, "seen_at": at, "stopped_at": at}
+        f.PumpFactory.create(group="our group", health="halted", memory_bytes=2**30, **times)
+    found = alert("dying")
+    assert "The largest process had 1,024 MB." in found.text
+    command, *options = shlex.split(found.remedy.partition("manage.py ")[2].replace("SIZE", "9GB"))
+    call_command(command, *options, "--dry-run", stdout=StringIO())
+    assert "dying" not in [each.code for each in monitor.alerts(clock=timezone.now() + HOUR / 4)]
+
+
+@follows("alert read_only")
+@pytest.mark.vendor("postgresql", "sqlite")
+def test_pumps_work_once_the_database_accepts_writes():
+    step.enqueue()
+    a_pump(silent=100)
+    is_sqlite = connection.vendor == "sqlite"
+    switch = "PRAGMA query_only = {}" if is_sqlite else "SET default_transaction_read_only = {}"
+    connection.cursor().execute(switch.format("on"))
+    try:
+        assert [each.code for each in monitor.alerts(clock=timezone.now())] == ["read_only"]
+    finally:
+        connection.cursor().execute(switch.format("off"))
+    run_pumps()
+    assert_finished()
 
 
 @follows("alert purge")

@@ -13,6 +13,8 @@ from backwave_django import alerting, monitor
 from backwave_django.conf import get_config
 from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.management.terminal import Verbatim
+from backwave_django.monitor.database import statement_timeout
+from backwave_django.store.database.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser
@@ -51,18 +53,28 @@ class Command(DatabaseCommand):
         """Print the status."""
         if options["notify"]:
             _notify()
-        clock = monitor.database_clock()
-        if options["format"] == "json":
-            status = monitor.status(clock=clock)
-            self.stdout.write(Verbatim(json.dumps(status, indent=2)))
-            is_healthy = status["healthy"]
-        else:
-            alerts = monitor.alerts(clock=clock)
-            queues, pumps = monitor.queue_views(clock=clock), monitor.pump_views(clock=clock)
-            self._write_text(alerts, queues, pumps, clock)
-            is_healthy = not any(alert.severe for alert in alerts)
+        try:
+            with statement_timeout():
+                is_healthy = self._write(as_json=options["format"] == "json")
+        except StatementTimeout as error:
+            raise CommandError(
+                "The database did not answer in time. Check its locks and its load.",
+                returncode=NEEDS_ATTENTION,
+            ) from error
         if not is_healthy:
             sys.exit(NEEDS_ATTENTION)
+
+    def _write(self, *, as_json: bool) -> bool:
+        """Print the status, and return whether work is being done."""
+        clock = monitor.database_clock()
+        if as_json:
+            status = monitor.status(clock=clock)
+            self.stdout.write(Verbatim(json.dumps(status, indent=2)))
+            return bool(status["healthy"])
+        alerts = monitor.alerts(clock=clock)
+        queues, pumps = monitor.queue_views(clock=clock), monitor.pump_views(clock=clock)
+        self._write_text(alerts, queues, pumps, clock)
+        return not any(alert.severe for alert in alerts)
 
     def _write_text(
         self,

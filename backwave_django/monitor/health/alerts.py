@@ -6,6 +6,7 @@ from collections import defaultdict
 from datetime import timedelta
 from typing import TYPE_CHECKING, NamedTuple
 
+from django.db.models import Max
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
@@ -14,8 +15,11 @@ from backwave_django.conf import get_config
 from backwave_django.jobs.ports import Alert
 from backwave_django.models import Lease
 from backwave_django.monitor import remedies
+from backwave_django.monitor.database import is_read_only
 from backwave_django.monitor.failures import failure_groups
 from backwave_django.monitor.formats import format_duration, format_instant
+from backwave_django.monitor.health.stalls import dying_alerts, stall_alerts
+from backwave_django.monitor.health.standstill import Movement
 from backwave_django.monitor.jobs.explain import paused_text
 from backwave_django.monitor.limits import unreadable
 from backwave_django.monitor.pumps import (
@@ -45,6 +49,14 @@ JUST_NOW = timedelta(minutes=10)
 MAX_FAILURES = 5
 #: Queues without a pump that have an alert each. More of them have one together.
 MAX_QUEUES = 3
+#: How long a queue may be without a pump after one has stopped in order.
+DEPLOY_GAP = timedelta(minutes=1)
+#: How long a queue may wait for a pump that is shutting down.
+LONG_SHUTDOWN = timedelta(minutes=5)
+#: The alerts that come first among those of the same severity.
+_ORDER = {"gone": 0, "failing": 1, "quarantined": 1, "retrying": 1}
+#: What a database that refuses writes looks like.
+_UNWRITTEN = frozenset({"late", "gone", "unserved", "lapsed", "overdue"})
 
 
 class AlertInputs(NamedTuple):
@@ -68,18 +80,14 @@ def read_alert_inputs(*, clock: datetime) -> AlertInputs:
 
 
 def alerts(*, clock: datetime, seen: AlertInputs | None = None) -> tuple[Alert, ...]:
-    """Return the problems, severe ones first. ``clock`` is the database's time."""
+    """Return the problems, severe ones first. ``clock`` is the database's time.
+
+    Status, the health view, the doctor, the first page and the metrics all show these.
+    """
     seen = seen or read_alert_inputs(clock=clock)
-    found = [
-        *_lost_pump_alerts(seen.pumps, clock),
-        *_failure_alerts([row for row in seen.failing if not row.is_acknowledged], clock),
-        *_queue_alerts(seen.queues),
-        *_limit_alerts(),
-        *_pump_alerts(seen.pumps, clock),
-        *_lease_alerts(clock),
-        *_schedule_alerts(seen.schedules, clock),
-    ]
-    return tuple(sorted(found, key=lambda alert: not alert.severe))
+    failing = [row for row in seen.failing if not row.is_acknowledged]
+    found = [*_work_alerts(seen, clock, sums_up=True), *_failure_alerts(failing, clock)]
+    return tuple(sorted(found, key=lambda alert: (not alert.severe, _ORDER.get(alert.code, 2))))
 
 
 def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
@@ -90,13 +98,7 @@ def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
     seen = read_alert_inputs(clock=clock)
     groups = {("pump", str(view.pump.pk)): view.pump.group for view in seen.pumps}
     found: dict[str, Alert] = {}
-    for alert in (
-        *_lost_pump_alerts(seen.pumps, clock),
-        *_pump_alerts(seen.pumps, clock),
-        *(alert for view in seen.queues for alert in _queue_alerts([view])),
-        *_schedule_alerts(seen.schedules, clock),
-        *_limit_alerts(),
-    ):
+    for alert in _work_alerts(seen, clock, sums_up=False):
         if alert.severe or alert.code in {"gone", "halted"}:
             subject = groups.get(alert.about, alert.about[1]) if alert.about else alert.remedy
             found[f"{alert.code} {subject}"] = alert
@@ -107,11 +109,34 @@ def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
     return found
 
 
-def _queue_alerts(queues: Iterable[QueueView]) -> Iterator[Alert]:
-    unserved: defaultdict[str | None, list[QueueView]] = defaultdict(list)
+def _work_alerts(seen: AlertInputs, clock: datetime, *, sums_up: bool) -> list[Alert]:
+    """Return all problems but the failures of jobs. These decide whether work is being done."""
+    queues = [seen.queues] if sums_up else [[view] for view in seen.queues]
+    movement = Movement(seen.queues, seen.pumps, clock=clock)
+    found = [
+        *dying_alerts(seen.pumps, clock),
+        *_lost_pump_alerts(seen.pumps, clock),
+        *(alert for some in queues for alert in _queue_alerts(some, seen.pumps)),
+        *stall_alerts(movement, seen.schedules, seen.pumps, clock),
+        *_limit_alerts(),
+        *_pump_alerts(seen.pumps, clock),
+        *_lease_alerts(clock),
+        *_schedule_alerts(seen.schedules, clock),
+    ]
+    # This connection may be read-only on purpose, so it counts only while no pump can write.
+    is_written = any(view.pulse is PumpLiveness.LIVE for view in seen.pumps)
+    if not is_written and any(alert.code in _UNWRITTEN for alert in found) and is_read_only():
+        text = _("The database is read-only. Pumps cannot take jobs or record results.")
+        remedy = _("Let it accept writes, or point DATABASES at the primary. Then check the pumps.")
+        return [Alert("read_only", text, remedy), *(a for a in found if a.code not in _UNWRITTEN)]
+    return found
+
+
+def _queue_alerts(queues: Iterable[QueueView], pumps: Sequence[PumpView]) -> Iterator[Alert]:
+    unserved: defaultdict[tuple[str | None, bool], list[QueueView]] = defaultdict(list)
     for view in queues:
         if view.unserved:
-            unserved[remedies.group_for(view.name)].append(view)
+            unserved[remedies.group_for(view.name), _is_between_pumps(view, pumps)].append(view)
         elif view.paused and view.counts.due and view.switches is not None:
             text = ngettext(
                 "%(paused)s %(due)s job is due.",
@@ -123,9 +148,33 @@ def _queue_alerts(queues: Iterable[QueueView]) -> Iterator[Alert]:
             remedy = _("Resume the queue when it can work again: %(command)s")
             remedy %= {"command": remedies.command("backwave_resume", view.name)}
             yield Alert("paused", text, remedy, severe=False, about=("queue", view.name))
-    for group, views in unserved.items():
+    for (group, is_deploy), views in unserved.items():
         start = _("Start a pump: %(command)s") % {"command": remedies.start_command(group)}
-        yield from _unserved_alerts(views, start if group else remedies.no_group_remedy())
+        for alert in _unserved_alerts(views, start if group else remedies.no_group_remedy()):
+            yield alert._replace(severe=not is_deploy)
+
+
+def _is_between_pumps(queue: QueueView, pumps: Sequence[PumpView]) -> bool:
+    """Return whether a pump of the queue is shutting down, or just has, as in a deploy."""
+    for view in pumps:
+        if queue.name not in view.pump.queues:
+            continue
+        if view.pulse is PumpLiveness.DRAINING and _may_still_drain(queue, view):
+            return True
+        stopped_at = view.pump.stopped_at if view.pulse is PumpLiveness.STOPPED else None
+        if stopped_at is not None and queue.clock - stopped_at < DEPLOY_GAP:
+            return True
+    return False
+
+
+def _may_still_drain(queue: QueueView, view: PumpView) -> bool:
+    """Return whether a shutdown may be short. One that waits for a long job can take hours."""
+    since = queue.clock - LONG_SHUTDOWN
+    if (queue.counts.oldest_due or queue.clock) > since:
+        return True
+    leases = Lease.objects.using(get_config().database).filter(pump_id=view.pump.pk)
+    last = leases.aggregate(last=Max("acquired_at"))["last"]
+    return last is None or last > since
 
 
 def _unserved_alerts(views: Sequence[QueueView], remedy: str) -> Iterator[Alert]:
@@ -217,12 +266,11 @@ def _requeue(row: FailureRow, state: str) -> tuple[tuple[str, str], str]:
 
 
 def _pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
-    health = group_health(pumps)
     for view in missed_pumps(pumps, PumpLiveness.HALTED):
         about = ("pump", str(view.pump.pk))
         text = _("Pump %(pump)s halted: %(problem)s")
         words = {"pump": view.pump, "problem": view.pump.problem or "-"}
-        severe = health[view.pump.group] is GroupHealth.HALTED
+        severe = _is_down(view, pumps)
         remedy = _("Fix the problem, then restart the pump: %(command)s")
         remedy %= {"command": remedies.start_command(view.pump.group)}
         yield Alert("halted", text % words, remedy, severe=severe, about=about)
@@ -262,7 +310,15 @@ def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Al
         remedy = _("Find out why its process ended, then start it again: %(command)s")
         remedy %= {"command": remedies.start_command(group)}
         about = ("pump", str(last.pk))
-        yield Alert("gone", text % words, remedy, severe=False, about=about)
+        yield Alert("gone", text % words, remedy, severe=_is_down(views[0], pumps), about=about)
+
+
+def _is_down(lost: PumpView, pumps: Sequence[PumpView]) -> bool:
+    """Return whether the group of a pump has halted. One that others have succeeded has not."""
+    group, queues = lost.pump.group, lost.pump.queues
+    is_served = all(any(view.serves(queue) for view in pumps) for queue in queues)
+    is_renamed = is_served and group not in get_config().groups
+    return group_health(pumps)[group] is GroupHealth.HALTED and not is_renamed
 
 
 def _lease_alerts(clock: datetime) -> Iterator[Alert]:

@@ -15,15 +15,16 @@ from backwave_django.core.jobs.outcomes import NOT_STARTED
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import AttemptCount, Pump
 from backwave_django.monitor.database import database_clock, statement_timeout
+from backwave_django.monitor.health.alerts import alerts, read_alert_inputs
 from backwave_django.monitor.health.openmetrics import Metric, MetricSample, histogram, written
-from backwave_django.monitor.pumps import ENDED, GroupHealth, group_health, pump_views
-from backwave_django.monitor.queues import queue_views
+from backwave_django.monitor.pumps import ENDED, GroupHealth, group_health
 from backwave_django.monitor.stats.counts import job_counts, type_counts
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
     from datetime import datetime
 
+    from backwave_django.jobs.ports import Alert
     from backwave_django.monitor.pumps import PumpView
     from backwave_django.monitor.queues import QueueView
 
@@ -47,9 +48,10 @@ def metrics_text() -> str:
     """Return all metrics as an OpenMetrics document. Raises ``StatementTimeout`` after 3 s."""
     with statement_timeout():
         clock = database_clock()
-        queues = queue_views(clock=clock)
-        pumps = pump_views(clock=clock)
+        seen = read_alert_inputs(clock=clock)
+        queues, pumps = seen.queues, seen.pumps
         found = [
+            *_health(alerts(clock=clock, seen=seen)),
             *_jobs(queues, clock),
             _types(),
             *_pump_metrics(pumps),
@@ -57,6 +59,16 @@ def metrics_text() -> str:
             *_attempts(),
         ]
     return written(found)
+
+
+def _health(found: Sequence[Alert]) -> Iterator[Metric]:
+    healthy = MetricSample({}, int(not any(alert.severe for alert in found)))
+    yield Metric("backwave_healthy", "gauge", "1 while the health check passes.", [healthy])
+    counts = Counter((alert.code, str(alert.severe).lower()) for alert in found)
+    samples = [
+        MetricSample({"code": code, "severe": is_so}, n) for (code, is_so), n in counts.items()
+    ]
+    yield Metric("backwave_alerts", "gauge", "Alerts. Severe ones fail the health check.", samples)
 
 
 def slots_wanted(queues: Iterable[QueueView]) -> dict[str, int]:
@@ -137,6 +149,13 @@ def _pump_metrics(pumps: Iterable[PumpView]) -> Iterator[Metric]:
             for group in groups
         ]
         yield Metric(f"backwave_{name}", "gauge", meaning, samples)
+    sizes = [
+        MetricSample(
+            {"group": group}, max([0, *(p.memory_bytes for p in running if p.group == group)])
+        )
+        for group in groups
+    ]
+    yield Metric("backwave_memory_bytes", "gauge", "Memory of the largest process.", sizes)
 
 
 def _types() -> Metric:

@@ -5,9 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
-from backwave_django.monitor.health.alerts import alerts
-from backwave_django.monitor.pumps import group_health, pump_views
-from backwave_django.monitor.queues import queue_views
+from backwave_django.monitor.health.alerts import alerts, read_alert_inputs
+from backwave_django.monitor.pumps import group_health
 from backwave_django.monitor.stats.attempts import attempts_since
 from backwave_django.monitor.stats.counts import job_counts
 
@@ -20,11 +19,12 @@ if TYPE_CHECKING:
 
 def status(*, clock: datetime) -> dict[str, Any]:
     """Return alerts, queues, pumps and job counts, as values that JSON can hold."""
-    problems, pumps = alerts(clock=clock), pump_views(clock=clock)
+    seen = read_alert_inputs(clock=clock)
+    problems, pumps = alerts(clock=clock, seen=seen), seen.pumps
     return {
         "healthy": not any(alert.severe for alert in problems),
         "alerts": [alert._asdict() for alert in problems],
-        "queues": [_queue_json(view) for view in queue_views(clock=clock, pumps=pumps)],
+        "queues": [_queue_json(view) for view in seen.queues],
         "groups": group_health(pumps),
         "pumps": [_pump(view) for view in pumps],
         "attempts_last_hour": attempts_since(clock - timedelta(hours=1)),

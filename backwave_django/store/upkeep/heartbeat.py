@@ -84,7 +84,7 @@ SELECT (SELECT p.drain_requested FROM {pump} p WHERE p.id = %(pump)s) AS drain_r
 _PROGRESS: Final = _unless_locked(
     """
 UPDATE {lease} SET progress_done = %(done)s, progress_total = %(total)s,
-  progress_message = %(message)s
+  progress_message = %(message)s, active_at = %(now)s
 WHERE""",
     "id = %(lease)s",
     lock="""
@@ -92,7 +92,7 @@ WHERE""",
   {skip_locked_no_key:l}""",
 )
 _LOG: Final = _unless_locked(
-    "UPDATE {lease} SET log = %(log)s WHERE",
+    "UPDATE {lease} SET log = %(log)s, active_at = %(now)s WHERE",
     "id = %(lease)s",
     lock=" SELECT l.id FROM {lease} l WHERE l.id = %(lease)s {skip_locked_no_key:l}",
 )
@@ -102,13 +102,13 @@ _MESSAGE_CHARS: Final = 200
 def heartbeat(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
     """Renew the listed leases and exchange status; see ``Store.heartbeat``."""
     if not beat.renews:
-        return _exchange_news(session, beat)
+        return _exchange_news(session, beat, now=now)
     parameters = _parameters(beat, now=now)
     renewed, _seen, owned, (news,) = session.executor.fetch_all(
         (RENEW, parameters), (SEEN, parameters), (OWNED, parameters), (NEWS, parameters)
     )
     kept = {lease.id for lease in renewed}
-    for statement, rows in _reports(beat, among=kept):
+    for statement, rows in _reports(beat, among=kept, now=now):
         session.executor.execute_many(statement, rows)
     requests = {lease.id: lease.cancel_requested for lease in owned}
     return BeatAnswer(
@@ -120,12 +120,12 @@ def heartbeat(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
     )
 
 
-def _exchange_news(session: Session, beat: Beat) -> BeatAnswer:
+def _exchange_news(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
     """Read which jobs are to stop, and store reports. Without reports, nothing is written."""
     executor, pump = session.executor, {"pump": beat.pump_id}
     requests = dict(executor.fetch(OWNED, pump))
     (news,) = executor.fetch(NEWS, pump)
-    reports = _reports(beat, among=requests.keys() & beat.leases)
+    reports = _reports(beat, among=requests.keys() & beat.leases, now=now)
     return BeatAnswer(
         renewals=tuple(
             Renewal(lease, LeaseHealth.BUSY, requests.get(lease, False)) for lease in beat.leases
@@ -139,14 +139,12 @@ def _exchange_news(session: Session, beat: Beat) -> BeatAnswer:
 
 
 def _reports(
-    beat: Beat, *, among: Collection[UUID]
+    beat: Beat, *, among: Collection[UUID], now: datetime
 ) -> Iterator[tuple[Statement[Any], list[dict[str, object]]]]:
     """Yield the statements that store progress and log lines, each with its rows."""
-    yield _PROGRESS, [_line(each, beat) for each in beat.progress if each.lease_id in among]
-    yield (
-        _LOG,
-        [{"lease": lease, "log": make_storable(log)} for lease, log in beat.logs if lease in among],
-    )
+    yield _PROGRESS, [_line(each, beat, now) for each in beat.progress if each.lease_id in among]
+    logs = ((lease, make_storable(log)) for lease, log in beat.logs if lease in among)
+    yield _LOG, [{"lease": lease, "log": log, "now": now} for lease, log in logs]
 
 
 def _renewal(lease: UUID, owned: Mapping[UUID, bool], *, renewed: Collection[UUID]) -> Renewal:
@@ -156,8 +154,9 @@ def _renewal(lease: UUID, owned: Mapping[UUID, bool], *, renewed: Collection[UUI
     return Renewal(lease, health, owned[lease])
 
 
-def _line(progress: Progress, beat: Beat) -> dict[str, object]:
+def _line(progress: Progress, beat: Beat, now: datetime) -> dict[str, object]:
     return {
+        "now": now,
         "lease": progress.lease_id,
         "pump": beat.pump_id,
         "done": progress.done,

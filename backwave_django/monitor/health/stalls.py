@@ -1,0 +1,205 @@
+"""The alerts about work that stands still although pumps run, and about processes that die."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from typing import TYPE_CHECKING, Final
+
+from django.db.models import Subquery
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from backwave_django.conf import get_config
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.schedules.schedule import SkipReason
+from backwave_django.jobs.ports import Alert
+from backwave_django.models import Outcome
+from backwave_django.monitor import remedies
+from backwave_django.monitor.formats import format_duration, format_instant
+from backwave_django.monitor.health.standstill import PATIENCE, Cause, by_type, max_wait_of
+from backwave_django.monitor.pumps import dying_pumps
+from backwave_django.monitor.schedules import IN_A_ROW, ScheduleStatus, rule_of
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Sequence
+    from datetime import datetime
+
+    from backwave_django.monitor.health.standstill import Movement, Running, Standstill
+    from backwave_django.monitor.pumps import PumpView
+    from backwave_django.monitor.schedules import ScheduleView
+
+#: Job types that an alert names.
+_MAX_NAMED: Final = 3
+#: The last outcomes that are looked through for those of dead processes.
+_MAX_OUTCOMES: Final = 20_000
+
+
+def stall_alerts(
+    movement: Movement,
+    schedules: Sequence[ScheduleView],
+    pumps: Sequence[PumpView],
+    clock: datetime,
+) -> Iterator[Alert]:
+    """Yield the queues and schedules that are held up, and hung jobs that hold up nothing yet."""
+    groups = {view.pump.pk: view.pump.group for view in pumps}
+    unnamed = set(movement.hung)
+    for standstill in movement.standstills():
+        if standstill.cause is Cause.HUNG:
+            unnamed.difference_update(standstill.holders)
+        yield _standstill_alert(standstill, clock)
+    for view in schedules:
+        if not _keeps_being_skipped(view):
+            continue
+        hung = [job for job in movement.hung if job.schedule == view.schedule.name]
+        unnamed.difference_update(hung)
+        if hung:
+            text = f"{_skipped_text(view, clock)} {_hung_text(hung, clock)}"
+            remedy = _hung_remedy(hung, groups[hung[0].pump_id])
+            yield Alert("skipped", text, remedy, about=("schedule", view.schedule.name))
+        else:
+            yield from _skipped_alerts(view, pumps, clock)
+    by_queue: defaultdict[str, list[Running]] = defaultdict(list)
+    for job in sorted(unnamed, key=lambda job: job.queue):
+        by_queue[job.queue].append(job)
+    for queue, jobs in by_queue.items():
+        remedy = _hung_remedy(jobs, groups[jobs[0].pump_id])
+        yield Alert("hung", _hung_text(jobs, clock), remedy, severe=False, about=("queue", queue))
+
+
+def _standstill_alert(found: Standstill, clock: datetime) -> Alert:
+    view, group = found.queue, found.queue.pumps[0].pump.group
+    about, allowed = ("queue", view.name), max_wait_of(view.name)
+    words = {
+        "queue": view.name,
+        "waited": format_duration(found.waited),
+        "allowed": allowed and format_duration(allowed),
+        "types": _named(by_type(found.holders)),
+        "command": remedies.start_command(group),
+        "alone": remedies.command("runpumps", "--group", group, "--queues", view.name),
+    }
+    wait = _("Jobs in queue %(queue)s have been due for %(waited)s.") % words
+    held = [_("The slots are running %(types)s.") % words] if found.holders else []
+    match found.cause:
+        case Cause.HUNG:
+            text = f"{wait} {_('Hung jobs block them.')} {_hung_text(found.holders, clock)}"
+            return Alert("hung", text, _hung_remedy(found.holders, group), about=about)
+        case Cause.STARVED:
+            text = " ".join([wait, _("Its pumps are busy with other queues."), *held])
+            remedy = _("Give the QUEUES weights, or start a pump for this queue: %(alone)s")
+            return Alert("starved", text, remedy % words, about=about)
+        case Cause.UNCLAIMED:
+            text = f"{wait} {_('Its pumps take none of them.')}"
+            remedy = _("End any transaction that locks the jobs, or restart the pumps: %(command)s")
+            return Alert("unclaimed", text, remedy % words, about=about)
+        case Cause.BACKLOG:
+            limit = [_("MAX_WAIT allows %(allowed)s.") % words] if allowed else []
+            remedy = _("Set MAX_WAIT to how long jobs may wait, or start another pump: %(command)s")
+            text = " ".join([wait, *limit, *held])
+            return Alert("backlog", text, remedy % words, severe=bool(allowed), about=about)
+
+
+def _named(wire_names: Sequence[str]) -> str:
+    return ", ".join([*wire_names[:_MAX_NAMED], *["…"] * (len(wire_names) > _MAX_NAMED)])
+
+
+def _hung_text(jobs: Collection[Running], clock: datetime) -> str:
+    text = ngettext(
+        "%(count)d job of %(types)s has shown no progress for %(silent)s.",
+        "%(count)d jobs of %(types)s have shown no progress for %(silent)s.",
+        len(jobs),
+    )
+    silent = format_duration(clock - max(job.silent_since for job in jobs))
+    return text % {"count": len(jobs), "types": _named(by_type(jobs)), "silent": silent}
+
+
+def _hung_remedy(jobs: Collection[Running], group: str) -> str:
+    text = _(
+        "Give %(types)s a timeout. If the jobs are only slow, call ctx.progress() in them. "
+        "Then restart the pumps: %(command)s"
+    )
+    return text % {"types": _named(by_type(jobs)), "command": remedies.start_command(group)}
+
+
+def _keeps_being_skipped(view: ScheduleView) -> bool:
+    """Return whether several runs in a row were skipped, over a long time."""
+    row, last = view.schedule, view.schedule.last_skipped_at
+    is_active = view.standing in {ScheduleStatus.ACTIVE, ScheduleStatus.FAILING}
+    if not is_active or last is None or row.skipped < IN_A_ROW:
+        return False
+    at: datetime | None = _last_run_at(view)
+    if last - _last_run_at(view) <= PATIENCE:
+        return False
+    timetable = rule_of(row).timetable(anchor=row.created_at)
+    for _run in range(IN_A_ROW):
+        at = at and timetable.next_after(at)
+    return at is not None and at <= last
+
+
+def _last_run_at(view: ScheduleView) -> datetime:
+    return view.runs[0].scheduled_for if view.runs else view.schedule.created_at
+
+
+def _skipped_text(view: ScheduleView, clock: datetime) -> str:
+    text = _("Schedule %(schedule)s has skipped every run for %(span)s.")
+    span = format_duration(clock - _last_run_at(view))
+    return text % {"schedule": view.schedule.name, "span": span}
+
+
+def _skipped_alerts(
+    view: ScheduleView, pumps: Sequence[PumpView], clock: datetime
+) -> Iterator[Alert]:
+    """Yield why a schedule is skipped whose job does not hang, unless its next run will start."""
+    row, about = view.schedule, ("schedule", view.schedule.name)
+    text = _skipped_text(view, clock)
+    if row.last_skip_reason == SkipReason.OVERLAP:
+        for run in [run for run in view.runs if run.terminal_at is None][:1]:
+            text += " " + _("An earlier job of %(type)s has not ended.") % {"type": row.wire_name}
+            remedy = _("If that job should not go on, cancel it: %(command)s")
+            remedy %= {"command": remedies.command("backwave_cancel", run.id)}
+            yield Alert("skipped", text, remedy, severe=False, about=about)
+    elif not any(each.claims and each.knows(row.wire_name, row.payload_version) for each in pumps):
+        text += " " + _("No pump was running at its times.")
+        remedy = _('Pass catch_up="coalesce" to the schedule, or keep a pump running: %(command)s')
+        remedy %= {"command": remedies.start_command(remedies.group_for(row.queue))}
+        yield Alert("skipped", text, remedy, about=about)
+
+
+def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
+    """Yield the groups whose processes die or halt again and again."""
+    for group, views in dying_pumps(pumps, clock=clock).items():
+        last = views[-1].pump
+        words = {
+            "group": group,
+            "count": len(views),
+            "seen": format_instant(last.stopped_at or last.seen_at, now=clock),
+            "memory": f"{max(view.pump.memory_bytes for view in views) // 2**20:,}",
+            "types": _named(_lost_types(views)),
+            "command": remedies.command("runpumps", "--group", group, "--max-memory", "SIZE"),
+        }
+        text = _(
+            "Pumps of group %(group)s keep dying. %(count)d have died or halted within an hour, "
+            "the last %(seen)s."
+        )
+        if words["memory"] != "0":
+            text += " " + _("The largest process had %(memory)s MB.")
+        if words["types"]:
+            text += " " + _("They were running %(types)s.")
+        remedy = _(
+            "Read their log. Give job types that crash own_process=True. If processes run out of "
+            "memory, replace them earlier: %(command)s"
+        )
+        yield Alert("dying", text % words, remedy % words, about=("pump", str(last.pk)))
+
+
+def _lost_types(dead: Sequence[PumpView]) -> list[str]:
+    """Return the types of the jobs that were lost with some pumps, the most frequent first."""
+    outcomes = Outcome.objects.using(get_config().database)
+    newest = Subquery(outcomes.order_by("-pk").values("pk")[:1])
+    lost = outcomes.filter(
+        pk__gt=newest - _MAX_OUTCOMES,
+        kind=OutcomeKind.LAPSED.value,
+        pump_id__in=[view.pump.pk for view in dead],
+    )
+    return [
+        name for name, _n in Counter(lost.values_list("job__wire_name", flat=True)).most_common()
+    ]

@@ -1,0 +1,327 @@
+"""Which work should have happened by now and has not, and what holds it up.
+
+Only jobs that nothing holds back on purpose count: a pause, a window or a limit is no fault. A
+queue gets one finding at most. Most facts are read only once some job has waited or run for long.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from datetime import datetime, timedelta
+from enum import Enum, auto
+from functools import cache, cached_property
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from django.db.models import F, Max, OuterRef, Subquery
+
+from backwave_django.conf import get_config
+from backwave_django.conf.queues import ANY_QUEUE
+from backwave_django.core.durations import stored_duration
+from backwave_django.core.jobs.attempt_counts import ALL_TIME, PERIOD
+from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.limits.keys import UNLIMITED, own_key
+from backwave_django.core.limits.windows import Window, stored_window
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.models import AttemptCount, Checkpoint, Lease, OperatorAction
+from backwave_django.monitor.limits import limit_views
+from backwave_django.monitor.pumps import ENDED
+from backwave_django.monitor.stats.counts import CAP
+from backwave_django.store import default_store
+from backwave_django.store.database.statements import Statement
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from uuid import UUID
+
+    from backwave_django.monitor.limits import LimitView
+    from backwave_django.monitor.pumps import PumpView
+    from backwave_django.monitor.queues import QueueView
+
+#: How long work may stand still, unless a timeout, a job type's past or ``MAX_WAIT`` says more.
+PATIENCE: Final = timedelta(hours=1)
+#: A job may take this many times as long as the longest successes of its type.
+_MARGIN: Final = 2
+#: Limit keys that are looked at in each queue: those that have waited longest.
+_MAX_KEYS: Final = 200
+#: More than any pumps run at the same time.
+_MAX_RUNNING: Final = 20_000
+
+
+class Running(NamedTuple):
+    """A running job. ``active_at`` and ``saved_at`` are its last signs of progress."""
+
+    job_id: UUID
+    pump_id: UUID
+    queue: str
+    limit_key: str | None
+    acquired_at: datetime
+    active_at: datetime | None
+    progress_done: int | None
+    wire_name: str
+    schedule: str | None
+    timeout_seconds: float | None
+    saved_at: datetime | None
+
+    @property
+    def silent_since(self) -> datetime:
+        """When the job last gave a sign of progress, or else when it began."""
+        return max(filter(None, (self.acquired_at, self.active_at, self.saved_at)))
+
+
+class Cause(Enum):
+    """Why the jobs of a queue wait."""
+
+    #: Hung jobs hold all slots, or all places of a limit.
+    HUNG = auto()
+    #: The pumps have been busy with other queues.
+    STARVED = auto()
+    #: The pumps have free slots and call the database, but have taken no job.
+    UNCLAIMED = auto()
+    #: The queue moves, but slowly.
+    BACKLOG = auto()
+
+
+class Standstill(NamedTuple):
+    """A queue whose jobs have ``waited`` too long, and the jobs that are in their way."""
+
+    queue: QueueView
+    cause: Cause
+    waited: timedelta
+    holders: Sequence[Running]
+
+
+class _Lane(NamedTuple):
+    """The due jobs of one queue with one limit key, or with none."""
+
+    queue: str
+    limit_key: str | None
+    wire_name: str
+    due_at: datetime
+    created_at: datetime
+
+
+@cache
+def _lanes_of(queues: int) -> Statement[_Lane]:
+    """Return a statement for so many queues. Each has its own limit, so that none hides another."""
+    # Each order is that of an index, which keeps the planner from scanning the table.
+    parts = (
+        "SELECT * FROM (SELECT queue, limit_key, min(wire_name) AS wire_name,"  # noqa: S608 - constants
+        " min(due_at) AS due_at, min(created_at) AS created_at FROM"
+        f" (SELECT queue, limit_key, wire_name, due_at, created_at FROM {{job}}{{index:{index}}}"
+        f" WHERE state = 'scheduled' AND limit_key IS {null} AND queue = %(queue{number})s"
+        f" AND due_at <= %(now)s ORDER BY {order}priority, due_at LIMIT {CAP}) AS due"
+        f" GROUP BY queue, limit_key ORDER BY min(due_at) LIMIT {_MAX_KEYS}) AS lanes"
+        for number in range(queues)
+        for index, null, order in (
+            ("backwave_job_claim", "NULL", ""),
+            ("backwave_job_claim_keyed", "NOT NULL", "limit_key, "),
+        )
+    )
+    return Statement(" UNION ALL ".join(parts), _Lane)
+
+
+def max_wait_of(queue: str) -> timedelta | None:
+    """Return how long the settings let the jobs of a queue wait, if they say."""
+    limits = get_config().max_wait
+    return limits.get(queue, limits.get(ANY_QUEUE))
+
+
+def by_type(jobs: Iterable[Running]) -> list[str]:
+    """Return the wire names of ``jobs``, the most frequent first."""
+    return [name for name, _count in Counter(job.wire_name for job in jobs).most_common()]
+
+
+class Movement:
+    """How work moves at ``clock``, the database's time. Each fact is read at most once."""
+
+    def __init__(
+        self, queues: Sequence[QueueView], pumps: Sequence[PumpView], *, clock: datetime
+    ) -> None:
+        self._queues = queues
+        self._pumps = {view.pump.pk: view for view in pumps}
+        self._clock = clock
+        self._alias = get_config().database
+
+    @cached_property
+    def hung(self) -> frozenset[Running]:
+        """The running jobs that have shown no progress for too long, and that no timeout ends."""
+        silent = [job for job in self._running if self._is_silent(job)]
+        rows = AttemptCount.objects.using(self._alias).filter(
+            period=ALL_TIME,
+            wire_name__in={job.wire_name for job in silent},
+            kind=OutcomeKind.SUCCEEDED.value,
+            number__gt=0,
+        )
+        longest = dict(
+            rows.values_list("wire_name").annotate(s=Max(F("run_seconds") / F("number")))
+        )
+        return frozenset(
+            job
+            for job in silent
+            if (self._clock - job.silent_since).total_seconds()
+            > _MARGIN * longest.get(job.wire_name, 0)
+        )
+
+    def standstills(self) -> Iterator[Standstill]:
+        """Yield the queues that have pumps, and whose jobs wait too long."""
+        views = {view.name: view for view in self._queues if self._is_suspect(view)}
+        if not views:
+            return
+        names = {f"queue{number}": name for number, name in enumerate(views)}
+        found = default_store().executor.fetch(_lanes_of(len(views)), {"now": self._clock, **names})
+        types = {key: lane.wire_name for lane in found if (key := own_key(lane.limit_key))}
+        limits = limit_views(list(types), clock=self._clock, job_types=types) if types else {}
+        for name, view in views.items():
+            lanes = [
+                (lane, limits.get(lane.limit_key or "")) for lane in found if lane.queue == name
+            ]
+            if standstill := self._behind_hung(view, lanes) or self._behind_others(view, lanes):
+                yield standstill
+
+    def _is_suspect(self, view: QueueView) -> bool:
+        oldest = view.counts.oldest_due
+        if oldest is None or not view.pumps or view.is_held:
+            return False
+        patience = min(max_wait_of(view.name) or PATIENCE, PATIENCE)
+        return self._clock - oldest > patience or bool(self.hung)
+
+    def _behind_hung(
+        self, view: QueueView, lanes: Sequence[tuple[_Lane, LimitView | None]]
+    ) -> Standstill | None:
+        """Return the standstill of jobs that can start only when a hung job ends."""
+        pumps = {each.pump.pk: each.pump.pool_size for each in view.pumps}
+        in_slots = [job for job in self.hung if job.pump_id in pumps]
+        taken = Counter(job.pump_id for job in in_slots)
+        has_no_slot = all(taken[pump] >= size for pump, size in pumps.items())
+        for lane, limit in lanes:
+            if limit is not None and (limit.cap.number == 0 or limit.next_start is not None):
+                continue
+            in_queue = [job for job in self.hung if job.queue == view.name]
+            in_key = [job for job in self.hung if job.limit_key == lane.limit_key]
+            for holders, is_full in (
+                (in_slots, has_no_slot),
+                (in_queue, _is_reached(view.limit, len(in_queue))),
+                (in_key, _is_reached(limit, len(in_key))),
+            ):
+                if holders and is_full:
+                    return Standstill(view, Cause.HUNG, self._waited(lane), holders)
+        return None
+
+    def _behind_others(
+        self, view: QueueView, lanes: Sequence[tuple[_Lane, LimitView | None]]
+    ) -> Standstill | None:
+        """Return the standstill of jobs that have waited too long, although no limit holds them."""
+        pumps = {each.pump.pk: each.pump.pool_size for each in view.pumps}
+        holders = [job for job in self._running if job.pump_id in pumps]
+        is_full = len(holders) >= sum(pumps.values())
+        free = (lane for lane, limit in lanes if _may_start(view.limit, limit, is_full=is_full))
+        waited, allowed = max(map(self._waited, free), default=timedelta(0)), max_wait_of(view.name)
+        if waited <= (allowed or PATIENCE) or self._was_held(view, within=allowed or PATIENCE):
+            return None
+        patience = max(allowed or PATIENCE, PATIENCE)
+        if waited <= patience or self._has_moved(view, within=patience):
+            return Standstill(view, Cause.BACKLOG, waited, holders)
+        if is_full or self._has_rivals(view):
+            return Standstill(view, Cause.STARVED, waited, holders)
+        has_asked = any(each.pump.call_rate for each in view.pumps)
+        return Standstill(view, Cause.UNCLAIMED, waited, holders) if has_asked else None
+
+    def _has_rivals(self, view: QueueView) -> bool:
+        """Return whether the pumps work on a queue before this one. Short jobs fill no slots."""
+        orders = [each.pump.queues for each in view.pumps]
+        before = {name for order in orders for name in order[: order.index(view.name)]}
+        return any(
+            other.name in before and other.counts.due and self._has_moved(other, within=PERIOD)
+            for other in self._queues
+        )
+
+    def _waited(self, lane: _Lane) -> timedelta:
+        # A job may have been enqueued with a time in the past.
+        return self._clock - max(lane.due_at, lane.created_at)
+
+    def _was_held(self, view: QueueView, *, within: timedelta) -> bool:
+        """Return whether a pause, window or limit may have held a queue back until recently."""
+        since = self._clock - within
+        ended_at = view.switches and view.switches.paused_until
+        if ended_at and ended_at > since:
+            return True
+        window = stored_window(view.window) if view.window else None
+        if isinstance(window, Window) and (window.next_change(since) or self._clock) < self._clock:
+            return True
+        changes = (self._changes.get(view.name), self._changes.get(None))
+        return any(at is not None and at > since for at in changes)
+
+    def _has_moved(self, view: QueueView, *, within: timedelta) -> bool:
+        """Return whether a queue has run a job lately, or has not had pumps for that long."""
+        since = self._clock - within
+        if any(job.queue == view.name and job not in self.hung for job in self._running):
+            return True
+        had = (each.pump for each in self._pumps.values() if view.name in each.pump.queues)
+        if not any(pump.started_at <= since < pump.seen_at + PERIOD for pump in had):
+            return True
+        last = self._last_periods.get(view.name)
+        return last is not None and last + PERIOD > since
+
+    def _is_silent(self, job: Running) -> bool:
+        silent = self._clock - job.silent_since
+        if silent <= PATIENCE or (job.progress_done is not None and job.active_at is None):
+            return False  # Pumps of earlier releases store progress without its time.
+        group = get_config().groups.get(self._pumps[job.pump_id].pump.group)
+        timeout = self._timeouts.get(job.wire_name, None if group is None else group.timeout)
+        if job.timeout_seconds is not None:
+            timeout = stored_duration(job.timeout_seconds)
+        return timeout is None or self._clock - job.acquired_at > timeout + PERIOD
+
+    @cached_property
+    def _timeouts(self) -> Mapping[str, timedelta]:
+        return registry.timeouts()
+
+    @cached_property
+    def _running(self) -> Sequence[Running]:
+        alive = [key for key, view in self._pumps.items() if view.pulse not in ENDED]
+        saves = Checkpoint.objects.filter(job_id=OuterRef("job_id")).order_by("-saved_at")
+        leases = Lease.objects.using(self._alias).filter(
+            pump_id__in=alive, expires_at__gt=self._clock
+        )
+        rows = leases.annotate(
+            wire_name=F("job__wire_name"),
+            schedule=F("job__schedule"),
+            timeout_seconds=F("job__own_timeout_seconds"),
+            saved_at=Subquery(saves.values("saved_at")[:1]),
+        )
+        return [*map(Running._make, rows.values_list(*Running._fields)[:_MAX_RUNNING])]
+
+    @cached_property
+    def _since(self) -> datetime:
+        return self._clock - max([PATIENCE, *get_config().max_wait.values()]) - PERIOD
+
+    @cached_property
+    def _last_periods(self) -> Mapping[str, datetime]:
+        """The last period in which an attempt ended, by queue."""
+        rows = AttemptCount.objects.using(self._alias).filter(period__gte=self._since)
+        return dict(rows.values_list("queue").annotate(last=Max("period")))
+
+    @cached_property
+    def _changes(self) -> Mapping[str | None, datetime]:
+        """When operators last changed each queue. ``None`` stands for any limit key."""
+        rows = OperatorAction.objects.using(self._alias).filter(
+            at__gte=self._since, target_kind__in=("queue", "limit_key")
+        )
+        found = rows.values_list("target_kind", "target").annotate(last=Max("at")).order_by("last")
+        return {target if kind == "queue" else None: at for kind, target, at in found}
+
+
+def _is_reached(limit: LimitView | None, running: int) -> bool:
+    return limit is not None and limit.cap.number is not None and running >= limit.cap.number
+
+
+def _may_start(*limits: LimitView | None, is_full: bool) -> bool:
+    """Return whether no limit explains why jobs wait.
+
+    Between two jobs, a limit has room for a moment. So it counts as long as slots are free.
+    """
+    return all(
+        is_full and limit.next_start is None and not _is_reached(limit, limit.running)
+        for limit in limits
+        if limit is not None and limit.cap != UNLIMITED
+    )

@@ -1,0 +1,302 @@
+"""Generated states of a project: several queues that only look bad, and at most one fault."""
+
+from datetime import timedelta
+from random import Random  # noqa: TID251 - seeded
+from typing import Any, NamedTuple
+
+from django.utils import timezone
+
+from backwave_django.core.jobs.attempt_counts import ALL_TIME
+from backwave_django.core.jobs.leases import DIED
+from tests import factories as f
+
+MINUTE, HOUR = timedelta(minutes=1), timedelta(hours=1)
+
+
+class Finding(NamedTuple):
+    """A severe alert that a state must raise, and words of its text."""
+
+    code: str
+    words: str
+
+
+class Scene:
+    """One group with its own queue and pumps. Each method gives it a story."""
+
+    def __init__(self, name: str, rng: Random, settings: dict[str, Any]) -> None:
+        self.name, self.rng, self.settings = name, rng, settings
+        self.now = timezone.now()
+        self.type = f"{name}.work"
+        self.long = rng.uniform(2, 30) * HOUR
+        settings["GROUPS"][name] = {"QUEUES": [name]}
+
+    def pump(self, **values):
+        usual = {"group": self.name, "queues": [self.name], "pool_size": self.rng.randint(1, 3)}
+        times = {"started_at": self.now - 2 * self.long, "seen_at": self.now, "call_rate": 1}
+        return f.PumpFactory(**usual | times | values)
+
+    def pumps(self, **values):
+        return [self.pump(**values) for _ in range(self.rng.randint(1, 2))]
+
+    def due(self, since=None, **values):
+        at = self.now - (self.long if since is None else since)
+        usual = {"queue": self.name, "wire_name": "other.work", "due_at": at, "created_at": at}
+        if "limit_key" not in values and self.rng.random() < 0.3:
+            usual["share"] = "tenant"
+        f.JobFactory.create_batch(self.rng.randint(1, 3), **usual | values)
+
+    def run(self, pump, since, job=None, **values):
+        usual = {"state": "leased", "run": 1, "queue": self.name, "wire_name": self.type}
+        row = f.JobFactory(**usual | (job or {}))
+        times = {"acquired_at": self.now - since, "expires_at": self.now + HOUR}
+        return f.LeaseFactory(job=row, pump_id=pump.pk, limit_key=row.limit_key, **times | values)
+
+    def fill(self, since, job=None, pump=None, **values):
+        pumps = self.pumps(**pump or {})
+        return [self.run(p, since, job, **values) for p in pumps for _ in range(p.pool_size)]
+
+    def schedule(self, reason, **values):
+        skips = {"skipped": 40, "last_skipped_at": self.now, "last_skip_reason": reason}
+        rule = {"cron": "*/10 * * * *", "next_at": self.now + HOUR, "wire_name": self.type}
+        f.ScheduleFactory(name=self.name, queue=self.name, **rule | skips | values)
+        return {"schedule": self.name, "scheduled_for": self.now - self.long}
+
+    def window(self, opens_in):
+        begins = self.now + opens_in
+        return f"{begins:%H:%M}-{begins + 3 * HOUR:%H:%M} UTC"
+
+    def die(self, ago, lived=MINUTE, **values):
+        end = self.now - ago
+        times = {"started_at": end - lived, "seen_at": end, "stopped_at": end}
+        return self.pump(**{"health": "halted", "problem": DIED} | times | values)
+
+
+class Fault(Scene):
+    def all_slots_hang(self):
+        last_sign = self.rng.choice([None, self.now - self.long * 0.9])
+        self.fill(self.long, active_at=last_sign)
+        self.due(self.rng.choice([MINUTE, self.long]))
+        return Finding("hung", self.type)
+
+    def type_that_is_usually_quick_hangs(self):
+        f.AttemptCountFactory(period=ALL_TIME, wire_name=self.type, number=9_000, run_seconds=1e6)
+        return self.all_slots_hang()
+
+    def hung_job_holds_the_limit_of_its_queue(self):
+        self.settings["LIMITS"][self.name] = 1
+        self.run(self.pump(pool_size=5), self.long)
+        self.due()
+        return Finding("hung", self.type)
+
+    def hung_job_holds_the_limit_of_its_key(self):
+        f.LimitFactory(key=f"{self.name}:*", limit=1)
+        pump, key = self.pump(pool_size=5), {"limit_key": f"{self.name}:7"}
+        self.run(pump, self.long, key)
+        self.run(pump, MINUTE, {"wire_name": "other.work"})
+        self.due(**key)
+        return Finding("hung", self.type)
+
+    def queue_starves(self):
+        first = f"{self.name}-first"
+        pump = {"queues": [first, self.name]}
+        self.fill(MINUTE, {"queue": first}, pump)
+        self.due(MINUTE, queue=first)
+        self.due()
+        return Finding("starved", self.type)
+
+    def queue_starves_behind_short_jobs(self):
+        first = f"{self.name}-first"
+        self.pump(queues=[first, self.name])
+        f.AttemptCountFactory(queue=first)
+        self.due(MINUTE, queue=first)
+        self.due()
+        return Finding("starved", self.name)
+
+    def idle_pumps_take_nothing(self):
+        self.pumps()
+        self.due()
+        return Finding("unclaimed", self.name)
+
+    def jobs_wait_longer_than_allowed(self):
+        allowed = self.rng.uniform(1, 100) * MINUTE
+        self.settings["MAX_WAIT"][self.name] = allowed
+        self.fill(MINUTE)
+        self.due(allowed + MINUTE)
+        return Finding("backlog", self.type)
+
+    def hung_job_blocks_its_schedule(self):
+        self.run(self.pump(pool_size=5), self.long, self.schedule("overlap", no_overlap=True))
+        return Finding("skipped", self.type)
+
+    def pumps_never_run_at_the_times_of_a_schedule(self):
+        f.JobFactory(state="succeeded", terminal_at=self.now, **self.schedule("missed"))
+        return Finding("skipped", "No pump was running")
+
+    def processes_keep_dying(self):
+        for number in range(self.rng.randint(3, 6)):
+            same_pid = self.rng.choice([{}, {"node": "pod:1"}])
+            dead = self.die((1 + 5 * number) * MINUTE, **same_pid)
+            job = f.JobFactory(state="succeeded", terminal_at=self.now, wire_name=self.type)
+            f.OutcomeFactory(job=job, kind="lapsed", pump_id=dead.pk)
+        self.pump(started_at=self.now)
+        return Finding("dying", self.type)
+
+    def last_pump_is_gone(self):
+        self.pump(seen_at=self.now - self.rng.uniform(2, 600) * MINUTE)
+        return Finding("gone", self.name)
+
+    def no_pump_follows_a_deploy(self):
+        self.die(self.rng.uniform(2, 600) * MINUTE, health="stopped", problem="")
+        self.due()
+        return Finding("unserved", self.name)
+
+    def shutdown_waits_for_hours(self):
+        self.run(self.pump(health="draining"), self.long, active_at=self.now)
+        self.due()
+        return Finding("unserved", self.name)
+
+
+class Harmless(Scene):
+    def _maybe_pumps(self):
+        if self.rng.random() < 0.5:
+            self.pumps()
+        self.due()
+
+    def paused(self):
+        f.QueueFactory(name=self.name, paused=True)
+        self._maybe_pumps()
+
+    def closed(self):
+        self.settings["WINDOWS"][self.name] = self.window(HOUR)
+        self._maybe_pumps()
+
+    def limit_of_zero(self):
+        self.settings["LIMITS"][self.name] = 0
+        self._maybe_pumps()
+
+    def rate_is_used_up(self):
+        self.settings["LIMITS"][self.name] = {"RATE": "1/day"}
+        f.BucketFactory(key=f"queue:{self.name}", full_at=self.now + HOUR)
+        self._maybe_pumps()
+
+    def just_opened(self):
+        self.settings["WINDOWS"][self.name] = self.window(-2 * MINUTE)
+        self.settings["MAX_WAIT"][self.name] = 10 * MINUTE
+        self.pumps()
+        self.due()
+
+    def just_resumed(self):
+        if self.rng.random() < 0.5:
+            f.QueueFactory(name=self.name, paused=True, paused_until=self.now - MINUTE)
+        else:
+            f.OperatorActionFactory(at=self.now, target_kind="queue", target=self.name)
+        self.pumps()
+        self.due()
+
+    def limit_is_reached(self):
+        self.settings["MAX_WAIT"][self.name] = MINUTE
+        self.settings["LIMITS"][self.name] = 1
+        pump = self.pump(pool_size=2)
+        if self.rng.random() < 0.5:
+            self.run(pump, MINUTE)
+        self.due()
+
+    def key_is_held_back(self):
+        cap = self.rng.choice([{"limit": 0}, {"limit": None, "rate": "1/day"}])
+        f.LimitFactory(key=self.name, **cap)
+        f.BucketFactory(key=self.name, full_at=self.now + HOUR)
+        self.settings["MAX_WAIT"][self.name] = MINUTE
+        self.fill(self.rng.choice([MINUTE, self.long]))
+        self.due(limit_key=self.name)
+
+    def jobs_sleep(self):
+        self.pumps()
+        self.due(-self.long, created_at=self.now - self.long, run=1)
+
+    def jobs_were_enqueued_with_a_time_in_the_past(self):
+        self.pumps()
+        self.due(created_at=self.now)
+
+    def long_jobs_report_progress(self):
+        self.fill(self.long, **self.rng.choice([{"active_at": self.now}, {"progress_done": 5}]))
+        self.due()
+
+    def long_jobs_save_checkpoints(self):
+        for lease in self.fill(self.long):
+            f.CheckpointFactory(job=lease.job, saved_at=self.now - MINUTE)
+        self.due()
+
+    def long_jobs_have_a_timeout(self):
+        if self.rng.random() < 0.5:
+            self.fill(self.long, {"own_timeout_seconds": 2 * self.long.total_seconds()})
+        else:
+            self.settings["GROUPS"][self.name]["TIMEOUT"] = 2 * self.long
+            self.fill(self.long)
+        self.due()
+
+    def type_always_takes_long(self):
+        seconds = 3 * self.long.total_seconds()
+        f.AttemptCountFactory(period=ALL_TIME, wire_name=self.type, number=4, run_seconds=seconds)
+        self.fill(self.long)
+        self.due()
+
+    def one_slot_of_many_hangs(self):
+        self.run(self.pump(pool_size=5), self.long)
+        f.AttemptCountFactory(queue=self.name)
+        self.due()
+
+    def backlog_moves(self):
+        if self.rng.random() < 0.5:
+            self.fill(MINUTE)
+        else:
+            self.pumps()
+            f.AttemptCountFactory(queue=self.name)
+        self.due()
+
+    def queue_may_wait_for_days(self):
+        self.settings["MAX_WAIT"][self.name] = 2 * self.long
+        Fault.queue_starves(self)
+
+    def deploy_is_under_way(self):
+        if self.rng.random() < 0.5:
+            self.fill(MINUTE, pump={"health": "draining"})
+        else:
+            self.die(MINUTE / 6, health="stopped", problem="")
+        self.due()
+
+    def pumps_have_just_started(self):
+        self.pumps(started_at=self.now - MINUTE)
+        self.due()
+
+    def machine_has_restarted(self):
+        for _ in range(4):
+            self.die(2 * MINUTE, lived=self.long)
+            self.pump(started_at=self.now - MINUTE)
+
+    def slow_job_makes_its_schedule_skip(self):
+        job = self.schedule("overlap", no_overlap=True)
+        self.run(self.pump(), self.long, job, active_at=self.now)
+
+    def schedule_has_missed_an_outage(self):
+        f.JobFactory(state="succeeded", terminal_at=self.now, **self.schedule("missed"))
+        self.pump(started_at=self.now, wire_names={self.type: 1})
+
+
+def _stories(kind: type) -> list[str]:
+    return [name for name in vars(kind) if not name.startswith("_")]
+
+
+FAULTS, HARMLESS = _stories(Fault), _stories(Harmless)
+
+
+def build(seed: int) -> tuple[dict[str, Any], Finding | None, list[str]]:
+    """Write the rows of one state. Return its settings, its fault, and the names of its stories."""
+    rng = Random(seed)  # noqa: S311 - no secret
+    settings: dict[str, Any] = {"GROUPS": {}, "LIMITS": {}, "WINDOWS": {}, "MAX_WAIT": {}}
+    stories = [HARMLESS[seed % len(HARMLESS)], *rng.sample(HARMLESS, rng.randint(0, 3))]
+    for number, story in enumerate(stories):
+        getattr(Harmless(f"calm{number}", rng, settings), story)()
+    fault = [*FAULTS, None, None, None][seed % (len(FAULTS) + 3)]
+    if fault is None:
+        return settings, None, stories
+    return settings, getattr(Fault("trouble", rng, settings), fault)(), [fault, *stories]

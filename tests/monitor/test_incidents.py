@@ -1,0 +1,133 @@
+"""Health names the one cause of a generated incident, and no other. ``INCIDENTS`` sets how many."""
+
+import os
+from contextlib import contextmanager
+from datetime import timedelta
+from io import StringIO
+
+import pytest
+from django.core.management import CommandError, call_command
+from django.db import connection, transaction
+from django.test import override_settings
+from django.test.utils import CaptureQueriesContext
+from django.urls import reverse
+from django.utils import timezone
+
+from backwave_django import monitor, views
+from backwave_django.models import Lease
+from backwave_django.monitor import pumps
+from backwave_django.monitor.health import alerts, doctor, standstill
+from backwave_django.monitor.health.metrics import metrics_text
+from backwave_django.monitor.health.standstill import Movement, Running
+from backwave_django.monitor.queues import QueueView
+from tests import factories as f
+from tests.monitor.incidents import FAULTS, build
+
+pytestmark = pytest.mark.django_db
+
+INCIDENTS = int(os.environ.get("INCIDENTS", "120"))
+PAGE = reverse("admin:app_list", args=["backwave"])
+
+
+@contextmanager
+def incident(seed):
+    with transaction.atomic():
+        settings, finding, stories = build(seed)
+        with override_settings(BACKWAVE=settings):
+            yield finding, f"seed {seed}: {stories}"
+        transaction.set_rollback(True)
+
+
+def severe(found):
+    return [alert for alert in found if alert.severe]
+
+
+def check(seed):
+    with incident(seed) as (finding, story):
+        found = severe(monitor.alerts(clock=timezone.now()))
+        assert [alert.code for alert in found] == ([finding.code] if finding else []), story
+        assert all(finding.words in alert.text for alert in found), story
+        assert not any("calm" in alert.text for alert in found), story
+
+
+def test_exactly_the_cause_is_named():
+    for seed in range(INCIDENTS):
+        check(seed)
+
+
+def exit_code_of_status():
+    try:
+        call_command("backwave_status", stdout=StringIO())
+    except SystemExit as ended:
+        return ended.code
+    return 0
+
+
+@pytest.mark.parametrize("seed", range(len(FAULTS) + 1))
+def test_all_who_are_asked_agree(seed, rf, admin_client):
+    with incident(seed) as (finding, _story):
+        clock, codes = timezone.now(), [finding.code] if finding else []
+        answer = views.health(rf.get("/"))
+        assert answer.content.decode().split() == (codes or ["ok"])
+        assert (answer.status_code, exit_code_of_status()) == ((503, 2) if codes else (200, 0))
+        assert monitor.status(clock=clock)["healthy"] is not bool(codes)
+        assert [alert.code for alert in monitor.alerts_by_cause(clock=clock).values()] == codes
+        examined = severe(doctor.examine(node_clock=clock))
+        assert [each.code for each in examined if "." not in each.code] == codes
+        metrics = metrics_text()
+        assert f"backwave_healthy{{}} {int(not codes)}\n" in metrics
+        assert all(f'backwave_alerts{{code="{code}",severe="true"}} 1' in metrics for code in codes)
+        with CaptureQueriesContext(connection) as queries:
+            page = admin_client.get(PAGE)
+        assert sum(row.bad for row in page.context["alerts"]) == len(codes)
+        assert sum("backwave_" in query["sql"] for query in queries) <= 30
+
+
+BUGS = {
+    "nothing hangs": (Movement, "hung", frozenset()),
+    "progress is ignored": (Running, "silent_since", property(lambda job: job.acquired_at)),
+    "the past of a type is ignored": (standstill, "_MARGIN", 0),
+    "a closed queue needs a pump": (QueueView, "is_held", property(lambda view: view.paused)),
+    "limits hold nothing back": (standstill, "_may_start", lambda *_, **__: True),
+    "a resumed queue is late": (Movement, "_was_held", lambda *_, **__: False),
+    "nothing starves": (Movement, "_has_moved", lambda *_, **__: True),
+    "a deploy fails": (alerts, "DEPLOY_GAP", timedelta(0)),
+    "a halted group passes": (alerts, "_is_down", lambda *_: False),
+    "deaths are forgotten": (pumps, "_DEATHS", 100),
+}
+
+
+@pytest.mark.parametrize("bug", BUGS)
+def test_incidents_catch_a_known_bug(bug, monkeypatch):
+    monkeypatch.setattr(*BUGS[bug])
+    with pytest.raises(AssertionError, match="seed"):
+        test_exactly_the_cause_is_named()
+
+
+def test_moving_backlog_and_lone_hung_job_are_shown_without_failing():
+    now = timezone.now()
+    pump = f.PumpFactory(seen_at=now, call_rate=1)
+    f.LeaseFactory(pump_id=pump.pk, expires_at=now + timedelta(hours=1))
+    f.JobFactory(), f.AttemptCountFactory()
+    found = monitor.alerts(clock=now)
+    assert [(each.code, each.severe) for each in found] == [("backlog", False), ("hung", False)]
+
+
+def test_memory_of_the_largest_running_process_is_a_metric():
+    for size, stopped_at in ((5, None), (7, None), (9, timezone.now())):
+        f.PumpFactory(seen_at=timezone.now(), memory_bytes=size, stopped_at=stopped_at)
+    assert 'backwave_memory_bytes{group="default"} 7\n' in metrics_text()
+
+
+@pytest.mark.vendor("postgresql")
+@pytest.mark.django_db(transaction=True)
+def test_status_fails_while_a_table_is_locked(monkeypatch):
+    monkeypatch.setattr("backwave_django.monitor.database.TIMEOUT_SECONDS", 0.2)
+    other = connection.copy()
+    try:
+        other.cursor().execute(f"BEGIN; LOCK TABLE {Lease._meta.db_table}")
+        with pytest.raises(CommandError, match="did not answer in time") as caught:
+            call_command("backwave_status", stdout=StringIO())
+    finally:
+        other.close()
+    assert caught.value.returncode == 2
