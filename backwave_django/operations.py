@@ -341,12 +341,12 @@ def run_job_type(
     return job_id
 
 
-def store_input(job_id: UUID, parts: Sequence[str], *, now: datetime) -> None:
-    """Store encoded values that are too large for a new job's payload, as long as the job."""
+def store_input(job_id: UUID, parts: Sequence[str], *, label: str = "", now: datetime) -> None:
+    """Store encoded values beside a job, as long as the job. Each call needs its own ``label``."""
     rows = (
         Checkpoint(
             job_id=job_id,
-            name=f"{INPUT_PREFIX}{number:05}",
+            name=f"{INPUT_PREFIX}{label}{number:05}",
             value=part,
             version=1,
             run=0,
@@ -358,11 +358,11 @@ def store_input(job_id: UUID, parts: Sequence[str], *, now: datetime) -> None:
     Checkpoint.objects.using(get_config().database).bulk_create(rows, batch_size=4)
 
 
-def read_input(job_id: UUID) -> list[str]:
-    """Return the values of ``store_input``, in order."""
+def read_input(job_id: UUID, *, label: str = "") -> list[str]:
+    """Return the values whose label begins with ``label``, or those without a label, in order."""
     rows = Checkpoint.objects.using(get_config().database).filter(job_id=job_id)
-    found = rows.filter(name__startswith=INPUT_PREFIX).values_list("name", "value")
-    return [value for _name, value in sorted(found)]
+    found = rows.filter(name__startswith=INPUT_PREFIX + label).values_list("name", "value")
+    return [value for name, value in sorted(found) if label or name[len(INPUT_PREFIX) :].isdigit()]
 
 
 def purge(*, now: datetime) -> int:

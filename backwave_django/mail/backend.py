@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from contextvars import ContextVar
+from email.utils import format_datetime
 from inspect import currentframe
-from smtplib import SMTPDataError, SMTPRecipientsRefused
 from typing import TYPE_CHECKING, Any, Final
 
 import django
 from django.conf import settings
 from django.core import mail
-from django.core.mail.backends import smtp
 from django.core.mail.backends.base import BaseEmailBackend
+from django.core.mail.backends.smtp import EmailBackend as SMTPBackend
 from django.db import Error as DatabaseError
 from django.db import transaction
 
@@ -23,12 +24,15 @@ from backwave_django.core.signals import GiveUp
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.decorators import job
 from backwave_django.jobs.declare.registry import MAIL_TYPE
+from backwave_django.jobs.ids import instant_of
 from backwave_django.jobs.payload.codec import decode, encode
-from backwave_django.jobs.payload.encryption import decrypt, encrypt
+from backwave_django.jobs.payload.encryption import decrypt
 from backwave_django.jobs.runtime.context import current
 from backwave_django.jobs.validators import check_queue
 from backwave_django.logs import SafeLogger
-from backwave_django.mail.messages import MAX_MAIL_BYTES, fields_of, message_of
+from backwave_django.mail import providers, smtp
+from backwave_django.mail.messages import MAX_MAIL_BYTES, fields_of, message_of, suits_old_pumps
+from backwave_django.mail.replies import Replies, hidden
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -39,10 +43,6 @@ logger = SafeLogger("backwave")
 directly: Final = ContextVar("backwave_mail_directly", default=False)
 #: A longer message is stored beside its job, in parts of this size, which fit into a payload.
 _PART_CHARS: Final = 128 * 1024
-#: The reply to a client that has not logged in. The settings are wrong then, not the message.
-_LOG_IN_FIRST: Final = 530
-_TEMPORARY: Final = 400
-_PERMANENT: Final = 500
 
 
 class EmailBackend(BaseEmailBackend):
@@ -75,7 +75,15 @@ class EmailBackend(BaseEmailBackend):
         """Enqueue the messages that have recipients, and return their number."""
         if directly.get() or _is_logging():
             return self._send_now(email_messages)
-        messages = [fields_of(each) for each in email_messages if each.recipients()]
+        addressed = [each for each in email_messages if each.recipients()]
+        messages = [fields_of(each) for each in addressed]
+        real = None
+        with suppress(Exception):  # Only the pumps may have the settings that it needs.
+            real = sender(self.using)
+        for each in addressed:
+            smtp.check_addresses(real, each)
+            if not self.fail_silently:  # With it, Anymail raises nothing.
+                providers.check_payload(real, each)
         try:
             with transaction.atomic(using=get_config().database):
                 for fields in messages:
@@ -98,18 +106,15 @@ class EmailBackend(BaseEmailBackend):
     def _enqueue(self, fields: dict[str, Any]) -> None:
         text = encode(fields, where="the mail", limit=2 * MAX_MAIL_BYTES)
         enqueue = send_mail.options(queue=self.queue).enqueue
+        more = {} if suits_old_pumps(fields, text) else {"packed": True}
         if len(text) <= _PART_CHARS:
-            enqueue(self.using, _hidden(fields))
+            enqueue(self.using, hidden(fields), **more)
             return
         starts = range(0, len(text), _PART_CHARS)
-        parts = [encode(_hidden(text[at : at + _PART_CHARS]), where="the mail") for at in starts]
+        parts = [encode(hidden(text[at : at + _PART_CHARS]), where="the mail") for at in starts]
         # The number is encrypted too, so that a pump without the key leaves the job to another.
-        handle = enqueue(self.using, _hidden(len(parts)))
+        handle = enqueue(self.using, hidden(len(parts)), **more)
         operations.store_input(handle.id, parts, now=ports.get_ports().now())
-
-
-def _hidden(value: object) -> Any:
-    return encrypt(value, where="the mail") if get_config().secret_keys else value
 
 
 def _is_logging() -> bool:
@@ -138,68 +143,32 @@ def sender(using: str | None) -> BaseEmailBackend:
             "Backwave's email backend is set to send mail through itself.",
             'Name another backend: with MAILERS as "using", otherwise in BACKWAVE["MAIL"].',
         )
+    if isinstance(found, SMTPBackend) and getattr(found, "timeout", None) is None:
+        found.timeout = smtp.TIMEOUT_SECONDS
     return found
 
 
 @job(MAIL_TYPE)
-def send_mail(using: str | None, message: dict[str, Any] | int) -> None:
+def send_mail(using: str | None, message: dict[str, Any] | int, *, packed: bool = False) -> None:  # noqa: ARG001 - see below
     """Send one mail.
 
-    ``message`` has its fields, or the number of the parts in which they are stored.
+    ``message`` has its fields, or the number of the parts in which they are stored. ``packed``
+    marks a mail that an earlier release would misread. Its pumps do not know this argument, so
+    they leave the job to others.
     """
+    ctx = current()
+    assert ctx is not None, "a job function has a context"
     fields: Any = message
     if isinstance(message, int):
-        ctx = current()
-        assert ctx is not None, "a job function has a context"
         parts = operations.read_input(ctx.job_id)
         if len(parts) != message:
             raise GiveUp("the stored parts of this mail were deleted")
         fields = decode("".join(decrypt(decode(part)) for part in parts))
+    # An earlier release stored no date.
+    built = message_of({"date": format_datetime(instant_of(ctx.job_id)), **fields})
+    replies = Replies(ctx)
     backend = sender(using)
-    is_smtp = isinstance(backend, smtp.EmailBackend)
-    built = message_of(fields, with_id=is_smtp)
-    try:
-        sent = _send_by_smtp(backend, built) if is_smtp else backend.send_messages([built])
-    except (SMTPDataError, SMTPRecipientsRefused) as error:
-        if isinstance(error, SMTPDataError):
-            codes = {error.smtp_code}
-        else:
-            codes = {code for code, _text in error.recipients.values()}
-        if min(codes) < _PERMANENT or _LOG_IN_FIRST in codes:
-            raise
-        raise GiveUp(f"the server refused this mail with code {max(codes)}") from error
-    if sent == 0:
+    deliver = smtp.deliver if isinstance(backend, SMTPBackend) else providers.deliver
+    if deliver(backend, built, replies) == 0:
         raise OSError(f"{type(backend).__module__} did not send the mail")
-
-
-def _send_by_smtp(backend: Any, message: mail.EmailMessage) -> int:
-    """Send a message. Django alone would not notice that some of its recipients were refused.
-
-    After a temporary refusal nobody gets it, so that a retry doubles nothing. The last attempt
-    sends it to the others, and then fails.
-    """
-    ctx = current()
-    is_last = ctx is None or ctx.attempt >= ctx.max_attempts
-    refused: dict[str, tuple[int, bytes]] = {}
-
-    def temporary() -> dict[str, tuple[int, bytes]]:
-        return {address: reply for address, reply in refused.items() if reply[0] < _PERMANENT}
-
-    def checked(address: str, *options: Any) -> tuple[int, bytes]:
-        reply: tuple[int, bytes] = offer(address, *options)
-        if reply[0] >= _TEMPORARY:
-            refused[address] = reply
-        if temporary() and not is_last:
-            raise SMTPRecipientsRefused(refused)
-        return reply
-
-    with backend:
-        connection = backend.connection
-        if connection is not None:
-            offer, connection.rcpt = connection.rcpt, checked
-        sent: int = backend.send_messages([message])
-    if temporary():
-        raise SMTPRecipientsRefused(refused)
-    if refused:
-        logger.warning("the mail server refused %d recipients permanently", len(refused))
-    return sent
+    replies.conclude()

@@ -4,149 +4,225 @@ from __future__ import annotations
 
 import email
 import email.policy
+import sys
+from copy import copy
+from datetime import date, datetime, time
 from email.message import Message, MIMEPart
 from email.mime.base import MIMEBase
 from functools import lru_cache
+from inspect import getattr_static, isroutine
 from typing import Any, Final
 
 import django
-from django.core.mail import EmailMessage, EmailMultiAlternatives
-from django.utils.functional import Promise
+from django.core.mail import EmailAlternative, EmailAttachment, EmailMessage, EmailMultiAlternatives
+from django.utils import timezone
 
 from backwave_django.core.errors import InvalidOption, PayloadTooLarge, UnserializableValue
-from backwave_django.core.texts import is_storable
-from backwave_django.jobs.payload.codec import encode
+from backwave_django.core.signals import GiveUp
+from backwave_django.jobs.runtime.context import current
 from backwave_django.logs import SafeLogger
+from backwave_django.mail.values import KIND, pack, unpack
 
 logger = SafeLogger("backwave")
 
 MAX_MAIL_BYTES: Final = 25 * 2**20
-_LISTS: Final = ("to", "cc", "bcc", "reply_to")
-_FIELDS: Final = {
-    *_LISTS,
-    *("subject", "from_email", "body", "alternatives", "attachments", "extra_headers"),
-    "connection",
-}
+_ADDRESSED: Final = ("subject", "from_email", "to", "cc", "bcc", "reply_to")
+_FIELDS: Final = {*_ADDRESSED, "body", "alternatives", "attachments", "extra_headers"}
+#: These belong to one call of ``send()``. Djoser adds ``request``.
+_NO_CONTENT: Final = {"connection", "_connection", "anymail_status", "request", "_stamps", "_lost"}
 _DJANGOS: Final = frozenset(dir(EmailMultiAlternatives))
+_ANYMAILS: Final = {
+    *("envelope_sender", "esp_extra", "metadata", "send_at", "tags", "template_id"),
+    *("merge_data", "merge_global_data", "merge_headers", "merge_metadata"),
+    *("track_clicks", "track_opens"),
+}
+
+
+class StoredMessage(EmailMessage):
+    """A message that a job sends. It has the same ``Date`` and ``Message-ID`` in each attempt."""
+
+    _stamps: dict[str, str]
+
+    def message(self, **options: Any) -> Any:
+        """Return the MIME message."""
+        built = super().message(**options)
+        for name, value in self._stamps.items():
+            if name.lower() not in map(str.lower, self.extra_headers):
+                built.replace_header(name, value)
+        return built
+
+    def __getattr__(self, name: str) -> Any:
+        """End the job if a backend asks for a lost attribute, because the mail would differ."""
+        if name in vars(self).get("_lost", ()) and current() is not None:
+            raise GiveUp(f"the email backend reads message.{name}, which jobs cannot store")
+        raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
+
+
+class StoredAlternatives(StoredMessage, EmailMultiAlternatives):
+    """A ``StoredMessage`` whose MIME message includes its alternatives."""
 
 
 def fields_of(message: EmailMessage) -> dict[str, Any]:
     """Return a message as values that jobs can store.
 
-    Raises ``InvalidOption``, ``PayloadTooLarge``, and what Django raises for a bad header.
+    Raises ``InvalidOption``, ``PayloadTooLarge``, ``UnserializableValue``, and what Django raises
+    for a bad header.
     """
-    _refuse_own_rendering(type(message))
-    body = _pack(message.body)
-    alternatives = [[_pack(text), kind] for text, kind in getattr(message, "alternatives", ())]
-    attachments = [_attachment(each) for each in message.attachments]
-    contents = (body, *(each[0] for each in (*alternatives, *attachments)))
-    size = sum(len(each[0] if isinstance(each, list) else each) for each in contents)
-    if size > MAX_MAIL_BYTES:
+    if name := _own_rendering(type(message)):
+        hint = f"overrides {name}(), which a job cannot call: send it with another backend"
+        raise InvalidOption("message", type(message).__qualname__, hint)
+    given = [list(each) for each in getattr(message, "alternatives", None) or ()]
+    contents = {
+        "body": pack(message.body, where="message.body"),
+        "alternatives": pack(given, where="message.alternatives"),
+        "attachments": [_attachment(each) for each in message.attachments],
+    }
+    if (size := _size(contents)) > MAX_MAIL_BYTES:
         raise PayloadTooLarge("the mail", size, MAX_MAIL_BYTES)
+    rendered = copy(message)
+    rendered.body = message.body or ""  # Anymail takes None.
+    built = rendered.message()
     return {
-        "id": str(message.message()["Message-ID"]),
-        "subject": str(message.subject),
-        "from_email": str(message.from_email),
-        **{name: [str(each) for each in getattr(message, name) if each] for name in _LISTS},
-        "headers": {str(name): _header(each) for name, each in message.extra_headers.items()},
-        "body": body,
-        "alternatives": alternatives,
-        "attachments": attachments,
-        "more": _other_attributes(message),
+        "id": str(built["Message-ID"]),
+        "date": str(built["Date"]),
+        **{name: _header(getattr(message, name), name) for name in _ADDRESSED},
+        "headers": {str(name): _header(each, name) for name, each in message.extra_headers.items()},
+        **contents,
+        "is_plain": bool(given) and not isinstance(message, EmailMultiAlternatives),
+        **_other_attributes(message),
     }
 
 
-def message_of(fields: dict[str, Any], *, with_id: bool) -> EmailMessage:
-    """Return the message that ``fields_of`` stored. ``with_id`` keeps its first ``Message-ID``."""
-    headers = fields["headers"]
-    if with_id and "message-id" not in map(str.lower, headers):
-        headers = {**headers, "Message-ID": fields["id"]}
-    message = EmailMultiAlternatives(
-        **{name: fields[name] for name in ("subject", "from_email", *_LISTS)},
-        body=_unpack(fields["body"]),
-        headers=headers,
-        alternatives=[(_unpack(text), kind) for text, kind in fields["alternatives"]],
+def suits_old_pumps(fields: dict[str, Any], text: str) -> bool:
+    """Return whether a pump without ``unpack`` builds the same message from ``fields``."""
+    has_none = any(fields[name] is None for name in ("from_email", "reply_to", "body"))
+    return not (KIND in text or has_none or fields["is_plain"])
+
+
+def message_of(fields: dict[str, Any]) -> StoredMessage:
+    """Return the message that ``fields_of`` stored, in this release or an earlier one."""
+    message = StoredMessage() if fields.get("is_plain") else StoredAlternatives()
+    # The constructor and attach() would put defaults in the place of None.
+    vars(message).update(
+        {name: unpack(fields[name]) for name in _ADDRESSED},
+        **unpack(fields["more"]),
+        body=_content(fields["body"]),
+        extra_headers=unpack(fields["headers"]),
+        alternatives=[
+            EmailAlternative(_content(text), kind) for text, kind in fields["alternatives"]
+        ],
+        attachments=[_attached(*each) for each in fields["attachments"]],
+        _stamps={"Message-ID": fields["id"], "Date": fields["date"]},
+        _lost=fields.get("lost", ()),
     )
-    for content, *described in fields["attachments"]:
-        if described:
-            message.attach(described[0], _unpack(content), described[1])
-        else:
-            message.attach(_mime_part(content))
-    vars(message).update(fields["more"])
     return message
 
 
-def _refuse_own_rendering(kind: type) -> None:
+def _own_rendering(kind: type) -> str | None:
+    """Return the name of a method by which a class changes its MIME message or its recipients."""
     for name in _DJANGOS:
         renders = name in {"message", "recipients"} or (name[0] == "_" and name[1] != "_")
         own = getattr(kind, name, None)
-        if renders and callable(own) and own.__module__ != EmailMessage.__module__:
-            hint = f"overrides {name}(), which a job cannot call: send it with another backend"
-            raise InvalidOption("message", kind.__qualname__, hint)
+        if renders and callable(own) and own.__module__ not in {EmailMessage.__module__, __name__}:
+            return name
+    return None
 
 
-def _header(value: object) -> object:
-    return value if value is None or isinstance(value, int) else _or_text(value)
+def _size(value: object) -> int:
+    if isinstance(value, dict | list | tuple):
+        return sum(map(_size, value.values() if isinstance(value, dict) else value))
+    return len(value) if isinstance(value, str | bytes) else 0
 
 
-def _or_text(value: object) -> object:
+def _header(value: object, name: object) -> Any:
+    """Return the value of a header. Django writes an object, such as an ``Address``, as text."""
+    if isinstance(value, list):
+        return [_header(each, name) for each in value]
     try:
-        encode(value, where="header")
+        return pack(value, where=f"header {name}")
     except UnserializableValue:
-        return str(value)
-    return value
+        # A member of an enumeration has two texts, and Anymail's UNSET, a class, has none.
+        if isinstance(value, str | type):
+            raise
+        return pack(str(value), where=f"header {name}")
 
 
 def _attachment(attachment: Any) -> list[Any]:
+    where = "message.attachments"
     if isinstance(attachment, Message):
-        return [attachment.as_bytes()]
+        return [pack(attachment, where=where)]
     name, content, kind = attachment
-    if isinstance(content, EmailMessage):
-        content = content.message()
-    if isinstance(content, Message):
-        content = content.as_bytes()
-    return [_pack(content), name and str(name), kind]
+    if not isinstance(content, EmailMessage):
+        content = pack(content, where=where)
+    elif _own_rendering(type(content)):
+        content = pack(content.message(), where=where)
+    else:
+        content = {KIND: "message", "value": fields_of(content)}
+    return [content, _header(name, "filename"), pack(kind, where=where)]
 
 
-def _mime_part(data: bytes) -> Any:
+def _attached(content: Any, *described: Any) -> Any:
+    if described:
+        return EmailAttachment(unpack(described[0]), _content(content), described[1])
+    if not isinstance(content, bytes):
+        return unpack(content)
+    # An earlier release stored the bytes of a MIME part.
     if django.VERSION >= (6, 0):
         kind: Any = MIMEPart
-        return email.message_from_bytes(data, kind, policy=email.policy.default)
+        return email.message_from_bytes(content, kind, policy=email.policy.default)
     part = MIMEBase("application", "octet-stream")  # Django 5.2 takes only this class.
-    vars(part).update(vars(email.message_from_bytes(data)))
+    vars(part).update(vars(email.message_from_bytes(content)))
     return part
 
 
-def _pack(content: object) -> str | bytes | list[bytes]:
-    """Return content as it is stored. Text with characters that databases refuse is in a list."""
-    if isinstance(content, bytes | bytearray | memoryview):
-        return bytes(content)
-    text = str(content)
-    return text if is_storable(text) else [text.encode(errors="surrogatepass")]
+def _content(stored: Any) -> Any:
+    if isinstance(stored, list):  # An earlier release stored text that databases refuse like this.
+        return stored[0].decode(errors="surrogatepass")
+    if isinstance(stored, dict) and stored.get(KIND) == "message":
+        return message_of(stored["value"])
+    return unpack(stored)
 
 
-def _unpack(content: Any) -> Any:
-    return content[0].decode(errors="surrogatepass") if isinstance(content, list) else content
+def _other_attributes(message: EmailMessage) -> dict[str, Any]:
+    """Return what the message or its class adds, such as ``tags``, and the names of what is lost.
 
-
-def _other_attributes(message: EmailMessage) -> dict[str, object]:
-    """Return what the message or its class adds, such as ``content_subtype`` or ``tags``."""
-    found: dict[str, object] = {}
-    of_class = (name for name in dir(type(message)) if not callable(getattr(type(message), name)))
-    for name in {*vars(message), *of_class} - _FIELDS:
-        if name.startswith("_") or isinstance(getattr(type(message), name, None), property):
+    Raises ``UnserializableValue`` for an attribute that Django or Anymail reads.
+    """
+    more: dict[str, object] = {}
+    lost = []
+    unset = getattr(sys.modules.get("anymail.utils"), "UNSET", more)
+    for name in sorted(set(dir(message)) - _FIELDS - _NO_CONTENT):
+        static = getattr_static(message, name, None)
+        is_known = name in _DJANGOS or name in _ANYMAILS
+        is_code = name not in vars(message) and hasattr(type(static), "__get__")
+        if name.startswith("__") or (name in _DJANGOS and is_code and isroutine(static)):
             continue
-        value = getattr(message, name)
-        if name in _DJANGOS and value == getattr(EmailMultiAlternatives, name):
+        if is_code and not is_known:  # A property may do anything, so it is not called.
+            lost.append(name)
             continue
-        value = str(value) if isinstance(value, Promise) else value
+        value = getattr(message, name, unset)
+        if value is unset or (name in _DJANGOS and value == getattr(EmailMultiAlternatives, name)):
+            continue
         try:
-            encode(value, where=name)
+            more[name] = pack(
+                _aware(value) if name == "send_at" else value, where=f"message.{name}"
+            )
         except UnserializableValue:
-            _warn_of_attribute(type(message).__qualname__, name)
-        else:
-            found[name] = value
-    return found
+            if is_known:
+                raise
+            lost.append(name)
+            if not name.startswith("_"):
+                _warn_of_attribute(type(message).__qualname__, name)
+    return {"more": more, "lost": lost}
+
+
+def _aware(send_at: object) -> object:
+    """Give a time the current zone, as Anymail does. The job has another one."""
+    if isinstance(send_at, date) and not isinstance(send_at, datetime):
+        send_at = datetime.combine(send_at, time())
+    if isinstance(send_at, datetime) and timezone.is_naive(send_at):
+        return timezone.make_aware(send_at)
+    return send_at
 
 
 @lru_cache(maxsize=1_000)  # so that each is logged once

@@ -20,7 +20,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.jobs.runtime.carried import applied
-from backwave_django.jobs.tags import CARRIED
+from backwave_django.jobs.tags import CARRIED, OBSERVING, causes, causes_in
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
 from backwave_django.pumps.attempts.execution import make_failure_event
@@ -207,6 +207,8 @@ class InlineAttempts:
     def _run_hooks(self, job: LeasedJob) -> list[Exception]:
         """Run the ``on_commit`` callbacks of an attempt with the values that its job carries."""
         with ExitStack() as stack:
+            if OBSERVING in job.tags:
+                stack.callback(causes.reset, causes.set(causes_in(job.wire_name, job.tags)))
             if CARRIED in job.tags:
                 with suppress(Exception):  # The attempt has failed with it, and left no callbacks.
                     stack.enter_context(applied(job.tags))

@@ -2,12 +2,20 @@
 
 import email
 import email.policy
+import json
+import os
 import socket
+import threading
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import django
 import pytest
 from aiosmtpd.controller import Controller
+from hypothesis import HealthCheck
+from hypothesis import settings as hypothesis_settings
 
+from backwave_django.testing import Harness
 from tests.tasks.conftest import run  # noqa: F401 - a fixture
 
 OURS = "backwave_django.mail.EmailBackend"
@@ -15,10 +23,22 @@ SMTP = "django.core.mail.backends.smtp.EmailBackend"
 DROP = "drop"
 
 
+def examples(number):
+    """Generate the same few examples in each run, or ``MAIL_EXAMPLES`` new ones."""
+    return hypothesis_settings(
+        max_examples=int(os.environ.get("MAIL_EXAMPLES", number)),
+        derandomize="MAIL_EXAMPLES" not in os.environ,
+        database=None,
+        report_multiple_bugs=False,
+        suppress_health_check=list(HealthCheck),
+    )
+
+
 class Server:
     """Answers with ``replies`` first, and then accepts. ``DROP`` closes the connection instead."""
 
     def __init__(self):
+        self.envelopes = []
         self.replies, self.offered, self.accepted, self.recipients = [], [], [], []
 
     async def handle_RCPT(self, _server, _session, envelope, address, _options):  # noqa: N802
@@ -37,6 +57,7 @@ class Server:
                 server.transport.abort()
             return self.replies.pop(0)
         self.accepted.append(message)
+        self.envelopes.append(envelope)
         self.recipients.append(envelope.rcpt_tos)
         return "250 OK"
 
@@ -54,13 +75,70 @@ def send_through_jobs(settings, backend, *, queue="mail", **options):
         setattr(settings, f"EMAIL_{name.upper()}", value)
 
 
+@contextmanager
+def serving(server):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        server.port = free.getsockname()[1]
+    server.controller = Controller(
+        server, hostname="127.0.0.1", port=server.port, ready_timeout=60, server_hostname="test"
+    )
+    server.controller.start()
+    try:
+        yield server
+    finally:
+        server.controller.stop()
+
+
 @pytest.fixture
 def smtp(settings):
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    server = Server()
-    server.controller = Controller(server, hostname="127.0.0.1", port=port, ready_timeout=60)
-    server.controller.start()
-    send_through_jobs(settings, SMTP, host="127.0.0.1", port=port)
-    yield server
-    server.controller.stop()
+    with serving(Server()) as server:
+        send_through_jobs(settings, SMTP, host="127.0.0.1", port=server.port)
+        yield server
+
+
+@pytest.fixture
+def harness(db):
+    with Harness(raises=False) as opened:
+        yield opened
+
+
+class Provider(BaseHTTPRequestHandler):
+    """Stands in for Mailgun and Mandrill. For Mandrill, ``STATUS@status.test`` has that status."""
+
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        boundary = self.headers.get_boundary("no boundary").encode()
+        self.server.requests.append((self.path, body.replace(boundary, b"")))
+        answer = {"id": "1", "message": "Queued"}
+        if self.path.endswith(".json"):
+            to = [each["email"] for each in json.loads(body)["message"].get("to", ())]
+            answer = [
+                {"email": each, "status": each[:-12] if each.endswith("@status.test") else "sent"}
+                for each in to
+            ]
+        self.send_response(self.server.statuses.pop(0) if self.server.statuses else 200)
+        self.end_headers()
+        self.wfile.write(json.dumps(answer).encode())
+
+    def log_message(self, *_values):
+        """Print nothing."""
+
+
+@pytest.fixture
+def provider(request, settings, monkeypatch):
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    name = getattr(request, "param", "mandrill")
+    with HTTPServer(("127.0.0.1", 0), Provider) as server:
+        server.requests, server.statuses = [], []
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True)
+        thread.start()
+        settings.ANYMAIL = {
+            f"{name.upper()}_API_KEY": "key",
+            f"{name.upper()}_API_URL": f"http://127.0.0.1:{server.server_port}/",
+            "MAILGUN_SENDER_DOMAIN": "example.org",
+            "IGNORE_UNSUPPORTED_FEATURES": True,
+        }
+        send_through_jobs(settings, f"anymail.backends.{name}.EmailBackend")
+        yield server
+        server.shutdown()
+        thread.join()

@@ -3,6 +3,8 @@
 import logging
 import os
 import socket
+import subprocess
+import sys
 from email.message import MIMEPart
 from email.mime.image import MIMEImage
 
@@ -24,18 +26,11 @@ from backwave_django.checks import check_mail
 from backwave_django.mail import EmailBackend
 from backwave_django.mail.backend import sender
 from backwave_django.models import Checkpoint, Job, Outcome
-from backwave_django.testing import Harness
 from tests.mail.conftest import DROP, OURS, SMTP, send_through_jobs
 
 LOCMEM = "django.core.mail.backends.locmem.EmailBackend"
 PNG = b"\x89PNG\r\n\x1a\n" + bytes(range(256))
 urlpatterns = [path("", include("django.contrib.auth.urls"))]
-
-
-@pytest.fixture
-def harness(db):
-    with Harness(raises=False) as opened:
-        yield opened
 
 
 def hello(to="ada@example.com", kind=mail.EmailMultiAlternatives, **more):
@@ -145,7 +140,7 @@ def test_only_a_permanent_refusal_ends_the_job(smtp, harness, to, replies, state
 def test_recipient_who_is_refused_for_now_is_not_forgotten(smtp, harness):
     mail.send_mail("Hello", "", "shop@example.com", ["ada@example.com", "grey@example.com"])
     harness.run_until_idle()
-    assert (Job.objects.get().state, smtp.recipients) == ("scheduled", [])
+    assert (Job.objects.get().state, smtp.recipients) == ("scheduled", [["ada@example.com"]])
     harness.advance(days=1)
     assert (Job.objects.get().state, smtp.recipients) == ("dead_lettered", [["ada@example.com"]])
 
@@ -154,7 +149,8 @@ def test_unknown_recipient_does_not_keep_the_mail_from_others(smtp, harness, cap
     mail.send_mail("Hello", "", "shop@example.com", ["unknown@example.com", "ada@example.com"])
     harness.run_until_idle()
     assert (Job.objects.get().state, smtp.recipients) == ("succeeded", [["ada@example.com"]])
-    assert "refused 1 recipients permanently" in caplog.text
+    assert "refused the mail permanently for 1 of 2 recipients (550)" in caplog.text
+    assert "unknown@" not in caplog.text
 
 
 class Silent(BaseEmailBackend):
@@ -244,3 +240,26 @@ def test_credentials_of_a_call_are_refused_without_showing_them():
 def test_checks_report_mail_that_would_never_be_sent(settings, backend, queue, found):
     send_through_jobs(settings, backend, queue=queue)
     assert {each.id for each in check_mail()} == found
+
+
+BEFORE_ANY_MAIL = """
+import django
+from django.conf import settings
+settings.configure(
+    INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth", "backwave_django"],
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    BACKWAVE={"JOB_OPTIONS": {"backwave.send_*": {"priority": 7}}},
+)
+django.setup()
+from django.core.management import call_command
+from django.utils import timezone
+from backwave_django.checks import check_job_options
+from backwave_django.monitor.stats.job_types import type_view
+assert check_job_options() == []
+call_command("migrate", verbosity=0)
+assert type_view("backwave.send_mail", clock=timezone.now()).declared.priority == 7
+"""
+
+
+def test_options_reach_the_mail_type_before_its_first_use():
+    subprocess.run([sys.executable, "-c", BEFORE_ANY_MAIL], check=True)

@@ -115,6 +115,8 @@ def _mask_secrets(value: object) -> object:
 
 
 def _shape(value: object) -> object:
+    if isinstance(value, dict) and any("@" in str(key) for key in value):
+        return f"dict({len(value)})"  # Its keys are addresses, as in the merge data of a mail.
     if isinstance(value, dict):
         shown = {key: _shape(item) for key, item in list(value.items())[:MAX_ITEMS]}
         if len(value) > MAX_ITEMS:

@@ -1,0 +1,122 @@
+"""What has become of each recipient of a mail, over all attempts of its job."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+
+from backwave_django import operations
+from backwave_django.conf import get_config
+from backwave_django.core.errors import BackwaveError
+from backwave_django.core.signals import GiveUp
+from backwave_django.core.texts import make_storable
+from backwave_django.jobs import ports
+from backwave_django.jobs.payload.codec import decode, encode
+from backwave_django.jobs.payload.encryption import decrypt, encrypt
+from backwave_django.logs import SafeLogger
+from backwave_django.mail.messages import MAX_MAIL_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from backwave_django.jobs.runtime.context import JobContext
+
+logger = SafeLogger("backwave")
+
+#: The output names so many recipients of each kind, so that it stays within its limit.
+_MAX_SHOWN: Final = 100
+_REPLY_CHARS: Final = 200
+_LABEL: Final = "replies "
+
+
+class NotDelivered(BackwaveError, OSError):
+    """Some recipients do not have the mail yet. The job's output names them."""
+
+
+class Reply(NamedTuple):
+    """The last answer about one recipient. ``code`` is that of SMTP, or the provider's status."""
+
+    state: Literal["sent", "waiting", "refused"]
+    code: int | str
+    text: str = ""
+
+
+def hidden(value: object) -> Any:
+    """Return a value encrypted, if the project has keys."""
+    if not get_config().secret_keys:
+        return value
+    return encrypt(value, where="the mail", limit=MAX_MAIL_BYTES)
+
+
+class Replies:
+    """The last reply for each address, beginning with those that earlier runs have stored.
+
+    They are not checkpoints: a mail that was sent stays sent, even if its attempt has lost the
+    lease, or the job is requeued from the beginning. Addresses and texts appear only in the job's
+    output, never in the log of the process.
+    """
+
+    def __init__(self, ctx: JobContext) -> None:
+        stored = operations.read_input(ctx.job_id, label=_LABEL) if ctx.lease_token > 1 else []
+        self._ctx = ctx
+        self._saves = 0
+        self._last = {
+            address: Reply(*reply) for each in stored for address, *reply in decrypt(decode(each))
+        }
+        if ctx.attempt == 1 and (refused := self.having("refused")):
+            # An operator has requeued the job, and may have removed the cause.
+            self.add({key: each._replace(state="waiting") for key, each in refused.items()})
+
+    def having(self, *states: str) -> dict[str, Reply]:
+        """Return the replies in these states, by address."""
+        return {address: each for address, each in self._last.items() if each.state in states}
+
+    def add(self, replies: Mapping[str, Reply], *, is_complete: bool = False) -> None:
+        """Keep replies, and store them unless the job is about to succeed.
+
+        ``is_complete`` means that the backend has offered the mail to all who were waiting. It may
+        name them in another way than before, or not at all.
+        """
+        self._last = {**(self.having("sent", "refused") if is_complete else self._last), **replies}
+        self._show()
+        succeeds = is_complete and not (self.having("waiting") or self._ctx.cancelled)
+        if replies and not succeeds:
+            self._saves += 1
+            rows = hidden([[address, *each] for address, each in replies.items()])
+            operations.store_input(
+                self._ctx.job_id,
+                [encode(rows, where="the replies", limit=2 * MAX_MAIL_BYTES)],
+                label=f"{_LABEL}{self._ctx.lease_token:09} {self._saves:09} ",
+                now=ports.get_ports().now(),
+            )
+
+    def conclude(self) -> None:
+        """Raise ``NotDelivered`` if a retry may help, and ``GiveUp`` if nobody has the mail."""
+        if self.having("waiting"):
+            raise NotDelivered(self._summary("waiting", "did not accept the mail yet"))
+        if self.having("refused"):
+            summary = self._summary("refused", "refused the mail permanently")
+            if not self.having("sent"):
+                raise GiveUp(summary)
+            logger.warning("job %s: %s", self._ctx.job_id, summary)
+
+    def _summary(self, state: str, verb: str) -> str:
+        found = self.having(state)
+        codes = ", ".join(sorted({str(each.code) for each in found.values()}))
+        whom = f"{len(found)} of {len(self._last)} recipients"
+        return f"the server {verb} for {whom} ({codes}): see the job's output"
+
+    def _show(self) -> None:
+        shown = {
+            state: [
+                f"{_cut(address)}: {each.code} {_cut(each.text)}".strip()
+                for address, each in list(found.items())[:_MAX_SHOWN]
+            ]
+            for state in ("waiting", "refused")
+            if (found := self.having(state))
+        }
+        if shown or self._ctx.output:
+            self._ctx.output = {"sent": len(self.having("sent")), **shown}
+
+
+def _cut(text: str) -> str:
+    return make_storable(text)[:_REPLY_CHARS]

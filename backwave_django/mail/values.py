@@ -1,0 +1,114 @@
+"""The values of a message in forms that jobs can store, and back.
+
+A value that the payload codec takes stays as it is. Any other becomes a dict with the key ``KIND``.
+"""
+
+from __future__ import annotations
+
+import email.policy
+from collections.abc import Mapping, ValuesView
+from collections.abc import Set as AbstractSet
+from email.header import Header
+from email.message import EmailMessage, Message, MIMEPart
+from email.mime.base import MIMEBase
+from enum import Enum
+from typing import Any, Final
+
+from django.utils.functional import Promise
+
+from backwave_django.core.errors import UnserializableValue
+from backwave_django.core.texts import is_storable
+from backwave_django.jobs.payload.codec import encode
+
+KIND: Final = "backwave.kind"
+_MAX_DEPTH: Final = 50
+#: Django and Anymail treat each of these in another way. Subclasses come before their bases.
+_PARTS: Final[dict[str, Any]] = {
+    each.__name__: each for each in (MIMEBase, EmailMessage, MIMEPart, Message)
+}
+
+
+def pack(value: object, *, where: str, depth: int = 0) -> Any:
+    """Return a value as it is stored. Raises ``UnserializableValue``, which names ``where``."""
+    if depth > _MAX_DEPTH:
+        raise UnserializableValue(where, "it is nested too deeply, or contains itself")
+
+    def inner(each: object, step: object = "") -> Any:
+        return pack(each, where=f"{where}[{step!r}]", depth=depth + 1)
+
+    if isinstance(value, Message):
+        return {KIND: "part", "value": inner(_take_apart(value))}
+    if isinstance(value, Mapping):
+        if all(type(key) is str and key != KIND and is_storable(key) for key in value):
+            return {key: inner(each, key) for key, each in value.items()}
+        return {KIND: "dict", "value": [inner(pair, pair[0]) for pair in value.items()]}
+    if isinstance(value, list | tuple | AbstractSet | ValuesView):
+        items = [inner(each, index) for index, each in enumerate(value)]
+        return tuple(items) if isinstance(value, tuple) else items
+    return _pack_single(value, where=where)
+
+
+def _pack_single(value: object, *, where: str) -> Any:
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    if isinstance(value, Promise):
+        value = str(value)
+    if isinstance(value, Enum) and isinstance(value, str | int) and str(value) == str(value.value):
+        value = value.value
+    if isinstance(value, str) and not isinstance(value, Enum):
+        text = str.__str__(value)
+        if is_storable(text):
+            return text
+        return {KIND: "text", "value": text.encode(errors="surrogatepass")}
+    encode(value, where=where)
+    return value
+
+
+def unpack(value: Any) -> Any:
+    """Return the value that ``pack`` has stored."""
+    if isinstance(value, list | tuple):
+        return type(value)(map(unpack, value))
+    if not isinstance(value, dict):
+        return value
+    if KIND not in value:
+        return {key: unpack(each) for key, each in value.items()}
+    inner = unpack(value["value"])
+    if value[KIND] == "text":
+        return inner.decode(errors="surrogatepass")
+    return dict(inner) if value[KIND] == "dict" else _put_together(**inner)
+
+
+def _take_apart(part: Message) -> dict[str, object]:
+    """Return the state of a MIME part. Its bytes would have other line ends and other headers."""
+    headers: Any = part.raw_items()
+    return {
+        "kind": next(name for name, kind in _PARTS.items() if isinstance(part, kind)),
+        "is_modern": isinstance(part.policy, email.policy.EmailPolicy),
+        "headers": [
+            (name, each.encode() if isinstance(each, Header) else each, hasattr(each, "name"))
+            for name, each in headers
+        ],
+        "payload": vars(part)["_payload"],  # get_payload() replaces bytes that are not ASCII.
+        "around": (part.preamble, part.epilogue),
+        "default_type": part.get_default_type(),
+    }
+
+
+def _put_together(
+    *,
+    kind: str,
+    is_modern: bool,
+    headers: list[tuple[str, str, bool]],
+    payload: Any,
+    around: tuple[str | None, str | None],
+    default_type: str,
+) -> Message:
+    policy: Any = email.policy.default if is_modern else email.policy.compat32
+    part: Message = object.__new__(_PARTS[kind])  # MIMEBase() would add headers.
+    Message.__init__(part, policy)
+    for name, text, is_parsed in headers:
+        part.set_raw(name, policy.header_factory(name, text) if is_parsed else text)
+    part.set_payload(payload)
+    part.preamble, part.epilogue = around
+    part.set_default_type(default_type)
+    return part
