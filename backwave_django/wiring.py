@@ -28,7 +28,6 @@ from backwave_django.jobs.declare.discovery import import_job_modules
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.tags import carrier
 from backwave_django.jobs.tasks.adapter import task_at
-from backwave_django.monitor.jobs.records import DatabaseAncestors
 from backwave_django.store import default_store
 from backwave_django.trials import REQUEUE_REST
 
@@ -44,14 +43,7 @@ _DJANGOS_OWN: Final = ("django.tasks.", "django_tasks.")
 
 def wire(app: AppConfig) -> None:
     """Connect the ports and receivers, and import the project's jobs."""
-    ports.wire(
-        ports.Ports(
-            store=default_store,
-            operations=operations,
-            monitor=monitor,
-            ancestors=DatabaseAncestors(),
-        )
-    )
+    ports.wire(ports.Ports(store=default_store, operations=operations, monitor=monitor))
     registry.built_in[REQUEUE_REST.wire_name] = REQUEUE_REST
     if _stores_tasks():
         registry.resolver = task_at

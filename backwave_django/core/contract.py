@@ -71,9 +71,10 @@ class Store(Protocol):
         A unique key with a holder answers that job with ``created`` false: never an integrity
         error, never a poisoned transaction. A live holder answers, an earlier job of the batch
         included; ``replace`` cancels it (cause ``superseded``) if it never ran and no edge leads
-        from it. Of terminal holders the newest by id answers that the policy honours: a success
-        under ``allow_after_failure``, any under ``reject``. As a parent, a job that was not
-        created stands for its holder.
+        from it, in the store or in the batch. Of terminal holders the newest by id answers that the
+        policy honours: a success under ``allow_after_failure``, any under ``reject``. If B depends
+        on A, and A was skipped as a duplicate, B waits for the holder of A's key and for the
+        parents of A.
 
         Under ``wait``, a job takes the key from its live holder, and awaits that job's end by an
         edge of the kind ``line``. So a line has the order of the commits, and ``replace`` cancels

@@ -177,6 +177,10 @@ class WorkflowRecord(Struct, frozen=True, kw_only=True):
 class Monitor(Protocol):
     """The functions of the package ``monitor`` that handles read with. ``None``: not found."""
 
+    @property
+    def DatabaseAncestors(self) -> Callable[[], Ancestors]:  # noqa: N802 - a class
+        """The lookups of ancestors."""
+
     def read_record(self, job_id: UUID) -> JobRecord | None:
         """Return the job as it stands."""
 
@@ -239,13 +243,17 @@ class Ports(Struct, frozen=True, kw_only=True):
     store: Callable[[], Intake]
     operations: Operations
     monitor: Monitor
-    ancestors: Ancestors
     advance: Callable[[timedelta, Callable[[], bool]], object] | None = None
 
     @property
     def intake(self) -> Intake:
         """The store on Django's connection of the calling thread."""
         return self.store()
+
+    @property
+    def ancestors(self) -> Ancestors:
+        """The lookups of a running job's ancestors."""
+        return self.monitor.DatabaseAncestors()
 
     def now(self) -> datetime:
         """Return the store's time, from which ``delay``, ``deadline`` and all actions count."""

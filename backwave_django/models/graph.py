@@ -13,7 +13,8 @@ class Dependency(PartlyIndexed):
 
     The edges of a deleted parent stay, so that the next sweep finds the children that wait for it.
     ``kind`` is NULL for ``after=``. It is ``line`` for the next job of a unique key, and ``gather``
-    for a job that waits in ``ctx.gather()``.
+    for a job that waits in ``ctx.gather()``. An ``inherited`` edge keeps the order around a step
+    that was a duplicate; ``ctx.parents`` leaves it out.
     """
 
     id = models.BigAutoField(primary_key=True)

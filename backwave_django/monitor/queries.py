@@ -32,7 +32,12 @@ from backwave_django.monitor.jobs.checkpoints import have_saved, last_wait
 from backwave_django.monitor.jobs.details import AttemptDetail, JobDetail, Relative, read_job
 from backwave_django.monitor.jobs.explain import explain, paused_text, why
 from backwave_django.monitor.jobs.graph import MAX_NODES, GraphNode, WorkflowGraph, workflow_graph
-from backwave_django.monitor.jobs.records import progress_of, read_history, read_record
+from backwave_django.monitor.jobs.records import (
+    DatabaseAncestors,
+    progress_of,
+    read_history,
+    read_record,
+)
 from backwave_django.monitor.jobs.selection import (
     CONDITIONS,
     JobConditions,
@@ -108,6 +113,7 @@ __all__ = [
     "Alert",
     "AttemptDetail",
     "Capped",
+    "DatabaseAncestors",
     "FailureRow",
     "Gate",
     "GraphNode",

@@ -6,7 +6,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from backwave_django.core.errors import UnknownParent
-from backwave_django.core.jobs.dependencies import initial_state_of, is_over, parents_first
+from backwave_django.core.jobs.dependencies import (
+    initial_state_of,
+    is_over,
+    parents_first,
+    resolve_edges,
+)
 from backwave_django.core.jobs.job import Enqueued, IfDuplicate
 from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
 from backwave_django.core.jobs.workflows import FAILURES
@@ -33,6 +38,7 @@ class _Keys:
     holders: dict[UUID, UUID] = field(default_factory=dict)
     superseded: set[UUID] = field(default_factory=set)
     taken: dict[str, UUID] = field(default_factory=dict)
+    awaited: set[UUID]
 
     def resolve(self, job_id: UUID) -> UUID:
         return self.holders.get(job_id, job_id)
@@ -48,7 +54,11 @@ def enqueue(tables: Tables, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         return tuple(join_line(tables, job, at=now) for job in jobs)
     _refuse_unknown_parents(tables, batch)
     keys = _decide_keys(tables, jobs)
-    edges = {job.id: _resolved_edges(job, keys) for job in jobs if keys.resolve(job.id) == job.id}
+    edges = {
+        job.id: resolve_edges(job, holders=keys.holders, batch=batch)[0]
+        for job in jobs
+        if job.id not in keys.holders
+    }
     order = parents_first(tuple(edges), parents=edges)
     at = tables.clock()
     for holder in sorted(keys.superseded - batch.keys()):
@@ -66,7 +76,7 @@ def _refuse_unknown_parents(tables: Tables, batch: dict[UUID, NewJob]) -> None:
 
 
 def _decide_keys(tables: Tables, jobs: Sequence[NewJob]) -> _Keys:
-    keys = _Keys()
+    keys = _Keys(awaited={parent for job in jobs for parent, _ in job.parents})
     for job in jobs:
         if job.unique_key is not None:
             holder = _holder(tables, job, job.unique_key, keys)
@@ -74,6 +84,8 @@ def _decide_keys(tables: Tables, jobs: Sequence[NewJob]) -> _Keys:
                 keys.taken[job.unique_key] = job.id
             else:
                 keys.holders[job.id] = holder
+                if job.id in keys.awaited:
+                    keys.awaited.add(holder)
     return keys
 
 
@@ -82,7 +94,11 @@ def _holder(tables: Tables, job: NewJob, key: str, keys: _Keys) -> UUID | None:
     live = keys.taken.get(key) or tables.live_keys.get(key)
     if live is None:
         return _terminal_holder(tables, key, job.if_duplicate)
-    if job.if_duplicate is IfDuplicate.REPLACE and _never_started(tables, live):
+    if (
+        job.if_duplicate is IfDuplicate.REPLACE
+        and _never_started(tables, live)
+        and live not in keys.awaited
+    ):
         keys.superseded.add(live)
         return None
     return live
@@ -110,14 +126,6 @@ def _terminal_holder(tables: Tables, key: str, policy: IfDuplicate) -> UUID | No
         if job.new.unique_key == key
     )
     return max(holders, default=None)
-
-
-def _resolved_edges(job: NewJob, keys: _Keys) -> dict[UUID, EdgeMode]:
-    """Return the job's parents, each once (the first mention counts), holders put in place."""
-    edges: dict[UUID, EdgeMode] = {}
-    for parent, mode in job.parents:
-        edges.setdefault(keys.resolve(parent), mode)
-    return edges
 
 
 def _supersede(tables: Tables, row: JobRow, *, at: datetime) -> None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.job import EdgeMode
+from backwave_django.core.jobs.job import EdgeMode, NewJob
 from backwave_django.core.jobs.states import TERMINAL, JobState
 
 if TYPE_CHECKING:
@@ -46,6 +46,38 @@ def initial_state_of(edges: Iterable[tuple[EdgeMode, JobState | None]]) -> Initi
         return InitialState(state=JobState.CANCELLED, pending=pending)
     state = JobState.AWAITING if pending else JobState.SCHEDULED
     return InitialState(state=state, pending=pending)
+
+
+def resolve_edges(
+    job: NewJob, *, holders: Mapping[UUID, UUID], batch: Mapping[UUID, NewJob]
+) -> tuple[dict[UUID, EdgeMode], set[UUID]]:
+    """Return the parents of a new job with their modes, and those that it has only inherited.
+
+    ``holders`` maps each duplicate of ``batch`` to the job that has its unique key. A child of a
+    duplicate waits for that job, and inherits the duplicate's parents. An inherited parent must
+    succeed if each edge on the way to it asks for success.
+    """
+    own = _first_mentions(job)
+    edges: dict[UUID, EdgeMode] = {}
+    reached, seen = list(own.items()), set(own.items())
+    for parent, mode in reached:  # The list grows meanwhile.
+        stored = holders.get(parent, parent)
+        if edges.get(stored) is not EdgeMode.ON_SUCCESS:
+            edges[stored] = mode
+        for earlier, its_mode in _first_mentions(batch[parent]).items() if stored != parent else ():
+            edge = earlier, its_mode if mode is EdgeMode.ON_SUCCESS else mode
+            if edge not in seen:
+                seen.add(edge)
+                reached.append(edge)
+    named = {holders.get(parent, parent) for parent in own if parent not in job.inherited}
+    return edges, edges.keys() - named
+
+
+def _first_mentions(job: NewJob) -> dict[UUID, EdgeMode]:
+    edges: dict[UUID, EdgeMode] = {}
+    for parent, mode in job.parents:
+        edges.setdefault(parent, EdgeMode(mode))
+    return edges
 
 
 def due_after_release(due_at: datetime, *, now: datetime) -> datetime:

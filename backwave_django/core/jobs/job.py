@@ -79,6 +79,8 @@ class NewJob(Struct, frozen=True, kw_only=True):
     unique_key: str | None = None
     if_duplicate: IfDuplicate = IfDuplicate.ALLOW_AFTER_FAILURE
     parents: tuple[tuple[UUID, EdgeMode], ...] = ()
+    #: Those of the parents that only keep an order, in the copy of a job that had inherited them.
+    inherited: frozenset[UUID] = frozenset()
     workflow: UUID | None = None
     schedule: str | None = None
     scheduled_for: datetime | None = None

@@ -15,6 +15,7 @@ from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.jobs.ports import JobHistory, JobProgress, JobRecord, PastAttempt
 from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
 from backwave_django.store import default_store, load_database
+from backwave_django.store.enqueue.dependencies import ancestors_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -103,8 +104,10 @@ def record_of(job: Job, *, lease: Lease | None = None) -> JobRecord:
 
 _UPWARDS: Final = """
 WITH RECURSIVE up(id) AS (
-  SELECT d.parent_id FROM {edges} d WHERE d.child_id = %s AND d.kind IS NULL
-  UNION SELECT d.parent_id FROM {edges} d JOIN up ON d.child_id = up.id AND d.kind IS NULL)
+  SELECT d.parent_id FROM {edges} d WHERE d.child_id = %s
+    AND COALESCE(d.kind, 'inherited') = 'inherited'
+  UNION SELECT d.parent_id FROM {edges} d JOIN up ON d.child_id = up.id
+    AND COALESCE(d.kind, 'inherited') = 'inherited')
 SELECT up.id FROM up
 """
 #: A lookup of the only ancestor of a type needs two rows to detect that there is another.
@@ -147,9 +150,6 @@ def _jobs() -> QuerySet[Job]:
 
 
 def _ancestors_in_steps(job_id: UUID) -> set[UUID]:
-    # Here, because each process loads this module.
-    from backwave_django.store.enqueue.dependencies import ancestors_of  # noqa: PLC0415
-
     return ancestors_of(default_store(), job_id)
 
 

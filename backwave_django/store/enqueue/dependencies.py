@@ -11,6 +11,7 @@ from backwave_django.core.jobs.dependencies import (
     initial_state_of,
     is_over,
     parents_first,
+    resolve_edges,
 )
 from backwave_django.core.jobs.job import EdgeMode, Enqueued
 from backwave_django.core.jobs.states import Cause, JobState
@@ -38,8 +39,8 @@ class _State(NamedTuple):
 _STATES: Final = Statement("SELECT id, state FROM {job} WHERE id {any:jobs}", _State)
 _LINK: Final = Statement(
     """
-INSERT INTO {dependency} (parent_id, child_id, mode, settled)
-VALUES (%(parent)s, %(child)s, %(mode)s, %(settled)s)
+INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)
+VALUES (%(parent)s, %(child)s, %(mode)s, {false}, %(kind)s)
 """
 )
 _SETTLED: Final = Statement(
@@ -74,7 +75,9 @@ _COUNT_PENDING: Final = Statement(
 
 
 _DECLARED_PARENTS: Final = Statement(
-    "SELECT parent_id AS id FROM {dependency} WHERE child_id {any:jobs} AND kind IS NULL", Id
+    "SELECT parent_id AS id FROM {dependency}"
+    " WHERE child_id {any:jobs} AND COALESCE(kind, 'inherited') = 'inherited'",
+    Id,
 )
 
 
@@ -123,12 +126,18 @@ def _enqueue(session: Session, jobs: Sequence[NewJob], *, last_try: bool) -> tup
     clock = session.clock()
     known = _known_parents(session, jobs)
     keys = resolve_keys(session, jobs, clock=clock, last_try=last_try)
-    edges = {job.id: _edges(job, keys) for job in jobs if job.id not in keys.holders}
+    batch = {job.id: job for job in jobs}
+    edges: dict[UUID, Edges] = {}
+    inherited: dict[UUID, set[UUID]] = {}
+    for job in jobs:
+        if job.id not in keys.holders:
+            edges[job.id], inherited[job.id] = resolve_edges(job, holders=keys.holders, batch=batch)
     order = parents_first(
         tuple(edges), parents={child: tuple(found) for child, found in edges.items()}
     )
     keys.states = known | keys.states
-    states = _link(session, edges, order, keys, clock=clock)
+    _link(session, edges, inherited)
+    states = _begin(session, edges, order, keys, clock=clock)
     return tuple(_answer(job, keys, states, clock=clock) for job in jobs)
 
 
@@ -152,15 +161,23 @@ def read_states(session: Session, ids: Iterable[UUID]) -> dict[UUID, JobState]:
     return dict(session.executor.fetch(_STATES, {"jobs": wanted}))
 
 
-def _edges(job: NewJob, keys: Keys) -> Edges:
-    """The job's parents, each once (the first mention counts), holders of keys put in place."""
-    edges: Edges = {}
-    for parent, mode in job.parents:
-        edges.setdefault(keys.holders.get(parent, parent), EdgeMode(mode))
-    return edges
-
-
 def _link(
+    session: Session, edges: Mapping[UUID, Edges], inherited: Mapping[UUID, set[UUID]]
+) -> None:
+    lines = [
+        {
+            "parent": parent,
+            "child": child,
+            "mode": mode.value,
+            "kind": "inherited" if parent in inherited[child] else None,
+        }
+        for child, found in edges.items()
+        for parent, mode in found.items()
+    ]
+    session.executor.execute_many(_LINK, lines)
+
+
+def _begin(
     session: Session,
     edges: Mapping[UUID, Edges],
     order: Sequence[UUID],
@@ -168,13 +185,7 @@ def _link(
     *,
     clock: datetime,
 ) -> dict[UUID, JobState]:
-    """Insert the edges, then look at the parents, and decide how each job begins."""
-    lines = [
-        {"parent": parent, "child": child, "mode": mode.value, "settled": False}
-        for child, found in edges.items()
-        for parent, mode in found.items()
-    ]
-    session.executor.execute_many(_LINK, lines)
+    """Look at the parents, and decide how each job begins."""
     # Looked at after the edges are written: a parent that ends from here on is found again by
     # way of the settle queue, because its report cannot see these edges.
     outside = {parent for found in edges.values() for parent in found} - edges.keys()

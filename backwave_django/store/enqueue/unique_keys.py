@@ -14,6 +14,7 @@ be replaced are locked before the others, so batches that mix policies can deadl
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import Struct, field
@@ -21,6 +22,7 @@ from msgspec import Struct, field
 from backwave_django.core.jobs.job import IfDuplicate
 from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.core.jobs.workflows import FAILURES
+from backwave_django.logs import SafeLogger
 from backwave_django.store.database.statements import Id, Statement
 from backwave_django.store.insert import insert_related
 from backwave_django.store.report.dependents import append_cancelled, cancel_rows
@@ -33,6 +35,8 @@ if TYPE_CHECKING:
     from backwave_django.core.jobs.job import NewJob
     from backwave_django.store.database.session import Session
 
+logger = SafeLogger("backwave.store")
+
 
 class _Live(NamedTuple):
     """A live holder of a key. ``is_awaited`` if an edge leads from it, or it is in line."""
@@ -42,6 +46,7 @@ class _Live(NamedTuple):
     run: int
     is_awaited: bool
     state: JobState
+    wire_name: str
 
 
 class _Terminal(NamedTuple):
@@ -50,6 +55,7 @@ class _Terminal(NamedTuple):
     unique_key: str
     id: UUID
     state: JobState
+    wire_name: str
 
 
 _LIVE: Final = Statement(
@@ -57,21 +63,21 @@ _LIVE: Final = Statement(
 SELECT j.unique_live, j.id, j.run,
   EXISTS (SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id)
   OR EXISTS (SELECT 1 FROM {dependency} d WHERE d.child_id = j.id AND d.kind = 'line')
-  AS is_awaited, j.state
+  AS is_awaited, j.state, j.wire_name
 FROM {job} j WHERE j.unique_live {any:keys}
 """,
     _Live,
 )
 _TERMINAL: Final = Statement(
     """
-SELECT j.unique_key, j.id, j.state FROM {job} j{index:backwave_job_unique_last}
+SELECT j.unique_key, j.id, j.state, j.wire_name FROM {job} j{index:backwave_job_unique_last}
 WHERE j.unique_key {any:keys} AND j.state IN {terminal}
   AND (j.state = 'succeeded' OR j.unique_key {any:strict})
 """,
     _Terminal,
 )
 _LAST: Final = """
-SELECT j.unique_key, j.id, j.state FROM {texts:keys} JOIN {job} j ON j.id = (
+SELECT j.unique_key, j.id, j.state, j.wire_name FROM {texts:keys} JOIN {job} j ON j.id = (
   SELECT n.id FROM {job} n{index:backwave_job_unique_last}
   WHERE n.unique_key = s.value AND n.state IN {terminal}
   ORDER BY n.unique_key DESC, n.id DESC LIMIT 1)
@@ -113,6 +119,8 @@ class Keys(Struct):
     holders: dict[UUID, UUID] = field(default_factory=dict)
     superseded: set[UUID] = field(default_factory=set)
     states: dict[UUID, JobState] = field(default_factory=dict)
+    #: The wire names of the holders.
+    types: dict[UUID, str] = field(default_factory=dict)
 
 
 class _Plan(Struct):
@@ -120,6 +128,8 @@ class _Plan(Struct):
 
     live: dict[str, tuple[UUID, bool]]
     terminal: dict[tuple[str, IfDuplicate], UUID]
+    #: The jobs that a job of the batch waits for. None of them is replaced.
+    awaited: set[UUID]
     holders: dict[UUID, UUID] = field(default_factory=dict)
     winners: dict[str, UUID] = field(default_factory=dict)
     superseded: set[UUID] = field(default_factory=set)
@@ -132,6 +142,8 @@ class _Plan(Struct):
         holder = self._holder(job, key)
         if holder is not None:
             self.holders[job.id] = holder
+            if job.id in self.awaited:
+                self.awaited.add(holder)
         else:
             self.winners[key] = job.id
             self.inserted.append(job)
@@ -149,7 +161,7 @@ class _Plan(Struct):
         live, may_go = (mine, True) if mine else self.live.get(key, (None, False))
         if live is None:
             return self.terminal.get((key, job.if_duplicate))
-        if replaces and may_go:
+        if replaces and may_go and live not in self.awaited:
             self.superseded.add(live)
             return None
         return live
@@ -169,12 +181,37 @@ def resolve_keys(
         insert_related(session, plain, superseded=(), clock=clock)
     keyed = [job for job in jobs if job.unique_key is not None]
     if keyed:
-        _resolve(session, keyed, keys, clock=clock, last_try=last_try)
+        awaited = {parent for job in jobs for parent, _mode in job.parents}
+        _resolve(session, keyed, keys, awaited, clock=clock, last_try=last_try)
+        _warn_of_other_types(keyed, keys)
     return keys
 
 
+def _warn_of_other_types(jobs: Sequence[NewJob], keys: Keys) -> None:
+    types = keys.types | {job.id: job.wire_name for job in jobs}
+    for duplicate, holder in keys.holders.items():
+        if types[duplicate] != types[holder]:
+            _warn_of_pair(types[duplicate], types[holder])
+
+
+@lru_cache(maxsize=1_000)  # so that each is logged once
+def _warn_of_pair(dropped: str, holder: str) -> None:
+    logger.warning(
+        "%s was not enqueued, because a job of %s has its unique key; all job types share their "
+        "keys, so begin each key with the name of its job type unless you want this",
+        dropped,
+        holder,
+    )
+
+
 def _resolve(
-    session: Session, jobs: Sequence[NewJob], keys: Keys, *, clock: datetime, last_try: bool
+    session: Session,
+    jobs: Sequence[NewJob],
+    keys: Keys,
+    awaited: set[UUID],
+    *,
+    clock: datetime,
+    last_try: bool,
 ) -> None:
     replacing = _names(job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE)
     held = session.database.hold_keys(session.executor, replacing, started=False)
@@ -186,7 +223,7 @@ def _resolve(
         locked = _lock(session, replaceable.values())
         live = _live(session, jobs, keys)
         _check_came_later(jobs, live, locked, last_try=last_try)
-    plan = _Plan(live, _terminal(session, jobs, keys))
+    plan = _Plan(live, _terminal(session, jobs, keys), awaited)
     for job in jobs:
         plan.decide(job)
     cancel_rows(session, sorted(locked & plan.superseded), cause=Cause.SUPERSEDED, now=clock)
@@ -210,7 +247,7 @@ def _live(session: Session, jobs: Sequence[NewJob], keys: Keys) -> dict[str, tup
     """Return each key's unfinished holder, and whether it never started and has no dependents."""
     found: dict[str, tuple[UUID, bool]] = {}
     for holder in session.executor.fetch(_LIVE, {"keys": _names(jobs)}):
-        keys.states[holder.id] = holder.state
+        keys.states[holder.id], keys.types[holder.id] = holder.state, holder.wire_name
         found[holder.unique_live] = holder.id, holder.run == 0 and not holder.is_awaited
     return found
 
@@ -224,16 +261,18 @@ def _terminal(
     mild = _names(job for job in jobs if job.if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE)
     if strict or mild:
         parameters = {"keys": sorted({*strict, *mild}), "strict": strict}
-        for key, job_id, state in session.executor.fetch(_TERMINAL, parameters):
-            keys.states[job_id] = state
+        for key, job_id, state, wire_name in session.executor.fetch(_TERMINAL, parameters):
+            keys.states[job_id], keys.types[job_id] = state, wire_name
             policies = [IfDuplicate.REJECT]
             if state is JobState.SUCCEEDED:
                 policies.append(IfDuplicate.ALLOW_AFTER_FAILURE)
             for policy in policies:
                 found[key, policy] = max(found.get((key, policy), job_id), job_id)
     last = _names(job for job in jobs if job.if_duplicate is IfDuplicate.REJECT_AFTER_FAILURE)
-    for key, job_id, state in session.executor.fetch(LAST, {"keys": last}) if last else ():
-        keys.states[job_id] = state
+    for key, job_id, state, wire_name in (
+        session.executor.fetch(LAST, {"keys": last}) if last else ()
+    ):
+        keys.states[job_id], keys.types[job_id] = state, wire_name
         if state in FAILURES:
             found[key, IfDuplicate.REJECT_AFTER_FAILURE] = job_id
     return found

@@ -44,7 +44,9 @@ _INTO: Final = """
 SELECT parent_id AS parent, child_id AS child, mode FROM {dependency} WHERE child_id {any:jobs}
 """
 _EDGES: Final = Statement(_INTO + "ORDER BY id", Edge)
-_DECLARED_EDGES: Final = Statement(_INTO + "AND kind IS NULL ORDER BY id", Edge)
+_DECLARED_EDGES: Final = Statement(
+    _INTO + "AND COALESCE(kind, 'inherited') = 'inherited' ORDER BY id", Edge
+)
 # Whatever the planner believes of the tables, edges are looked up parent by parent.
 _BELOW: Final = """
 WITH RECURSIVE below (id) AS (

@@ -99,6 +99,17 @@ FROM {job} j WHERE j.workflow = %(id)s ORDER BY j.id
 )
 
 
+class _Inherited(NamedTuple):
+    child_id: UUID
+    parent_id: UUID
+
+
+_INHERITED: Final = Statement(
+    "SELECT child_id, parent_id FROM {dependency} WHERE child_id {any:jobs} AND kind = 'inherited'",
+    _Inherited,
+)
+
+
 def start_workflow(
     session: Session, workflow: NewWorkflow, jobs: Sequence[NewJob]
 ) -> tuple[Enqueued, ...]:
@@ -299,12 +310,16 @@ def _copies(action: _Action, ids: Mapping[UUID, UUID], workflow: UUID) -> list[N
     edges = edges_into(session, list(ids), declared=True)
     found = session.executor.fetch(_ORIGINALS, {"id": action.workflow_id})
     originals = {job.id: job for job in found}
+    inherited: dict[UUID, set[UUID]] = {}
+    for child, parent in session.executor.fetch(_INHERITED, {"jobs": list(ids)}):
+        inherited.setdefault(child, set()).add(ids.get(parent, parent))
     return [
         _copy(
             originals[job_id],
             new,
             workflow=workflow,
             parents=[(ids.get(e.parent, e.parent), e.mode) for e in edges.get(job_id, ())],
+            inherited=frozenset(inherited.get(job_id, ())),
             now=action.now,
         )
         for job_id, new in ids.items()
@@ -317,6 +332,7 @@ def _copy(
     *,
     workflow: UUID,
     parents: Sequence[tuple[UUID, Any]],
+    inherited: frozenset[UUID],
     now: datetime,
 ) -> NewJob:
     return NewJob(
@@ -337,5 +353,6 @@ def _copy(
         about=job.about,
         if_duplicate=IfDuplicate.ALLOW,
         parents=tuple(parents),
+        inherited=inherited,
         workflow=workflow,
     )

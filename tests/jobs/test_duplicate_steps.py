@@ -1,0 +1,121 @@
+"""A workflow keeps its order, whichever of its steps are duplicates."""
+
+import os
+
+import pytest
+from django.db import transaction
+from hypothesis import given, seed, settings
+from hypothesis import strategies as st
+
+import backwave_django as backwave
+from backwave_django.testing import Harness
+
+pytestmark = pytest.mark.django_db
+
+COUNT = int(os.environ.get("GENERATED_WORKFLOWS", "80"))
+ran = []
+
+
+@backwave.job("duplicates.step")
+def step(name, *, fails=False, ctx=backwave.context()):
+    ran.append(name)
+    if fails:
+        raise backwave.GiveUp("planned")
+    return {"name": name, "parents": [str(parent.id) for parent in ctx.parents]}
+
+
+@backwave.job("duplicates.ship")
+def ship(ctx=backwave.context()):
+    return [ctx.output_of("validate")["name"], [parent.output["name"] for parent in ctx.parents]]
+
+
+@pytest.fixture
+def harness():
+    ran.clear()
+    with Harness() as opened:
+        yield opened
+
+
+def order(*, fails):
+    account = step.options(unique="account")
+    account.enqueue("first order")
+    with backwave.workflow("order") as flow:
+        valid = flow.add(step.options(priority=-9).s("validate", fails=fails), name="validate")
+        shipped = flow.add(ship.s(), after=flow.add(account.s("again"), after=valid), name="ship")
+    return flow.handle, shipped
+
+
+def test_nothing_ships_after_a_failed_validation(harness):
+    _flow, shipped = order(fails=True)
+    harness.run_until_idle()
+    assert (shipped.refresh().state, shipped.cause) == ("cancelled", "parent")
+
+
+def test_inherited_parent_is_an_ancestor_but_no_parent_also_after_a_restart(harness):
+    flow, shipped = order(fails=False)
+    assert shipped.wait(1).output == ["validate", ["first order"]]
+    copy = backwave.WorkflowHandle(flow.restart(actor="test").restarted_as)
+    assert copy.steps["ship"].wait(1).output == ["validate", ["first order"]]
+
+
+def test_later_step_does_not_replace_one_that_it_waits_for(harness):
+    sync = step.options(unique="sync", if_duplicate="replace")
+    backwave.chain(sync.s("before"), step.s("work"), sync.s("after"), step.s("report")).enqueue()
+    harness.run_until_idle()
+    assert ran == ["before", "work", "report"]
+
+
+_STEP = st.fixed_dictionaries(
+    {
+        "key": st.sampled_from([None, "a", "b", "c"]),
+        "policy": st.sampled_from(["allow_after_failure", "reject", "allow", "replace"]),
+        "after": st.sets(st.integers(1, 3), min_size=1, max_size=2),
+        "mode": st.sampled_from(["on_success", "on_success", "on_any"]),
+        "fails": st.sampled_from([False, False, False, True]),
+    }
+)
+_HOLDERS = st.dictionaries(st.sampled_from("abc"), st.sampled_from(["waits", "ended", "failed"]))
+
+
+@seed(COUNT)
+@settings(max_examples=COUNT, database=None)
+@given(steps=st.lists(_STEP, min_size=3, max_size=7), holders=_HOLDERS)
+def test_no_step_starts_before_those_that_it_comes_after(steps, holders):
+    ran.clear()
+    with Harness() as harness, transaction.atomic():
+        for key, state in sorted(holders.items(), key=lambda pair: pair[1]):
+            step.options(unique=key, priority=-50).enqueue(key, fails=state == "failed")
+            if state != "waits":
+                harness.run_until_idle()
+        parents = [
+            [n - back for back in sorted(s["after"]) if back <= n] for n, s in enumerate(steps)
+        ]
+        handles = []
+        with backwave.workflow("generated") as flow:
+            for number, each in enumerate(steps):
+                key = {"unique": each["key"], "if_duplicate": each["key"] and each["policy"]}
+                # Later steps overtake earlier ones wherever they can.
+                call = step.options(priority=number, **key).s(number, fails=each["fails"])
+                after = [handles[parent] for parent in parents[number]]
+                handles.append(flow.add(call, after=after, after_mode=each["mode"]))
+        harness.run_until_idle()
+        check_order(steps, parents, [handle.refresh() for handle in handles])
+        transaction.set_rollback(True)
+
+
+def check_order(steps, parents, handles):
+    names = [handle.history().arguments["name"] for handle in handles]
+    needed = []
+    for number, handle in enumerate(handles):
+        direct = parents[number] if steps[number]["mode"] == "on_success" else []
+        needed.append({*direct, *(each for parent in direct for each in needed[parent])})
+        if not handle.created or handle.cause == "superseded":
+            continue
+        may_run = all(handles[each].state == "succeeded" for each in needed[number])
+        assert (number in ran) == may_run
+        for each in {*needed[number], *parents[number]} if may_run else ():
+            assert names[each] not in ran[ran.index(number) :]
+            assert handles[each].cause != "superseded"
+        if handle.state == "succeeded":
+            named = dict.fromkeys(str(handles[each].id) for each in parents[number])
+            assert handle.output["parents"] == list(named)
