@@ -270,7 +270,9 @@ class Task(_NotSupported):
 
     def apply(self, args: Any = None, kwargs: Any = None) -> AsyncResult:
         """Run the task here and now, once. The result keeps what it returned or raised."""
-        call, task_id = self.job.parameters.bind(self.name, args or (), kwargs or {}), str(new_id())
+        call, task_id = (tuple(args or ()), dict(kwargs or {})), str(new_id())
+        if not self.job.parameters.is_guess:
+            self.job.parameters.bind(self.name, *call)
         try:
             end = "SUCCESS", self._run(Request(id=task_id, is_eager=True), *call)
         except Exception as error:

@@ -25,7 +25,6 @@ from backwave_django.jobs.framework import (
     BaseTaskBackend,
     Task,
     framework_of_backend,
-    normalize_json,
 )
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.runtime.parameters import Call
@@ -119,7 +118,7 @@ class BackwaveBackend(BaseTaskBackend):
         JSON cannot hold. No receiver of ``task_enqueued`` can undo the insert.
         """
         self.validate_task(task)
-        args, kwargs = normalize_json(list(args)), normalize_json(dict(kwargs))
+        args, kwargs = results.as_json(list(args)), results.as_json(dict(kwargs))
         run_after: object = task.run_after
         when = "delay" if isinstance(run_after, timedelta) else "due_at"
         job_type = declared_job(task)

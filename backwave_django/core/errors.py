@@ -99,7 +99,7 @@ class InvalidOption(UsageError, ValueError):
 
 
 class InvalidOptionType(InvalidOption, TypeError):
-    """An option of a retry policy has a value of the wrong type."""
+    """An option does not exist, or has a value of the wrong type."""
 
 
 class InvalidDeclaration(UsageError, TypeError):

@@ -26,7 +26,7 @@ from backwave_django.core.jobs.states import TERMINAL, JobState
 from backwave_django.core.jobs.workflows import TRIAL_TYPE
 from backwave_django.core.texts import make_storable, object_in
 from backwave_django.jobs.declare.decorators import job
-from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.declare.job_type import JobType, is_reloaded
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.tags import CAUSED_BY, OBSERVES
 from backwave_django.jobs.tasks.adapter import as_job
@@ -223,7 +223,7 @@ def _has_caused(observer: JobType[..., Any], tags: dict[str, object]) -> bool:
 
 def _replaces(new: DeclaredObserver, old: DeclaredObserver) -> bool:
     """Return whether a module was loaded again: the same code under another object."""
-    return new.job_type is not old.job_type and new.job_type.label == old.job_type.label
+    return is_reloaded(new.job_type, old.job_type)
 
 
 def _event(ended: Ended, tags: dict[str, object]) -> OutcomeEvent:

@@ -15,7 +15,7 @@ from backwave_django.core.durations import as_duration
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
-from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.declare.job_type import JobType, is_reloaded
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.tasks.adapter import as_job
@@ -127,6 +127,8 @@ def schedule(
             raise InvalidDeclaration(
                 "@backwave.schedule goes above @backwave.job or @task: it schedules a job type"
             )
+        call: Signature = Signature(job_type.options(), (), {})
+        call.check_schedulable()
         schedules.add(
             DeclaredSchedule(
                 name=checked[0],
@@ -134,7 +136,7 @@ def schedule(
                 timezone=timezone,
                 catch_up=checked[1],
                 no_overlap=no_overlap,
-                call=Signature(job_type.options(), (), {}),
+                call=call,
             )
         )
         return scheduled
@@ -195,8 +197,10 @@ def spec_for_user(
     """
     job_type = registry.get_schedulable(wire_name)
     args, kwargs = _call(arguments)
+    call: Signature = Signature(job_type.options(queue=queue, priority=priority), args, kwargs)
+    call.check_schedulable()
     return spec_of(
-        Signature(job_type.options(queue=queue, priority=priority), args, kwargs),
+        call,
         name=name,
         cron=cron,
         every=every,
@@ -263,8 +267,5 @@ def _validate_schedule(name: object, catch_up: object) -> tuple[str | None, Catc
 
 def _replaces(new: DeclaredSchedule, old: DeclaredSchedule) -> bool:
     """Return whether a module was loaded again: the same code under another object."""
-    return (
-        new.name == old.name
-        and new.call.caller.job_type is not old.call.caller.job_type
-        and new.call.caller.label == old.call.caller.label
-    )
+    ours, other = new.call.caller.job_type, old.call.caller.job_type
+    return new.name == old.name and isinstance(ours, JobType) and is_reloaded(ours, other)

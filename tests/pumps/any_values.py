@@ -19,7 +19,7 @@ from backwave_django.core.limits.keys import queue_key, validate_number
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleSpec
-from backwave_django.jobs.declare.decorators import build_declaration
+from backwave_django.jobs.declare.options import OPTIONS
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.options import OptionValues
 from backwave_django.models import Job, Schedule
@@ -77,7 +77,7 @@ ANYTHING: tuple[Any, ...] = (
     *(UUID(int=0), object(), ValueError, backwave.Retry(max_attempts=2), *TEXTS[-10:]),
 )
 
-DECLARED = tuple(inspect.signature(build_declaration).parameters)[1:]
+DECLARED = tuple(OPTIONS)
 RETRIED = tuple(inspect.signature(backwave.Retry).parameters)
 SCHEDULED = tuple({**Rule.__annotations__, **ScheduleSpec.__annotations__}.keys() - {"rule"})
 

@@ -1,6 +1,5 @@
 """Tasks as job types: everything that takes the one takes the other."""
 
-import inspect
 from datetime import timedelta
 from typing import Any
 
@@ -10,12 +9,12 @@ from django.test import override_settings
 import backwave_django as backwave
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, UnknownJobType
 from backwave_django.jobs.declare import manifest
-from backwave_django.jobs.declare.decorators import build_declaration
 from backwave_django.jobs.declare.job_type import Declaration
+from backwave_django.jobs.declare.options import OPTIONS, TaskOptions
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import observers
 from backwave_django.jobs.schedules import schedules, spec_for_user
-from backwave_django.jobs.tasks.adapter import TaskOptions, task_at
+from backwave_django.jobs.tasks.adapter import task_at
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.tasks import declared
@@ -48,7 +47,7 @@ def test_job_options_declare_what_the_decorator_of_tasks_cannot():
 
 
 def test_job_options_take_all_options_of_jobs_that_tasks_do_not_have():
-    of_jobs = set(inspect.signature(build_declaration).parameters) - {"wire_name"}
+    of_jobs = set(OPTIONS)
     assert set(TaskOptions.__annotations__) == of_jobs - {"queue", "priority"}
 
 

@@ -25,7 +25,13 @@ from backwave_django.core.errors import InvalidDeclaration, WrongArguments
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
 from backwave_django.jobs.enqueue.options import NO_OPTIONS, OptionValues
 from backwave_django.jobs.enqueue.shares import check_share
-from backwave_django.jobs.payload.codec import UNNAMED, decode_call, encode_call
+from backwave_django.jobs.payload.codec import (
+    UNBOUND,
+    UNNAMED,
+    decode_positions,
+    encode_call,
+    encode_output,
+)
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.direct_call import local_attempt
@@ -123,6 +129,10 @@ class JobType(Generic[P, R]):
 
     #: Receives the start and result of attempts. Only tasks have one.
     listener: Listener | None = None
+    #: Returns what the function has returned as it is stored.
+    encode_output = staticmethod(encode_output)
+    #: Whether each payload says how many arguments came by position, even without a decorator.
+    _stores_positions = False
 
     def __init__(
         self,
@@ -351,10 +361,21 @@ class JobType(Generic[P, R]):
 
         Raises ``WrongArguments`` and ``UnserializableValue``.
         """
-        call = self.parameters.bind(self.wire_name, args, kwargs)
+        parameters = self.parameters
+        is_seen = self._stores_positions or (args and parameters.is_decorated)
+        positional = len(args) if is_seen else None
+        try:
+            call = parameters.bind(self.wire_name, args, kwargs)
+        except WrongArguments as error:
+            if not parameters.is_guess or parameters.injected.keys() & kwargs.keys():
+                raise
+            if self.secret and args:
+                error.add_note("If a decorator changes the call, pass the arguments by name.")
+                raise
+            call, positional = Call(args, dict(kwargs)), UNBOUND
         if self.secret:
             call = self._encrypt(call)
-        return encode_call(call.args, call.kwargs, names=self.parameters.ordered)
+        return encode_call(call.args, call.kwargs, names=parameters.ordered, positional=positional)
 
     def _encrypt(self, call: Call) -> Call:
         from backwave_django.jobs.payload.encryption import encrypt  # noqa: PLC0415 - Few need it.
@@ -372,17 +393,21 @@ class JobType(Generic[P, R]):
             raise WrongArguments(self.wire_name, str(error)) from None
 
     def decode(self, payload: str, version: int) -> Call:
-        """Return the arguments that were stored as ``payload`` under ``version``.
+        """Return the arguments that were stored under ``version``, as the caller passed them.
 
         Raises ``UndecodablePayload`` for an invalid payload, and ``WrongArguments`` if the upcast
         arguments do not match the job function's signature.
         """
-        args, kwargs = decode_call(payload)
+        args, kwargs, positional = decode_positions(payload)
         if SECRET_TAG in payload:
             args, kwargs = self._decrypt(args, kwargs)
         if version < self.version and self._upcasters:
             args, kwargs = self._upcast_arguments(args, kwargs, version)
-        return self._function.parameters.bind(self.wire_name, args, kwargs)
+        parameters = self._function.parameters
+        if positional == UNBOUND and parameters.is_guess:
+            return Call(args, kwargs)
+        call = parameters.bind(self.wire_name, args, kwargs)
+        return parameters.by_position(call, positional) if positional > 0 else call
 
     def _upcast_arguments(
         self, args: tuple[object, ...], kwargs: dict[str, object], version: int
@@ -421,6 +446,15 @@ class JobType(Generic[P, R]):
         return await self._function.acall(call.args, call.kwargs, ctx, guard)
 
 
+def is_reloaded(new: JobType[Any, Any], old: object) -> bool:
+    """Return whether ``new`` replaces ``old``. Those that a factory makes differ by their names."""
+    return (
+        isinstance(old, JobType)
+        and new is not old
+        and (new.label, new.in_code.wire_name) == (old.label, old.in_code.wire_name)
+    )
+
+
 def _check(declaration: Declaration, body: JobFunction) -> None:
     """Raise an error for options that the function does not support."""
     if declaration.atomic and body.is_async:
@@ -439,3 +473,7 @@ def _check(declaration: Declaration, body: JobFunction) -> None:
             raise InvalidDeclaration(f"{body.label}: share={name!r} would store a secret as it is")
     if declaration.share is not None:
         check_share(declaration.share, body.parameters)
+    key = declaration.unique and declaration.unique.key
+    by = declaration.limit and declaration.limit.by
+    for function in filter(callable, (key, by, declaration.share, declaration.about)):
+        body.parameters.check_function(function)

@@ -13,7 +13,7 @@ from backwave_django.core.jobs.retries import Retry
 from backwave_django.core.settings.fields import settings_of
 from backwave_django.core.settings.validators import flag, optional, whole
 from backwave_django.core.texts import trim
-from backwave_django.jobs.declare.decorators import build_declaration
+from backwave_django.jobs.declare.options import build_declaration
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

@@ -23,7 +23,7 @@ from backwave_django.core.errors import (
 from backwave_django.core.jobs.outcomes import Unroutable
 from backwave_django.core.jobs.retries import Retry, RetryTable
 from backwave_django.core.limits.keys import Declared, Limits, queue_key
-from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.declare.job_type import JobType, is_reloaded
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -66,6 +66,8 @@ class Registry:
         self.built_in: dict[str, AnyJobType] = {}
         #: Looks up names that are not declared, because a task may be found by its dotted path.
         self.resolver: Callable[[str], AnyJobType | None] | None = None
+        #: The names of all job types that have had a limit. Jobs of the others need no check.
+        self.limited: set[str] = set()
         self._overrides: Callable[[AnyJobType], None] | None = None
         self.source: Source | None = None
 
@@ -91,6 +93,7 @@ class Registry:
             for job_type in job_types:
                 if "limit" in job_type.set_by:
                     self._refuse_other_cap(job_type)
+            self.limited.update(name for name, found in self._by_name.items() if found.limit)
 
     def add(self, job_type: AnyJobType) -> None:
         """Register a job type. A module that is loaded again replaces what it declared before.
@@ -108,6 +111,8 @@ class Registry:
         """Register a job type under one more name, such as a dotted path that leads to it."""
         with self._lock:
             self._by_name = {name: job_type, **self._by_name}
+            if job_type.limit:
+                self.limited.add(name)
 
     def find(self, wire_name: str) -> AnyJobType | None:
         """Return the job type with this wire name or alias, or ``None``.
@@ -225,6 +230,8 @@ class Registry:
         if self._overrides is not None:
             self._overrides(job_type)
         self._refuse_other_cap(job_type)
+        if job_type.limit:
+            self.limited.update(names)
         # A new dict, so that lookups need no lock.
         self._by_name = {**self._by_name, **dict.fromkeys(names, job_type)}
 
@@ -233,7 +240,9 @@ class Registry:
         if limit is None or limit.is_by_job_type:
             return
         for other in self._by_name.values():
-            if other.label == job_type.label or other.limit is None or other.limit.is_by_job_type:
+            if other is job_type or is_reloaded(job_type, other):
+                continue
+            if other.limit is None or other.limit.is_by_job_type:
                 continue
             if other.limit.key == limit.key and other.limit.cap != limit.cap:
                 raise InvalidDeclaration(

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from backwave_django.compat.limits import literal_key, translate_limit
 from backwave_django.core.bounds import MAX_CAP, MAX_LIMIT_KEY_CHARS
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import Cap, is_pattern, queue_of
+from backwave_django.core.limits.keys import Cap, is_pattern, own_key, queue_of
 from backwave_django.core.limits.rates import Rate
 from backwave_django.jobs.validators import as_name, check_key
 
@@ -62,6 +62,13 @@ class Limit:
     def numbers(self) -> str:
         """The number and the rate, in words."""
         return " and ".join(str(each) for each in self.cap if each is not None)
+
+    def covers(self, stored: str | None) -> bool:
+        """Return whether a job that is stored with this limit key counts against the limit."""
+        key = own_key(stored)
+        if key is None or self.by is None:
+            return key == self.key
+        return key.startswith(self.key[:-1])
 
     def key_of(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> str | None:
         """Return the key for one call. Raises ``InvalidOption`` if ``by`` returns a bad value."""

@@ -38,9 +38,7 @@ def share_of(
 ) -> str:
     """Return the share of one call, which is empty if it has none. Raises ``InvalidOption``."""
     if isinstance(share, str):
-        bound = parameters.signature.bind(*args, **kwargs)
-        bound.apply_defaults()
-        value = bound.arguments[share]
+        value = parameters.values(args, kwargs).get(share)
     else:
         call = parameters.for_function(share, args, kwargs)
         value = share(*call.args, **call.kwargs)

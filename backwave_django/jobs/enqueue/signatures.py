@@ -92,6 +92,8 @@ class Signature(Generic[R_co]):
         option = self.caller.one_off_option()
         if option is not None:
             hint = "a schedule can only set the queue, priority, tags and about of its jobs"
+            if option == "unique":
+                hint += ": remove unique=, and pass no_overlap=True to the schedule"
             raise InvalidOption("job", option, hint)
 
     def schedule_spec(

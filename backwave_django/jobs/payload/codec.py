@@ -42,6 +42,8 @@ UNNAMED: Final = "*"
 _CALL: Final = {"args", "kwargs"}
 #: How many arguments a caller passed by position. It is stored only on request.
 _POSITIONAL: Final = "positional"
+#: Stored as that number if the call does not fit the signature, because a decorator changes it.
+UNBOUND: Final = -1
 #: The rest of a Celery message, as one text. No page shows it, because it repeats the arguments.
 MESSAGE: Final = "message"
 #: The keys that a call may have beside its arguments.
@@ -140,18 +142,19 @@ def decode_call(text: object) -> tuple[tuple[object, ...], dict[str, object]]:
 
     Raises ``UndecodablePayload`` also for JSON that is not the arguments of a call.
     """
-    args, kwargs, _ = _decode_tagged(text)
+    args, kwargs, _ = decode_positions(text)
     return args, kwargs
 
 
 def call_as_given(text: object) -> tuple[list[object], dict[str, object]]:
     """Like ``decode_call``, but keep positional the arguments that were passed by position."""
-    args, kwargs, positional = _decode_tagged(text)
+    args, kwargs, positional = decode_positions(text)
     names = list(kwargs)[: max(0, positional - len(args))]
     return [*args, *(kwargs.pop(name) for name in names)], kwargs
 
 
-def _decode_tagged(text: object) -> tuple[tuple[object, ...], dict[str, object], int]:
+def decode_positions(text: object) -> tuple[tuple[object, ...], dict[str, object], int]:
+    """Like ``decode_call``, with the number of arguments that were passed by position."""
     found = decode(text)
     if isinstance(found, dict) and found.keys() - BESIDE_CALL == _CALL:
         args, kwargs, positional = found["args"], found["kwargs"], found.get(_POSITIONAL, 0)

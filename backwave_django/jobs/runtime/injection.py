@@ -18,17 +18,19 @@ T = TypeVar("T")
 
 Parameter = inspect.Parameter
 
-_STARRED: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+STARRED: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
-def parameters_of(function: Callable[..., Any]) -> list[Parameter]:
+def parameters_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> list[Parameter]:
     """Return the parameters of a function, whose annotations may name what is not imported."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format  # noqa: PLC0415 - new in 3.14
 
-        signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
+        signature = inspect.signature(
+            function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF
+        )
     else:
-        signature = inspect.signature(function)
+        signature = inspect.signature(function, follow_wrapped=follow_wrapped)
     return list(signature.parameters.values())
 
 
@@ -144,7 +146,7 @@ def not_injectable(label: str, parameter: str, problem: str) -> InvalidDeclarati
 def _by_annotation(
     parameter: Parameter, function: Callable[..., Any], *, label: str
 ) -> Injection | None:
-    if parameter.kind in _STARRED:
+    if parameter.kind in STARRED:
         return None
     return Injection(lambda: _annotated_type(parameter, function, label=label))
 

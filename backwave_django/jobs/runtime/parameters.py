@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import inspect
 from functools import lru_cache
+from itertools import zip_longest
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.core.errors import WrongArguments
+from backwave_django.core.errors import InvalidDeclaration, WrongArguments
 from backwave_django.jobs.runtime.injection import (
+    STARRED,
     injection_of,
     not_injectable,
     parameters_of,
@@ -32,20 +35,21 @@ class Call(NamedTuple):
     kwargs: dict[str, Any]
 
 
-@lru_cache(maxsize=1024)
-def _taken_by(function: Callable[..., Any]) -> tuple[int | None, tuple[str, ...] | None]:
-    """Return how many positional arguments a function takes, and which names. ``None``: any."""
-    try:
-        listed = parameters_of(function)
-    except ValueError:  # builtins such as ``str`` have no signature
-        return 1, ()
-    kinds = {parameter.kind for parameter in listed}
-    ordered = sum(parameter.kind in _ORDERED for parameter in listed)
-    names = tuple(p.name for p in listed if p.kind in (*_ORDERED, Parameter.KEYWORD_ONLY))
-    return (
-        None if Parameter.VAR_POSITIONAL in kinds else ordered,
-        None if Parameter.VAR_KEYWORD in kinds else names,
-    )
+def _signature_for_callers(function: Callable[..., Any]) -> tuple[list[Parameter], bool]:
+    """Return the parameters that callers of a function see, and whether these are a guess.
+
+    A wrapper with ``*args`` or ``**kwargs`` probably passes them on, but it may add or keep some.
+    """
+    is_guess = False
+    while hasattr(function, "__wrapped__") and not hasattr(function, "__signature__"):
+        if type(function) is FunctionType:
+            own = parameters_of(function, follow_wrapped=False)
+            if not any(parameter.kind in STARRED for parameter in own):
+                return own, is_guess
+        # Wrappers such as ``transaction.atomic`` are known to change nothing.
+        is_guess |= getattr(function, "__globals__", {}).get("__name__") != "contextlib"
+        function = function.__wrapped__
+    return parameters_of(function), is_guess
 
 
 class Parameters:
@@ -56,10 +60,16 @@ class Parameters:
     """
 
     def __init__(self, function: Callable[..., Any], *, label: str, bound: bool = False) -> None:
-        listed = parameters_of(function)[1 if bound else 0 :]
+        listed, is_guess = _signature_for_callers(function)
+        if bound and listed and listed[0].kind in _ORDERED:
+            listed = listed[1:]
+        #: Whether a decorator may accept calls that do not fit ``signature``.
+        self.is_guess: Final = is_guess
+        #: Whether a decorator sees which arguments come by position.
+        self.is_decorated: Final = hasattr(function, "__wrapped__")
         self.injected: Final = {
             parameter.name: injection
-            for parameter in listed
+            for parameter in (*parameters_of(function), *listed)
             if (injection := injection_of(parameter, function, label=label)) is not None
         }
         _refuse_unfillable(listed, self.injected.keys(), label=label)
@@ -71,6 +81,10 @@ class Parameters:
         self._required = frozenset(
             p.name for p in passed if p.kind in _NAMED and p.default is Parameter.empty
         )
+        self._unnamed = tuple(p.name for p in passed if p.kind is Parameter.POSITIONAL_ONLY)
+        self._takes_keywords = any(p.kind is Parameter.VAR_KEYWORD for p in passed)
+        #: How many parameters come before the first that is filled in by name.
+        self._places = next((n for n, p in enumerate(listed) if p.name in self.injected), None)
         self._plain = all(parameter.kind in _NAMED for parameter in passed)
 
     def bind(self, wire_name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call:
@@ -94,25 +108,50 @@ class Parameters:
                 wire_name, f"{name!r} is filled in when the job runs and cannot be passed"
             )
         try:
-            bound = self.signature.bind(*args, **kwargs)
+            self._bound(args, kwargs)
         except TypeError as error:
             raise WrongArguments(wire_name, f"{error}; it takes {self.shown}") from None
-        return self._by_name(bound)
+        kept = len(args) if len(args) > len(self.ordered) else len(self._unnamed)
+        by_name = dict(zip(self.ordered[kept:], args[kept:], strict=False))
+        return Call(args[:kept], {**by_name, **kwargs})
+
+    def _bound(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> inspect.BoundArguments:
+        if self._takes_keywords:
+            # Such a name belongs to ``**kwargs``, which ``bind`` of some Pythons denies.
+            kwargs = {name: kwargs[name] for name in kwargs if name not in self._unnamed}
+        return self.signature.bind(*args, **kwargs)
+
+    def by_position(self, call: Call, count: int) -> Call:
+        """Return a bound call with its first ``count`` arguments by position again."""
+        args, kwargs = list(call.args), dict(call.kwargs)
+        for name in self.ordered[: self._places][len(args) : count]:
+            if name not in kwargs or name in self._unnamed:
+                break
+            args.append(kwargs.pop(name))
+        return Call(tuple(args), kwargs)
+
+    def values(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Arguments:
+        """Return the arguments of a valid call with the defaults, by position and by name."""
+        try:
+            bound = self._bound(args, kwargs)
+        except TypeError:  # A decorator changes the call, so only keywords have certain names.
+            listed = () if args else self.signature.parameters.values()
+            defaults = {p.name: p.default for p in listed if p.default is not Parameter.empty}
+            return Arguments(args, (), {**defaults, **kwargs}, self)
+        bound.apply_defaults()
+        return Arguments(bound.args, self.ordered, {**bound.kwargs, **bound.arguments}, self)
 
     def for_function(
         self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> Call:
-        """Return a call's arguments, with defaults, for an option's function such as ``by``.
+        """Return the arguments of a call for an option's function. See ``Arguments.taken_by``."""
+        return self.values(args, kwargs).taken_by(function)
 
-        It gets the arguments by position, or by name if they have no position, as many as it takes.
-        """
-        bound = self.signature.bind(*args, **kwargs)
-        bound.apply_defaults()
-        ordered, names = _taken_by(function)
-        named = bound.kwargs
-        if names is not None:
-            named = {name: named[name] for name in names[len(bound.args) :] if name in named}
-        return Call(bound.args[:ordered], named)
+    def check_function(self, function: Callable[..., Any]) -> None:
+        """Raise ``InvalidDeclaration`` if an option's function can be called with no job."""
+        if not (self._takes_keywords or self.is_guess):  # Otherwise, each call has its own names.
+            names = dict.fromkeys(self.signature.parameters)
+            Arguments(self.ordered, self.ordered, names, self).taken_by(function)
 
     def changed(
         self, call: Call, names: Collection[str], change: Callable[[str, Any], Any]
@@ -140,25 +179,6 @@ class Parameters:
         ]
         return str(inspect.Signature(bare))
 
-    def _by_name(self, bound: inspect.BoundArguments) -> Call:
-        positional: list[Any] = []
-        named: dict[str, Any] = {}
-        kinds = {name: self.signature.parameters[name].kind for name in bound.arguments}
-        overflows = Parameter.VAR_POSITIONAL in kinds.values()
-        for name, value in bound.arguments.items():
-            match kinds[name]:
-                case Parameter.VAR_POSITIONAL:
-                    positional.extend(value)
-                case Parameter.VAR_KEYWORD:
-                    named.update(value)
-                case Parameter.POSITIONAL_ONLY:
-                    positional.append(value)
-                case Parameter.POSITIONAL_OR_KEYWORD if overflows:
-                    positional.append(value)
-                case _:
-                    named[name] = value
-        return Call(tuple(positional), named)
-
     def fill(self, kwargs: Mapping[str, Any], ctx: JobContext) -> dict[str, Any]:
         """Return ``kwargs`` with the injected arguments, unless they were passed."""
         if not self.injected:
@@ -170,6 +190,81 @@ class Parameters:
         """``fill`` for async job functions."""
         missing = [(name, i) for name, i in self.injected.items() if name not in kwargs]
         return {**{name: await injection.afill(ctx) for name, injection in missing}, **kwargs}
+
+
+class Arguments(NamedTuple):
+    """The values of one call. ``order`` has the names of those in ``places``, as far as known."""
+
+    places: tuple[Any, ...]
+    order: tuple[str, ...]
+    named: dict[str, Any]
+    parameters: Parameters
+
+    def get(self, name: str) -> Any:
+        """Return the value of a parameter. Raises ``InvalidDeclaration`` if that is unknown."""
+        if name in self.parameters.injected:
+            raise InvalidDeclaration(f"an option cannot use {name!r}: only an attempt fills it in")
+        if name not in self.named:
+            raise InvalidDeclaration(
+                f"an option needs the argument {name!r}, but this call does not fit "
+                f"{self.parameters.shown}: pass it by name"
+            )
+        return self.named[name]
+
+    def taken_by(self, function: Callable[..., Any]) -> Call:
+        """Return the call of an option's function, such as ``by``. Raises ``InvalidDeclaration``.
+
+        A parameter with a name of the job gets that argument. Any other gets the argument at its
+        position, unless names show that the function does not follow the order of the job.
+        """
+        ordered, by_keyword, starred = _taken_by(function)
+        names = [parameter.name for parameter in ordered]
+        of_job = {*self.named, *self.parameters.signature.parameters, *self.parameters.injected}
+        is_in_order = all(
+            name not in of_job or self.order[place : place + 1] == (name,)
+            for place, name in enumerate(names[: len(self.places)])
+        )
+        args, used = [], {*names, *by_keyword}
+        for place, parameter in enumerate(ordered):
+            if parameter.name in of_job:
+                args.append(self.get(parameter.name))
+            elif is_in_order and place < len(self.places):
+                args.append(self.places[place])
+                used.update(self.order[place : place + 1])
+            elif parameter.default is not Parameter.empty:
+                args.append(parameter.default)
+            elif not is_in_order:  # Otherwise, the call itself says what is missing.
+                raise InvalidDeclaration(
+                    f"{getattr(function, '__qualname__', 'a function')} names some arguments of "
+                    f"{self.parameters.shown} in another order, so {parameter.name!r} has no "
+                    "position: use only the names of the job"
+                )
+        if Parameter.VAR_POSITIONAL in starred:
+            rest = list(zip_longest(self.places, self.order))[len(args) if is_in_order else 0 :]
+            args += [value for value, name in rest if name not in used]
+            used.update(self.order)
+        kwargs = {name: self.named[name] for name in by_keyword if name in self.named}
+        if Parameter.VAR_KEYWORD in starred:
+            listed = self.parameters.signature.parameters.values()
+            used.update(parameter.name for parameter in listed if parameter.kind in STARRED)
+            kwargs |= {name: value for name, value in self.named.items() if name not in used}
+        return Call(tuple(args), kwargs)
+
+
+@lru_cache(maxsize=1024)
+def _taken_by(function: Callable[..., Any]) -> tuple[list[Parameter], list[str], set[object]]:
+    """Return a function's positional parameters, its keyword-only names, and its kinds of stars."""
+    try:
+        listed = parameters_of(function)
+    except ValueError:  # builtins such as ``str`` have no signature
+        return [Parameter("_value", Parameter.POSITIONAL_ONLY)], [], set()
+    if inspect.isbuiltin(function):  # The author has not chosen its names.
+        listed = [p.replace(name=f"_{p.name}") if p.kind in _ORDERED else p for p in listed]
+    return (
+        [p for p in listed if p.kind in _ORDERED],
+        [p.name for p in listed if p.kind is Parameter.KEYWORD_ONLY],
+        {p.kind for p in listed if p.kind in STARRED},
+    )
 
 
 class _Given:

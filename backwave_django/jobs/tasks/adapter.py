@@ -7,61 +7,25 @@ from __future__ import annotations
 
 import sys
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, ParamSpec, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack
 
 from msgspec.structs import replace
 
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
-from backwave_django.jobs.declare.decorators import build_declaration
 from backwave_django.jobs.declare.job_type import Declaration, JobType
+from backwave_django.jobs.declare.options import TaskOptions, build_declaration
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.validators import DECLARATION, is_task, task_names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Mapping
 
-    from backwave_django.core.durations import Duration
-    from backwave_django.core.jobs.job import IfDuplicate
-    from backwave_django.core.jobs.retries import Retry
-    from backwave_django.jobs.declare.decorators import Exceptions
-    from backwave_django.jobs.declare.job_type import RetryDelay
-    from backwave_django.jobs.enqueue.about import AboutFunction
-    from backwave_django.jobs.enqueue.limits import Limit
-    from backwave_django.jobs.enqueue.shares import Share
     from backwave_django.jobs.framework import Task
-    from backwave_django.jobs.tags import TagValue
 
     Function = TypeVar("Function", bound=Callable[..., Any])
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-
-class TaskOptions(TypedDict, total=False):
-    """The options of ``job_options``: those of ``@backwave.job`` that ``@task`` does not have."""
-
-    retry: Retry | None
-    retry_on: Exceptions | None
-    give_up_on: Exceptions
-    retry_delay: RetryDelay | None
-    timeout: Duration | None
-    timeout_mode: str
-    limit: Limit | None
-    share: Share | None
-    aliases: Sequence[str]
-    tags: Mapping[str, TagValue] | None
-    version: int | None
-    schedulable: bool
-    atomic: bool
-    at_most_once: bool
-    own_process: bool
-    memory_limit: int
-    about: AboutFunction | None
-    secret: str | Sequence[str]
-    unique: str | Callable[..., str | None] | None
-    if_duplicate: IfDuplicate | str | None
-    debounce: Duration | None
-    max_wait: Duration | None
 
 
 def job_options(

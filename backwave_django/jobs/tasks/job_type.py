@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
+from backwave_django.core.errors import UnserializableValue
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.framework import TaskResultStatus, framework_of_task
-from backwave_django.jobs.payload.codec import call_as_given, encode_call
+from backwave_django.jobs.payload.codec import call_as_given, encode_output
 from backwave_django.jobs.tasks.results import (
+    as_json,
     finish,
     keep_return_value,
     result_from_history,
@@ -35,20 +38,23 @@ class TaskJob(JobType[P, R]):
     If the task takes a context, that is filled in, and callers do not pass it.
     """
 
+    _stores_positions = True
+
     def __init__(self, task: Task[P, R], declaration: Declaration) -> None:
         first = self._context if task.takes_context else None
         super().__init__(task.func, declaration, first=first)
         self.task = task
         self.listener = TaskSignals(task)
 
-    def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
-        """Return the arguments as they are stored, with how many were passed by position."""
-        call = self.parameters.bind(self.wire_name, args, kwargs)
-        if self.secret:
-            call = self._encrypt(call)
-        return encode_call(
-            call.args, call.kwargs, names=self.parameters.ordered, positional=len(args)
-        )
+    @staticmethod
+    def encode_output(value: object) -> str | None:
+        """Return a value of jobs as it is stored, and any other value of tasks as plain JSON."""
+        try:
+            return encode_output(value)
+        except UnserializableValue:
+            with suppress(TypeError, ValueError, RecursionError):
+                value = as_json(value)
+        return encode_output(value)
 
     def _context(
         self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import suppress
 from dataclasses import asdict, fields
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
@@ -15,6 +16,7 @@ from backwave_django.jobs.framework import (
     normalize_json,
 )
 from backwave_django.jobs.payload.codec import call_as_given, decode
+from backwave_django.jobs.payload.extended_types import Secret
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -148,10 +150,29 @@ def finish(
     return result
 
 
+def as_json(value: object) -> Any:
+    """Return a value as Django's tasks read it back from JSON. Raises what Django raises."""
+    return _as_read(normalize_json(value))
+
+
+def _as_read(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {_key_as_read(key): _as_read(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_as_read(item) for item in value]
+    if value is None or type(value) in {bool, int, float, str, Secret}:
+        return value
+    return json.loads(json.dumps(value))  # a subclass, such as that of choices
+
+
+def _key_as_read(key: object) -> str:
+    return str.__str__(key) if isinstance(key, str) else json.dumps(key)
+
+
 def keep_return_value(result: TaskResult[..., Any], value: object) -> None:
     """Keep what the function returned: as plain JSON if that can hold it, else as it is."""
     with suppress(TypeError, ValueError):  # of a date, which jobs can keep and JSON cannot
-        value = normalize_json(value)
+        value = as_json(value)
     object.__setattr__(result, "_return_value", value)
 
 

@@ -15,7 +15,7 @@ from django.db.models import BooleanField, OuterRef, Q, Subquery, TextField
 from django.db.models.expressions import RawSQL
 from django.db.models.fields.json import KeyTextTransform
 from django.db.models.functions import Cast, Collate
-from django.db.models.lookups import Exact, IsNull
+from django.db.models.lookups import In, IsNull
 from django.utils import timezone
 
 from backwave_django.conf import get_config
@@ -116,14 +116,28 @@ def _has(rows: QuerySet[Any]) -> Q:
     return Q(IsNull(Subquery(rows.values("pk")[:1]), rhs=False))
 
 
+class _Name(str):
+    """The name of a tag. Django reads a key that ``int()`` accepts as an index of an array."""
+
+    __slots__ = ()
+
+    def __int__(self) -> int:
+        raise ValueError(self)
+
+
 def _tag(text: str) -> Q:
     name, _equals, value = text.partition("=")
     if not (name and value):
         raise InvalidOption("tag", text, "use a name and a value: tenant=acme")
     here = connection()
-    found = Cast(KeyTextTransform(name, "tags"), TextField())
+    key = KeyTextTransform(name, "tags")
+    key.key_name = _Name(name)
+    found = Cast(key, TextField())
     collation = load_database(here.alias).exact_collation(here)
-    return Q(Exact(Collate(found, collation) if collation else found, value))
+    exact = Collate(found, collation) if collation else found
+    # JSON writes these in lower case, and Python does not.
+    values = {value, value.lower()} if value.lower() in {"true", "false"} else {value}
+    return Q(In(exact, sorted(values)))
 
 
 def _timing(text: str, *, now: datetime) -> Q:

@@ -14,7 +14,6 @@ from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.jobs.outcomes import OutcomeKind, Unroutable
 from backwave_django.core.signals import Cancelled, Released, SavedByNewerVersion, Snooze, Suspended
 from backwave_django.jobs.declare.job_type import TimeoutMode
-from backwave_django.jobs.payload.codec import encode_output
 from backwave_django.jobs.tags import encode_tags
 from backwave_django.pumps.attempts.interruption import Interruption
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd
@@ -100,7 +99,7 @@ class Execution(Struct, kw_only=True, eq=False):
 
     def _on_return(self) -> e.AttemptReported:
         try:
-            output = encode_output(self._value)
+            output = self.job_type.encode_output(self._value)
         except BaseException as error:  # encoding an arbitrary value can raise anything
             return self._refuse_output(error)
         return e.AttemptSucceeded(

@@ -129,7 +129,7 @@ def test_a_context_without_its_mark_is_a_wrong_declaration():
     ("function", "taken"),
     [
         (lambda order_id: order_id, [1]),
-        (lambda order, **more: [order, more], [[1, {"gift": "card"}]]),
+        (lambda order, **more: [order, more], [[1, {"copies": 2, "gift": "card"}]]),
         (lambda order, copies, *, gift: [order, copies, gift], [[1, 2, "card"]]),
         (lambda *every: list(every), [[1, 2]]),
         (lambda: "all", ["all"]),

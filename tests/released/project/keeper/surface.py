@@ -7,6 +7,7 @@ from enum import Enum
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
+from typing import get_overloads
 
 from django.apps import apps
 from django.contrib import admin
@@ -33,11 +34,12 @@ MODULES = {
     ".views": ("health", "metrics"),
     ".web": ("with_pumps",),
 }
+DECLARE = "backwave_django.jobs.declare"
 #: Users receive instances of these, and never make them.
 RECEIVED = {"JobContext", "JobType", "BoundOptions", "Signature", "Workflow", "Graph"}
 #: Members that only Backwave's own modules call, and that no page documents.
 INTERNAL = re.compile(
-    r"\.(invoke|ainvoke|decode|encode|new_job|parameters|signals|leased|close_services|key_of"
+    r"\.(invoke|ainvoke|decode|encode|encode_output|new_job|parameters|signals|leased|close_services|key_of|covers"
     r"|collected_tags|position_from|listener|set_enqueued|standing_for|by_key|values|numbers|task_class"
     r"|configure|in_code|set_by|option"
     r"|caller|check_schedulable|schedule_spec|one_off_option|place|calls|set_record|is_by_job_type)$"
@@ -107,6 +109,14 @@ def python_names():
                 yield from describe(f"backwave{suffix}.{name}", getattr(module, name))
     options = import_module("backwave_django").JobType.options.__globals__["OptionValues"]
     yield from (f"option {name}" for name in options.__annotations__)
+    yield from (f"job option {name}" for name in job_options())
+
+
+def job_options():
+    if find_spec(DECLARE) and find_spec(f"{DECLARE}.options"):
+        return list(import_module(f"{DECLARE}.options").OPTIONS)
+    # Earlier releases list them in the last overload.
+    return list(inspect.signature(get_overloads(backwave_django.job)[-1]).parameters)[1:]
 
 
 def commands():

@@ -1,0 +1,75 @@
+"""A declaration applies, or is refused."""
+
+import pytest
+
+import backwave_django as backwave
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.observers import observers
+from backwave_django.jobs.schedules import schedules
+from backwave_django.store.enqueue.unique_keys import _warn_of_pair
+from backwave_django.testing import Harness
+
+
+@pytest.fixture(autouse=True)
+def _own_declarations(monkeypatch):
+    monkeypatch.setattr(registry, "_by_name", registry._by_name)
+    monkeypatch.setattr(schedules, "_declared", [])
+    for name in ("_declared", "_states", "_matching"):
+        monkeypatch.setattr(observers, name, getattr(observers, name))
+
+
+def make(name, **options):
+    @backwave.job(name, **options)
+    def sync(event=None):
+        return name
+
+    return sync
+
+
+def test_each_job_type_of_a_factory_keeps_its_schedule():
+    for name in ("sync.eu", "sync.us", "sync.us"):
+        backwave.schedule(every=60)(make(name))
+    assert [spec.name for spec in schedules.specs()] == ["sync.eu", "sync.us"]
+
+
+@pytest.mark.django_db
+def test_each_job_type_of_a_factory_observes():
+    for name in ("watch.eu", "watch.us", "watch.us"):
+        backwave.on_outcome("succeeded", jobs="sync.eu")(make(name))
+    with Harness() as harness:
+        make("sync.eu").enqueue()
+        assert harness.run_until_idle() == 3
+
+
+def test_job_types_of_a_factory_must_agree_on_a_limit():
+    make("sync.eu", limit=backwave.Limit("factory", 1))
+    with pytest.raises(backwave.InvalidDeclaration, match="use the same"):
+        make("sync.us", limit=backwave.Limit("factory", 2))
+
+
+def test_schedule_refuses_a_unique_key():
+    with pytest.raises(backwave.InvalidOption, match="no_overlap=True"):
+        backwave.schedule(every=60)(make("sync.eu", unique="sync"))
+
+
+def test_mistyped_option_names_the_right_one():
+    with pytest.raises(TypeError, match="timout=3: is not an option; did you mean timeout"):
+        make("sync.eu", timout=3)
+
+
+@pytest.mark.django_db
+def test_key_of_another_job_type_is_logged_once(caplog):
+    _warn_of_pair.cache_clear()
+    charge, ship = make("keys.charge", unique="order:1"), make("keys.ship", unique="order:1")
+    assert [job.enqueue().created for job in (charge, charge, ship, ship)] == [True] + [False] * 3
+    (line,) = caplog.messages
+    assert line.startswith("keys.ship was not enqueued, because a job of keys.charge has its")
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("typed", ["paid=True", "paid=true", "2027=x", "-1=False", "text=True"])
+def test_tags_are_found_as_people_type_them(typed):
+    tags = {"paid": True, "2027": "x", "-1": False, "text": "True"}
+    wanted = make("tagged", tags=tags).enqueue()
+    make("other", tags={"paid": False, "2027": "y", "-1": True, "text": "False"}).enqueue()
+    assert backwave.find_jobs(tag=typed) == [wanted]

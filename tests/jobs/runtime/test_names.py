@@ -1,0 +1,164 @@
+"""The functions of options, and decorators, get the arguments that their authors name."""
+
+# ruff: noqa: ARG005, S106 - The names of parameters are the subject here.
+
+import functools
+import inspect
+from itertools import permutations, product
+
+import pytest
+from cryptography.fernet import Fernet
+from django.db import transaction
+
+import backwave_django as backwave
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.runtime.parameters import Parameters
+from backwave_django.models import Job
+from backwave_django.testing import Harness
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture(autouse=True)
+def _own_job_types(monkeypatch):
+    monkeypatch.setattr(registry, "_by_name", registry._by_name)
+
+
+def receipt(customer_id, order_id, copies=2, *, gift="card", ctx=backwave.context()):
+    return order_id
+
+
+def with_connection(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        return function("connection", *args, **kwargs)
+
+    return wrapper
+
+
+def test_each_receipt_has_its_own_key():
+    job = backwave.job("names.receipt", unique=lambda order_id: f"receipt:{order_id}")(receipt)
+    assert [job.enqueue(customer_id=7, order_id=n).created for n in (1, 2, 3)] == [True] * 3
+
+
+def test_all_functions_of_options_bind_by_name():
+    job = backwave.job(
+        "names.receipt",
+        about=lambda gift, order_id: f"{gift}:{order_id}",
+        share=lambda copies: copies,
+        limit=backwave.Limit("names:*", 1, by=lambda order_id, *_: order_id),
+    )(receipt)
+    job.enqueue(7, 1)
+    assert Job.objects.values_list("about", "share", "limit_key").get() == (
+        "card:1",
+        "2",
+        "names:1",
+    )
+
+
+@pytest.mark.parametrize(
+    "signature",
+    ["a, b, c='c'", "a, /, b, *, c='c'", "a, b, /, c='c'", "a, b='b', *rest, c", "a, **more"],
+)
+def test_any_choice_of_names_gets_these_arguments(signature):
+    body = eval(f"lambda {signature}: None")  # noqa: S307 - our own text
+    parameters, compared = Parameters(body, label="body"), 0
+    choices = [names for size in (1, 2, 3) for names in permutations("abc", size)]
+    for names, stars, count in product(choices, ("", "*, "), range(4)):
+        args, kwargs = tuple("abc"[:count]), {name: name for name in "abc"[count:]}
+        try:
+            body(*args, **kwargs)
+        except TypeError:
+            continue
+        if "rest" in signature and count == 3:
+            continue
+        function = eval(f"lambda {stars}{', '.join(names)}: ({', '.join(names)},)")  # noqa: S307 - our own text
+        call = parameters.for_function(function, args, kwargs)
+        assert function(*call.args, **call.kwargs) == names
+        compared += 1
+    assert compared >= 60
+
+
+@pytest.mark.parametrize(
+    ("function", "expected"),
+    [
+        (lambda c, o: (c, o), (7, 1)),
+        (lambda _, order_id: order_id, 1),
+        (lambda order_id, prefix="p": (order_id, prefix), (1, "p")),
+        (lambda order_id, *others: others, (7, 2)),
+        (lambda **all_: all_, {"customer_id": 7, "order_id": 1, "copies": 2, "gift": "card"}),
+        (functools.partial(lambda kind, order_id: (kind, order_id), "k"), ("k", 1)),
+        (abs, 7),
+    ],
+)
+def test_other_names_go_by_position(function, expected):
+    call = Parameters(receipt, label="receipt").for_function(function, (7,), {"order_id": 1})
+    assert function(*call.args, **call.kwargs) == expected
+
+
+@pytest.mark.parametrize(
+    ("function", "message"),
+    [
+        (lambda order_id, customer: "", "'customer' has no position"),
+        (lambda first, copies: "", "'first' has no position"),
+        (lambda ctx: "", "cannot use 'ctx'"),
+    ],
+)
+def test_contradiction_is_refused_at_the_declaration(function, message):
+    with pytest.raises(backwave.InvalidDeclaration, match=message):
+        backwave.job("names.receipt", unique=function)(receipt)
+
+
+def test_decorator_sees_the_positions():
+    seen = set()
+
+    def once(function):
+        @functools.wraps(function)
+        def wrapper(*args, **kwargs):
+            if args not in seen:
+                seen.add(args)
+                return function(*args, **kwargs)
+            return None
+
+        return wrapper
+
+    job = backwave.job("names.once")(once(receipt))
+    with Harness():
+        assert [job.enqueue(7, n).wait(1).output for n in (1, 2)] == [1, 2]
+
+
+def test_stored_positions_outlive_another_order_of_parameters():
+    def declare(function):
+        function.__qualname__ = "reordered"
+        return backwave.job("names.reordered")(transaction.atomic(function))
+
+    with Harness():
+        handle = declare(lambda first, second: None).enqueue(1, 2)
+        declare(lambda second, first: {"first": first, "second": second})
+        assert handle.wait(1).output == {"first": 1, "second": 2}
+
+
+def test_option_of_a_shifted_call_needs_names(settings):
+    settings.BACKWAVE = {"SECRET_KEYS": [Fernet.generate_key().decode()]}
+
+    def charge(connection, order_id, card):
+        return [connection, order_id, card]
+
+    keyed = backwave.job("names.keyed", unique=lambda order_id: f"o{order_id}")
+    hidden = backwave.job("names.hidden", secret="card")
+    for declare, error in ((keyed, backwave.InvalidDeclaration), (hidden, backwave.WrongArguments)):
+        job = declare(with_connection(charge))
+        with pytest.raises(error, match="by name"):
+            job.enqueue(1, "visa")
+        with Harness():
+            assert job.enqueue(order_id=1, card="visa").wait(1).output == ["connection", 1, "visa"]
+    assert Job.objects.get(wire_name="names.keyed").unique_key == "o1"
+    assert "visa" not in Job.objects.get(wire_name="names.hidden").payload
+
+
+def test_wrong_call_is_refused_where_the_signature_is_certain():
+    declared = with_connection(lambda connection, order_id: None)
+    declared.__signature__ = inspect.signature(lambda order_id: None)
+    for number, function in enumerate((declared, transaction.atomic(lambda order_id: None))):
+        with pytest.raises(backwave.WrongArguments):
+            backwave.job(f"names.certain{number}")(function).enqueue(1, 2)

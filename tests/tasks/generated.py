@@ -1,0 +1,179 @@
+"""Generated tasks: their parameters, decorators, calls and values."""
+
+import enum
+import keyword
+from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
+from dataclasses import dataclass
+from functools import wraps
+from types import MappingProxyType
+
+from django.db import models, transaction
+from django.utils.safestring import mark_safe
+from hypothesis import strategies as st
+
+#: What decorators and functions have received, by the name of the function.
+heard = defaultdict(list)
+
+
+class Status(models.TextChoices):
+    PAID = "paid", "Paid"
+
+
+class Rank(models.IntegerChoices):
+    FIRST = 1, "First"
+
+
+class Access(enum.IntFlag):
+    READ = 4
+
+
+class Money(float):
+    pass
+
+
+Point = namedtuple("Point", "x y")
+
+_TEXTS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), max_size=4)
+_KEYS = st.one_of(
+    _TEXTS,
+    st.integers(-2, 9),
+    st.sampled_from([None, True, 1.5, "$uuid", "1", b"raw", Status.PAID, Rank.FIRST]),
+)
+VALUES = st.recursive(
+    st.one_of(
+        st.integers(),
+        _TEXTS,
+        st.floats(allow_nan=False, allow_infinity=False),
+        st.sampled_from([None, True, b"raw", Status.PAID, Rank.FIRST, Access.READ, Money(1.5)]),
+        st.sampled_from([mark_safe("<b>"), range(2), Counter([7, 7]), -0.0, 2**3000]),
+    ),
+    lambda inner: st.one_of(
+        st.builds(
+            lambda kind, items: kind(items),
+            st.sampled_from([list, tuple, deque]),
+            st.lists(inner, max_size=2),
+        ),
+        st.builds(
+            lambda kind, items: kind(items),
+            st.sampled_from([dict, OrderedDict, MappingProxyType]),
+            st.dictionaries(_KEYS, inner, max_size=2),
+        ),
+        st.builds(Point, inner, inner),
+    ),
+    max_leaves=3,
+)
+
+
+def _wrapper(change, *, has_wraps=True):
+    """Return a decorator that notes each call, and passes on what ``change`` makes of it."""
+
+    def decorate(function, *, name, is_async, skipped):
+        def changed(args, kwargs):
+            heard[name].append((args[skipped:], dict(kwargs)))
+            return *args[:skipped], *change(list(args[skipped:]), kwargs)
+
+        def wrapper(*args, **kwargs):
+            return function(*changed(args, kwargs), **kwargs)
+
+        async def async_wrapper(*args, **kwargs):
+            return await function(*changed(args, kwargs), **kwargs)
+
+        made = async_wrapper if is_async else wrapper
+        made.__name__ = made.__qualname__ = name
+        return wraps(function)(made) if has_wraps else made
+
+    return decorate
+
+
+def _drop_keyword(args, kwargs):
+    kwargs.pop("dry_run", None)
+    return args
+
+
+def _add_keyword(args, kwargs):
+    kwargs.setdefault("k0", "added")
+    return args
+
+
+def _rename(function, *, is_async, **_):
+    def wrapper(pk, note=None):
+        return function([pk, note])
+
+    async def async_wrapper(pk, note=None):
+        return await function([pk, note])
+
+    return wraps(function)(async_wrapper if is_async else wrapper)
+
+
+DECORATORS = {
+    "passes": _wrapper(lambda args, _kwargs: args),
+    "bare": _wrapper(lambda args, _kwargs: args, has_wraps=False),
+    "prepends": _wrapper(lambda args, _kwargs: ["first", *args]),
+    "drops": _wrapper(lambda args, _kwargs: args[1:]),
+    "adds_keyword": _wrapper(_add_keyword),
+    "drops_keyword": _wrapper(_drop_keyword),
+    "renames": _rename,
+    "atomic": lambda function, **_: transaction.atomic(function),
+}
+
+
+@dataclass
+class Case:
+    parameters: str
+    decorators: list[str]
+    is_async: bool
+    takes_context: bool
+    args: list
+    kwargs: dict
+    returns: object
+
+    def function(self, name):
+        """Return the decorated function, which notes what it gets."""
+        parameters = ", ".join(filter(None, ["context" * self.takes_context, self.parameters]))
+        source = (
+            f"{'async ' * self.is_async}def {name}({parameters}):\n"
+            f"    heard[{name!r}].append({{n: v for n, v in locals().items() if n != 'context'}})\n"
+            "    return returns\n"
+        )
+        names = {"heard": heard, "returns": self.returns, "__name__": __name__}
+        exec(source, names)  # noqa: S102 - our own text
+        function = names[name]
+        for decorator in self.decorators:
+            function = DECORATORS[decorator](
+                function, name=name, is_async=self.is_async, skipped=int(self.takes_context)
+            )
+        return function
+
+
+@st.composite
+def cases(draw):
+    few, is_so = st.integers(0, 2), st.booleans()
+    unnamed = [f"p{n}" for n in range(draw(st.sampled_from([0, 0, 1, 2])))]
+    ordered = unnamed + [f"a{n}" for n in range(draw(few))]
+    required = draw(st.integers(0, len(ordered)))
+    keywords = [f"k{n}" for n in range(draw(few))]
+    takes_rest, takes_more, is_async = draw(is_so), draw(is_so), draw(is_so)
+    listed = [name + "='default'" * (place >= required) for place, name in enumerate(ordered)]
+    listed[len(unnamed) : len(unnamed)] = ["/"] * bool(unnamed)
+    listed += ["*rest"] if takes_rest else ["*"] * bool(keywords)
+    listed += [name + "='default'" * draw(is_so) for name in keywords] + ["**more"] * takes_more
+    takes_context = draw(st.sampled_from([False, False, True]))
+    unfit = {"atomic"} if is_async else set()
+    unfit |= {"renames", "bare"} if takes_context else set()  # Django looks for ``context``.
+    decorators = draw(st.lists(st.sampled_from(sorted(DECORATORS.keys() - unfit)), max_size=2))
+
+    count = draw(st.integers(min(required, len(unnamed)), len(ordered) + 2 * takes_rest))
+    names = [*ordered[max(count, len(unnamed)) :], *keywords]
+    if takes_more:
+        odd = [*unnamed, "args", "kwargs", "rest", "with space", "$x", "*", keyword.kwlist[0]]
+        names += draw(st.lists(st.sampled_from(odd), max_size=2, unique=True))
+    for decorator in decorators:
+        if decorator == "renames":
+            count = draw(st.integers(0, 2))
+            names = ["pk", "note"][count:]
+        count = max(0, count + (decorator == "drops") - (decorator == "prepends"))
+        names += ["dry_run"] * (decorator == "drops_keyword")
+        names = [name for name in names if (decorator, name) != ("adds_keyword", "k0")]
+    args = [draw(VALUES) for _ in range(count)]
+    kwargs = {name: draw(VALUES) for name in draw(st.permutations(names))}
+    return Case(", ".join(listed), decorators, is_async, takes_context, args, kwargs, draw(VALUES))
