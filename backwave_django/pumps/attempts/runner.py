@@ -25,6 +25,7 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.checkpoints import LeasedCheckpoints
 from backwave_django.pumps.attempts.execution import Execution, apply_middleware, make_failure_event
+from backwave_django.pumps.attempts.refiling import missing_limit, refile
 from backwave_django.pumps.joblog import JobLog, current_log
 from backwave_django.pumps.plans import config_with
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger, kind_of
@@ -90,6 +91,11 @@ class AttemptRunner:
         """Run the attempt, notify the observers, and return how it ended. Raises nothing."""
         if assignment.has_unknown_type and (ended := self._load_job_type(assignment)):
             return ended
+        job = assignment.job
+        if job.wire_name in registry.limited and missing_limit(job.wire_name, job.limit_key):
+            is_refiled = self._scopes.run(lambda _services: refile(assignment, self._clock))
+            if is_refiled:
+                return self._take_back(assignment)
         event = (
             None
             if assignment.began is None
@@ -120,6 +126,12 @@ class AttemptRunner:
             config = replace(config, on_loop=frozenset())
         return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at, config=config)
 
+    def _take_back(self, assignment: Assignment) -> e.AttemptReleased:
+        """Return the release of a job that was claimed outside its limit, and has not begun."""
+        return e.AttemptReleased(
+            lease_id=assignment.job.lease_id, started_at=self._clock.now(), config=assignment.config
+        )
+
     def runs_on_loop(self, job: LeasedJob) -> bool:
         """Return whether attempts of this job type run on the event loop, by ``arun``."""
         if self._new_sync_calls is None:
@@ -129,6 +141,13 @@ class AttemptRunner:
 
     async def arun(self, assignment: Assignment) -> e.AttemptEnded:
         """Like ``run``, but in a task of the event loop."""
+        job = assignment.job
+        if job.wire_name in registry.limited and missing_limit(job.wire_name, job.limit_key):
+            assert self._new_sync_calls is not None, "see runs_on_loop()"
+            sync_calls = assignment.sync_calls = self._new_sync_calls()
+            call = partial(sync_to_async(refile), assignment, self._clock)
+            if await self._scopes.arun(lambda _services: call(), sync_calls):
+                return self._take_back(assignment)
         event = await self._arun(assignment)
         # Observers are notified of the end outside the attempt's context.
         Context().run(self._notify_end, self._observers, assignment, event)

@@ -1,0 +1,83 @@
+"""New limit keys for stored jobs, whose type has got its limit after their enqueue."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from backwave_django.store.database.statements import Id, Statement
+from backwave_django.store.database.steps import lock_found
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from uuid import UUID
+
+    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.store.database.session import Session
+
+
+class Neighbour(NamedTuple):
+    """A scheduled job in the same lane as another."""
+
+    id: UUID
+    wire_name: str
+
+
+class StoredCall(NamedTuple):
+    """The columns from which a job's limit key follows."""
+
+    id: UUID
+    wire_name: str
+    payload: str
+    payload_version: int
+    tags: str
+
+
+_BEHIND: Final = """
+SELECT j.id, j.wire_name FROM {{job}} j{{index:{index}}} WHERE j.state = 'scheduled' AND {key}
+  AND j.queue = %(queue)s AND j.priority = %(priority)s AND j.due_at >= %(due_at)s
+ORDER BY j.due_at, j.id LIMIT %(limit)s
+"""
+BEHIND: Final = Statement(
+    _BEHIND.format(index="backwave_job_claim", key="j.limit_key IS NULL"), Neighbour
+)
+BEHIND_IN_KEY: Final = Statement(
+    _BEHIND.format(
+        index="backwave_job_claim_keyed", key="j.limit_key IS NOT NULL AND j.limit_key = %(key)s"
+    ),
+    Neighbour,
+)
+_CALLS: Final = Statement(
+    "SELECT j.id, j.wire_name, j.payload, j.payload_version, {text:j.tags} AS tags"
+    " FROM {job} j WHERE j.id {any:jobs}",
+    StoredCall,
+)
+_LOCK: Final = Statement(lock_found("job", among="jobs"), Id)
+_REFILE: Final = Statement("UPDATE {job} SET limit_key = %(key)s WHERE id {any:jobs}")
+
+
+def read_behind(session: Session, job: LeasedJob, *, limit: int) -> list[Neighbour]:
+    """Return the next scheduled jobs with the queue, priority and limit key of a claimed one."""
+    lane = {"queue": job.queue, "priority": job.priority, "key": job.limit_key}
+    statement = BEHIND if job.limit_key is None else BEHIND_IN_KEY
+    return session.executor.fetch(statement, {**lane, "due_at": job.due_at, "limit": limit})
+
+
+def read_calls(session: Session, job_ids: Sequence[UUID]) -> list[StoredCall]:
+    """Return the arguments and tags of jobs."""
+    return session.executor.fetch(_CALLS, {"jobs": list(job_ids)})
+
+
+def set_limit_keys(session: Session, keys: Mapping[UUID, str]) -> int:
+    """Give jobs these limit keys, and return how many got theirs. Locked jobs are skipped.
+
+    The state of a job does not matter, because limits count leases, and those keep their key.
+    """
+    if not keys:
+        return 0
+    by_key: dict[str, list[UUID]] = {}
+    with session.executor.transaction():
+        for row in session.executor.fetch(_LOCK, {"jobs": list(keys)}):
+            by_key.setdefault(keys[row.id], []).append(row.id)
+        for key, job_ids in by_key.items():
+            session.executor.execute(_REFILE, {"key": key, "jobs": job_ids})
+    return sum(map(len, by_key.values()))
