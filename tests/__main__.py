@@ -73,6 +73,7 @@ LONG = (
         if path.name != "test_crashes.py"
     ),
     "tests/jobs/declare/test_discovery.py",
+    "tests/jobs/pairs/test_in_a_pump.py",
     "tests/jobs/payload/test_extended_types.py",
     "tests/pumps/attempts/test_any_value.py",
     "tests/pumps/attempts/test_interruption.py",

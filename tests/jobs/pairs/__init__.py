@@ -1,0 +1,1 @@
+"""Each option of jobs with each way to start one."""
