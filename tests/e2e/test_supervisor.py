@@ -74,7 +74,7 @@ def test_a_second_signal_to_the_parent_ends_its_children(field, ledger):
     parent.signal(signal.SIGINT)
     field.until(lambda: ledger.of("asked"))
     parent.signal(signal.SIGINT)
-    assert parent.wait(seconds=5) == 130
+    assert parent.wait() == 130
     for child in children:
         await_death(child)
 

@@ -1,6 +1,7 @@
 """Health names the one cause of a generated incident, and no other. ``INCIDENTS`` sets how many."""
 
 import os
+import threading
 from contextlib import contextmanager
 from datetime import timedelta
 from io import StringIO
@@ -8,13 +9,15 @@ from io import StringIO
 import pytest
 from django.core.management import CommandError, call_command
 from django.db import connection, transaction
+from django.db.models import F
 from django.test import override_settings
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 from django.utils import timezone
 
+import backwave_django as backwave
 from backwave_django import monitor, views
-from backwave_django.models import Lease
+from backwave_django.models import Job, Lease
 from backwave_django.monitor import pumps
 from backwave_django.monitor.health import alerts, doctor, standstill
 from backwave_django.monitor.health.metrics import metrics_text
@@ -22,6 +25,8 @@ from backwave_django.monitor.health.standstill import Movement, Running
 from backwave_django.monitor.queues import QueueView
 from tests import factories as f
 from tests.monitor.incidents import FAULTS, build
+from tests.pumps.running import RunningNode
+from tests.pumps.waiting import until
 
 pytestmark = pytest.mark.django_db
 
@@ -131,3 +136,36 @@ def test_status_fails_while_a_table_is_locked(monkeypatch):
     finally:
         other.close()
     assert caught.value.returncode == 2
+
+
+ANSWER, REPORT = threading.Event(), threading.Event()
+
+
+@backwave.job("incidents.sync")
+def sync(ctx: backwave.JobContext = backwave.context()) -> None:
+    while not (ANSWER.wait(0.02) or ctx.cancelled):
+        if REPORT.is_set():
+            ctx.progress(1)
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("remedy", ["progress", "timeout"])
+def test_jobs_of_a_real_pump_hang_until_the_remedy_is_followed(remedy):
+    def codes():
+        return [alert.code for alert in severe(monitor.alerts(clock=monitor.database_clock()))]
+
+    ANSWER.clear(), REPORT.clear()
+    sync.enqueue_many([()] * 3)
+    with RunningNode(POOL_SIZE=2, HEARTBEAT_INTERVAL=0.1, SHUTDOWN_TIMEOUT=0):
+        until(lambda: Lease.objects.count() == 2)
+        assert codes() == []
+        Lease.objects.update(acquired_at=F("acquired_at") - timedelta(hours=12))
+        assert codes() == ["hung"]
+        if remedy == "progress":
+            REPORT.set()
+            until(lambda: codes() == [])
+    if remedy == "timeout":
+        with RunningNode(POOL_SIZE=2, TIMEOUT=0.1):
+            until(lambda: Job.objects.filter(spent__gt=0).count() == 3)
+            assert codes() == []
+    ANSWER.set()

@@ -137,7 +137,7 @@ DRIVER = (
     Mutation(
         "a drain never runs out of patience",
         "driver.driver:Driver._overdue_drain",
-        "landed or self._now >= ends_at + EXIT_GRACE",
+        "landed or (self._now >= ends_at + EXIT_GRACE and not may_release)",
         "landed",
         first=3,
     ),

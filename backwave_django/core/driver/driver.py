@@ -326,7 +326,9 @@ class Driver:
 
     def _overdue_drain(self, ends_at: datetime) -> tuple[c.Command, ...]:
         landed = self._held.empty() and not self._in_flight
-        if landed or self._now >= ends_at + EXIT_GRACE:
+        # A process that was suspended across the grace has not had its chance to release yet.
+        may_release = not (self._has_released or self._in_flight or self._contact.retry_at)
+        if landed or (self._now >= ends_at + EXIT_GRACE and not may_release):
             return self._exit()
         commands: tuple[c.Command, ...] = ()
         if self._now >= ends_at - DRAIN_NOTICE:

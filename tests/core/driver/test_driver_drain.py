@@ -211,3 +211,9 @@ def test_drains_shorter_than_the_notice_ask_at_once():
     driver = rested(job(1), pool_size=1, shutdown_timeout=at(1) - T0)
     stopping = c.SignalStopping(max_wait=0 * SECOND)
     assert driver.step(DRAIN, now=T0) == (stopping, cancel(1, c.CancelReason.DRAIN))
+
+
+def test_pump_that_was_suspended_across_the_grace_still_releases_its_jobs():
+    driver = draining(job(1), pool_size=1)
+    assert isinstance(driver.step(TICK, now=at(35))[-1], c.Release)
+    assert driver.step(applied(1), now=at(35)) == (c.Exit(abandoned=1, unrecorded=0),)

@@ -147,3 +147,17 @@ def test_no_rule_means_for_ever():
     quiet(driver, 1, 2, 3)
     assert not driver.over
     assert driver.step(TICK, now=T0) == ()
+
+
+def test_finishing_pump_claims_no_more_and_gives_its_job_no_deadline():
+    driver = rested(job(1), pool_size=3)
+    assert driver.step(e.FinishRequested(when_idle=False), now=at(1)) == ()
+    assert not driver.draining
+    assert driver.step(returned(1), now=at(2)) == (report(1),)
+    assert driver.step(applied(1), now=at(2)) == (DONE,)
+
+
+def test_pump_that_is_to_finish_when_idle_looks_once_more():
+    driver = rested(pool_size=3)
+    assert driver.step(e.FinishRequested(when_idle=True), now=at(1)) == (claim(3),)
+    assert driver.step(claimed(), now=at(1)) == (DONE,)
