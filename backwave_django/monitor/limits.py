@@ -65,11 +65,16 @@ class LimitView(NamedTuple):
 
 
 def limit_views(
-    keys: Sequence[str], *, clock: datetime, job_types: Mapping[str, str] | None = None
+    keys: Sequence[str],
+    *,
+    clock: datetime,
+    job_types: Mapping[str, str] | None = None,
+    running: Mapping[str, int] | None = None,
 ) -> dict[str, LimitView]:
     """Return the limit of each of ``keys``. ``clock`` is the database's time.
 
-    A caller that knows the wire name of a waiting job of each key saves queries with ``job_types``.
+    Callers save queries if they know the wire name of a waiting job of each key (``job_types``), or
+    how many jobs run under it.
     """
     declared = declared_limits()
     names = _job_types_of(keys) if job_types is None else job_types
@@ -78,7 +83,7 @@ def limit_views(
     )
     chosen = _read_operator_limits(keys)
     held = {key: resolve_limit(key, chosen=chosen, declared=known) for key in keys}
-    running = _count_running(keys)
+    running = _count_running(keys) if running is None else running
     full = _buckets([key for key, found in held.items() if found.cap.rate is not None])
     views = {}
     for key, found in held.items():

@@ -6,7 +6,6 @@ from collections import defaultdict
 from datetime import timedelta
 from typing import TYPE_CHECKING, NamedTuple
 
-from django.db.models import Max
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
@@ -116,7 +115,7 @@ def _work_alerts(seen: AlertInputs, clock: datetime, *, sums_up: bool) -> list[A
     found = [
         *dying_alerts(seen.pumps, clock),
         *_lost_pump_alerts(seen.pumps, clock),
-        *(alert for some in queues for alert in _queue_alerts(some, seen.pumps)),
+        *(alert for some in queues for alert in _queue_alerts(some, seen.pumps, movement)),
         *stall_alerts(movement, seen.schedules, seen.pumps, clock),
         *_limit_alerts(),
         *_pump_alerts(seen.pumps, clock),
@@ -132,11 +131,14 @@ def _work_alerts(seen: AlertInputs, clock: datetime, *, sums_up: bool) -> list[A
     return found
 
 
-def _queue_alerts(queues: Iterable[QueueView], pumps: Sequence[PumpView]) -> Iterator[Alert]:
+def _queue_alerts(
+    queues: Iterable[QueueView], pumps: Sequence[PumpView], movement: Movement
+) -> Iterator[Alert]:
     unserved: defaultdict[tuple[str | None, bool], list[QueueView]] = defaultdict(list)
     for view in queues:
         if view.unserved:
-            unserved[remedies.group_for(view.name), _is_between_pumps(view, pumps)].append(view)
+            is_deploy = _is_between_pumps(view, pumps, movement)
+            unserved[remedies.group_for(view.name), is_deploy].append(view)
         elif view.paused and view.counts.due and view.switches is not None:
             text = ngettext(
                 "%(paused)s %(due)s job is due.",
@@ -154,12 +156,12 @@ def _queue_alerts(queues: Iterable[QueueView], pumps: Sequence[PumpView]) -> Ite
             yield alert._replace(severe=not is_deploy)
 
 
-def _is_between_pumps(queue: QueueView, pumps: Sequence[PumpView]) -> bool:
+def _is_between_pumps(queue: QueueView, pumps: Sequence[PumpView], movement: Movement) -> bool:
     """Return whether a pump of the queue is shutting down, or just has, as in a deploy."""
     for view in pumps:
         if queue.name not in view.pump.queues:
             continue
-        if view.pulse is PumpLiveness.DRAINING and _may_still_drain(queue, view):
+        if view.pulse is PumpLiveness.DRAINING and _may_still_drain(queue, view, movement):
             return True
         stopped_at = view.pump.stopped_at if view.pulse is PumpLiveness.STOPPED else None
         if stopped_at is not None and queue.clock - stopped_at < DEPLOY_GAP:
@@ -167,14 +169,13 @@ def _is_between_pumps(queue: QueueView, pumps: Sequence[PumpView]) -> bool:
     return False
 
 
-def _may_still_drain(queue: QueueView, view: PumpView) -> bool:
+def _may_still_drain(queue: QueueView, view: PumpView, movement: Movement) -> bool:
     """Return whether a shutdown may be short. One that waits for a long job can take hours."""
     since = queue.clock - LONG_SHUTDOWN
     if (queue.counts.oldest_due or queue.clock) > since:
         return True
-    leases = Lease.objects.using(get_config().database).filter(pump_id=view.pump.pk)
-    last = leases.aggregate(last=Max("acquired_at"))["last"]
-    return last is None or last > since
+    starts = (job.acquired_at for job in movement.running if job.pump_id == view.pump.pk)
+    return max(starts, default=queue.clock) > since
 
 
 def _unserved_alerts(views: Sequence[QueueView], remedy: str) -> Iterator[Alert]:

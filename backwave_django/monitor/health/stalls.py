@@ -21,8 +21,9 @@ from backwave_django.monitor.pumps import dying_pumps
 from backwave_django.monitor.schedules import IN_A_ROW, ScheduleStatus, rule_of
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Sequence
+    from collections.abc import Collection, Iterator, Mapping, Sequence
     from datetime import datetime
+    from uuid import UUID
 
     from backwave_django.monitor.health.standstill import Movement, Running, Standstill
     from backwave_django.monitor.pumps import PumpView
@@ -166,14 +167,16 @@ def _skipped_alerts(
 
 def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
     """Yield the groups whose processes die or halt again and again."""
-    for group, views in dying_pumps(pumps, clock=clock).items():
+    dying = dying_pumps(pumps, clock=clock)
+    lost = _lost_types({view.pump.pk: group for group, views in dying.items() for view in views})
+    for group, views in dying.items():
         last = views[-1].pump
         words = {
             "group": group,
             "count": len(views),
             "seen": format_instant(last.stopped_at or last.seen_at, now=clock),
             "memory": f"{max(view.pump.memory_bytes for view in views) // 2**20:,}",
-            "types": _named(_lost_types(views)),
+            "types": _named([name for name, _count in lost[group].most_common()]),
             "command": remedies.command("runpumps", "--group", group, "--max-memory", "SIZE"),
         }
         text = _(
@@ -191,15 +194,15 @@ def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
         yield Alert("dying", text % words, remedy % words, about=("pump", str(last.pk)))
 
 
-def _lost_types(dead: Sequence[PumpView]) -> list[str]:
-    """Return the types of the jobs that were lost with some pumps, the most frequent first."""
+def _lost_types(groups: Mapping[UUID, str]) -> Mapping[str, Counter[str]]:
+    """Count the jobs of each type that were lost with some pumps, by the pumps' ``groups``."""
     outcomes = Outcome.objects.using(get_config().database)
     newest = Subquery(outcomes.order_by("-pk").values("pk")[:1])
     lost = outcomes.filter(
-        pk__gt=newest - _MAX_OUTCOMES,
-        kind=OutcomeKind.LAPSED.value,
-        pump_id__in=[view.pump.pk for view in dead],
+        pk__gt=newest - _MAX_OUTCOMES, kind=OutcomeKind.LAPSED.value, pump_id__in=list(groups)
     )
-    return [
-        name for name, _n in Counter(lost.values_list("job__wire_name", flat=True)).most_common()
-    ]
+    found: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    for pump_id, wire_name in lost.values_list("pump_id", "job__wire_name"):
+        assert pump_id is not None, "it is one of the given ones"
+        found[groups[pump_id]][wire_name] += 1
+    return found

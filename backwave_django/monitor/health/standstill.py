@@ -145,7 +145,7 @@ class Movement:
     @cached_property
     def hung(self) -> frozenset[Running]:
         """The running jobs that have shown no progress for too long, and that no timeout ends."""
-        silent = [job for job in self._running if self._is_silent(job)]
+        silent = [job for job in self.running if self._is_silent(job)]
         rows = AttemptCount.objects.using(self._alias).filter(
             period=ALL_TIME,
             wire_name__in={job.wire_name for job in silent},
@@ -170,7 +170,10 @@ class Movement:
         names = {f"queue{number}": name for number, name in enumerate(views)}
         found = default_store().executor.fetch(_lanes_of(len(views)), {"now": self._clock, **names})
         types = {key: lane.wire_name for lane in found if (key := own_key(lane.limit_key))}
-        limits = limit_views(list(types), clock=self._clock, job_types=types) if types else {}
+        limits: Mapping[str, LimitView] = {}
+        if types:
+            running = Counter(job.limit_key or "" for job in self.running)
+            limits = limit_views(list(types), clock=self._clock, job_types=types, running=running)
         for name, view in views.items():
             lanes = [
                 (lane, limits.get(lane.limit_key or "")) for lane in found if lane.queue == name
@@ -212,7 +215,7 @@ class Movement:
     ) -> Standstill | None:
         """Return the standstill of jobs that have waited too long, although no limit holds them."""
         pumps = {each.pump.pk: each.pump.pool_size for each in view.pumps}
-        holders = [job for job in self._running if job.pump_id in pumps]
+        holders = [job for job in self.running if job.pump_id in pumps]
         is_full = len(holders) >= sum(pumps.values())
         free = (lane for lane, limit in lanes if _may_start(view.limit, limit, is_full=is_full))
         waited, allowed = max(map(self._waited, free), default=timedelta(0)), max_wait_of(view.name)
@@ -254,7 +257,7 @@ class Movement:
     def _has_moved(self, view: QueueView, *, within: timedelta) -> bool:
         """Return whether a queue has run a job lately, or has not had pumps for that long."""
         since = self._clock - within
-        if any(job.queue == view.name and job not in self.hung for job in self._running):
+        if any(job.queue == view.name and job not in self.hung for job in self.running):
             return True
         had = (each.pump for each in self._pumps.values() if view.name in each.pump.queues)
         if not any(pump.started_at <= since < pump.seen_at + PERIOD for pump in had):
@@ -277,7 +280,8 @@ class Movement:
         return registry.timeouts()
 
     @cached_property
-    def _running(self) -> Sequence[Running]:
+    def running(self) -> Sequence[Running]:
+        """The jobs that living pumps are running."""
         alive = [key for key, view in self._pumps.items() if view.pulse not in ENDED]
         saves = Checkpoint.objects.filter(job_id=OuterRef("job_id")).order_by("-saved_at")
         leases = Lease.objects.using(self._alias).filter(

@@ -301,9 +301,9 @@ class Workers:
             return self._work_queue.take()
 
     def _work(self) -> None:
-        thread = threading.current_thread()
         run, clock, cpu_clock = self._attempts.run, time.perf_counter, time.thread_time
         try:
+            thread = threading.current_thread()
             self._attempts.warm()
             while (assignment := self._next()) is not None:
                 assignment.thread = thread

@@ -4,6 +4,7 @@ The calls are found by tracing a job of each kind. ``INJECTIONS=all`` fails each
 default is a sample.
 """
 
+import gc
 import os
 import threading
 from contextlib import contextmanager
@@ -27,8 +28,8 @@ SAMPLE = None if os.environ.get("INJECTIONS") == "all" else 8
 ONCE = backwave.Retry(max_attempts=1)
 #: The functions below which a job is on its way from a claim to a report.
 ROOTS = {"Workers.execute", "Workers._work", "Workers._arun", "EventLoop._begin"}
-#: These wait for the next job.
-IDLE = {"Workers._next", "Workers._give_up"}
+#: These run between jobs, or after the last one.
+IDLE = {"Workers._next", "Workers._give_up", "BaseConnectionHandler.close_all"}
 
 
 @backwave.job("errors.plain", retry=ONCE)
@@ -71,7 +72,7 @@ class Injector:
         else:
             return
         # No code can recover if Python's own release of a lock fails.
-        if caller is None or name.endswith(("lock.__exit__", "RLock.__exit__")):
+        if caller is None or name.lower().endswith("lock.__exit__"):
             return
         if not caller.f_code.co_filename.startswith(PACKAGE) or not self._is_on_the_way(caller):
             return
@@ -125,6 +126,10 @@ def attempt(job_type, injector, processes, *, seconds=60):
         return until(result, seconds=seconds, what=f"the attempt ends: {injector.target}")
 
 
+# An object whose constructor has failed may not be closed.
+@pytest.mark.filterwarnings(
+    "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"
+)
 @pytest.mark.parametrize("kind", KINDS)
 def test_attempt_ends_or_pump_halts_whichever_call_fails(kind, processes, caplog):
     tracer = Injector(kind)
@@ -143,6 +148,7 @@ def test_attempt_ends_or_pump_halts_whichever_call_fails(kind, processes, caplog
         assert result == "ended" or "halted" in caplog.text, call
         results += [result] * injector.has_struck
     print(kind, len(calls), {each: results.count(each) for each in set(results)})  # noqa: T201
+    gc.collect()
     assert results
 
 
