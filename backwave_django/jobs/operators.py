@@ -35,6 +35,7 @@ def find_jobs(**conditions: object) -> list[JobHandle]:
     The conditions are those of ``backwave_requeue``: ``state``, ``type``, ``queue``, ``error``,
     ``about``, ``tag``, ``since`` and so on. Each takes a text. ``type`` also takes a job type or
     task, ``about`` a model instance, and ``since`` and ``until`` a ``datetime`` or ``timedelta``.
+    A time without an offset is in UTC. In a tenant, only its own jobs are found.
 
     Raises ``InvalidOption`` without a condition, and for an unknown or empty one.
     """

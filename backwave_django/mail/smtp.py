@@ -6,7 +6,6 @@ that the backend opens by itself, because a subclass may choose its server for e
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 from smtplib import SMTP, SMTPDataError, SMTPRecipientsRefused, SMTPSenderRefused
 from typing import TYPE_CHECKING, Any, Final
@@ -104,8 +103,8 @@ class _Dialogue:
         is_new = call()
         if (connection := backend.connection) is not None:
             self.opened = True
-            for name in ("sendmail", "rcpt", "quit"):
-                _wrap(connection, name, getattr(self, f"_{name}"))
+            _wrap(connection, "sendmail", self._sendmail)
+            _wrap(connection, "rcpt", self._rcpt)
         return is_new
 
     def _sendmail(
@@ -144,12 +143,6 @@ class _Dialogue:
             return 250, text  # smtplib knows only 250 and 251.
         self.replies[address] = _reply(code, text, temporary=_TOO_MANY)
         return code, text
-
-    def _quit(self, connection: SMTP, call: Callable[[], object]) -> None:
-        """End the session. An error here must not repeat a mail that the server has taken."""
-        with suppress(OSError):
-            call()
-        connection.close()
 
 
 def _wrap(owner: object, name: str, wrapper: Callable[..., object]) -> None:

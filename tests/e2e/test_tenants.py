@@ -37,6 +37,7 @@ def test_each_kind_of_job_and_its_child_run_in_their_own_tenant_or_not_at_all(
             for schema in living
         },
     }, log
+    assert seen["found"] == {"acme": 1, "globex": 1, "public": 7, "rowless": 1, "replaced": 0}
     assert seen["lost"] == [["dead_lettered", 1]]
     assert "backwave.W021" not in log
     assert ("backwave.W024" in log) == (recipe == "by hand")

@@ -9,6 +9,7 @@ import pytest
 from django.contrib.auth.models import User
 from django.core.management import CommandError, call_command
 from django.db import transaction
+from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django.core import bounds
@@ -161,3 +162,11 @@ def test_status_is_the_data_of_the_command(db):
         call_command("backwave_status", format="json", stdout=printed)
     assert backwave.status() == json.loads(printed.getvalue())
     assert backwave.status()["healthy"] is False
+
+
+@pytest.mark.parametrize("zone", ["Asia/Tokyo", "America/Lima"])
+def test_time_without_an_offset_is_in_utc(harness, zone):
+    handle = send.enqueue()
+    before, after = (f"{harness.now + hours * HOUR:%Y-%m-%d %H:%M}" for hours in (-1, 1))
+    with timezone.override(zone):
+        assert backwave.find_jobs(since=before, until=after) == [handle]

@@ -49,6 +49,18 @@ def read_values() -> dict[str, TagValue]:
     return found
 
 
+def tenant_tags() -> dict[str, TagValue]:
+    """Return the tags that mark the jobs of the current tenant. The public schema has none."""
+    tenants = load_tenants()
+    if tenants is None or (schema := tenants.private_schema()) is None:
+        return {}
+    return {
+        name: value
+        for name, value in read_values().items()
+        if value == schema or not name.startswith(CARRIED)
+    }
+
+
 def load_tenants() -> ModuleType | None:
     """Return the module ``tenants``, if the project has django-tenants."""
     if not apps.is_installed("django_tenants"):

@@ -16,7 +16,6 @@ from django.db.models.expressions import RawSQL
 from django.db.models.fields.json import KeyTextTransform
 from django.db.models.functions import Cast, Collate
 from django.db.models.lookups import In, IsNull
-from django.utils import timezone
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
@@ -26,6 +25,8 @@ from backwave_django.core.texts import same_word, trim
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.about import read_about
 from backwave_django.jobs.ids import first_id_at, read_id
+from backwave_django.jobs.runtime.carried import tenant_tags
+from backwave_django.jobs.tags import CARRIED
 from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, Pump
 from backwave_django.models.choices import FAILING_STATES, STATE_CHOICES, TERMINAL_STATES
 from backwave_django.monitor.database import connection, statement_timeout
@@ -371,7 +372,15 @@ class Selection:
 
 
 def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
-    """Return the jobs in any state that meet conditions, with times in the current zone."""
-    wanted = JobConditions(conditions, now, timezone.get_current_timezone())
+    """Return the jobs in any state that meet conditions, with times in UTC.
+
+    In a tenant that jobs carry, only its own jobs are found.
+    """
+    jobs = Job.objects.using(get_config().database).only(*_READ)
+    for name, value in tenant_tags().items():
+        is_same = _tag(f"{name}={value}")
+        # Jobs of earlier releases have only the carried tag.
+        jobs = jobs.filter(is_same if CARRIED in name else is_same | ~Q(tags__has_key=name))
+    found = Selection(JobConditions(conditions, now), states=tuple(JobState), jobs=jobs)
     # A job that changes its state meanwhile may be read twice.
-    return list(dict.fromkeys(Selection(wanted, states=tuple(JobState)).ids()))
+    return list(dict.fromkeys(found.ids()))

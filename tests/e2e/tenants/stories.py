@@ -11,6 +11,7 @@ from django.db import connection
 from django.test import Client
 from django_tenants.utils import schema_context, tenant_context
 
+import backwave_django as backwave
 from backwave_django.models import Job
 from tests.e2e.tenants.jobs import KINDS, reset, who
 from tests.e2e.tenants.models import Domain, Tenant
@@ -64,13 +65,15 @@ def running(tenants):
     tenants["replaced"].delete(force_drop=True)
     add_tenant("replaced")
     drain()
-    groups = {}
+    groups, found = {}, {}
     for name in (*LIVING, "rowless", "replaced"):
         with schema_context(name):
             groups[name] = sorted(Group.objects.values_list("name", flat=True))
+            found[name] = len(backwave.find_jobs(type=who))
     lost = Job.objects.filter(pk__in=[each for name in LOST for each in jobs[name]])
     return {
         "groups": groups,
+        "found": found,
         "lost": list(lost.order_by().values_list("state", "run").distinct()),
         "who": {name: asked[name].output for name in LIVING},
     }
