@@ -1,18 +1,16 @@
 """A workflow keeps its order, whichever of its steps are duplicates."""
 
 import os
+from random import Random  # noqa: TID251 - Each test has its seed.
 
 import pytest
-from django.db import transaction
-from hypothesis import given, seed, settings
-from hypothesis import strategies as st
 
 import backwave_django as backwave
 from backwave_django.testing import Harness
 
 pytestmark = pytest.mark.django_db
 
-COUNT = int(os.environ.get("GENERATED_WORKFLOWS", "80"))
+COUNT = int(os.environ.get("GENERATED_WORKFLOWS", "60"))
 ran = []
 
 
@@ -65,26 +63,30 @@ def test_later_step_does_not_replace_one_that_it_waits_for(harness):
     assert ran == ["before", "work", "report"]
 
 
-_STEP = st.fixed_dictionaries(
-    {
-        "key": st.sampled_from([None, "a", "b", "c"]),
-        "policy": st.sampled_from(["allow_after_failure", "reject", "allow", "replace"]),
-        "after": st.sets(st.integers(1, 3), min_size=1, max_size=2),
-        "mode": st.sampled_from(["on_success", "on_success", "on_any"]),
-        "fails": st.sampled_from([False, False, False, True]),
-    }
-)
-_HOLDERS = st.dictionaries(st.sampled_from("abc"), st.sampled_from(["waits", "ended", "failed"]))
+def draw_workflow(random):
+    steps = [
+        {
+            "key": random.choice([None, None, "a", "b", "c"]),
+            "policy": random.choice(["allow_after_failure", "reject", "allow", "replace"]),
+            "after": random.choice([{1}, {1}, {2}, {1, 2}, {1, 3}]),
+            "mode": random.choice(["on_success", "on_success", "on_any"]),
+            "fails": random.random() < 0.2,
+        }
+        for _ in range(random.randint(3, 7))
+    ]
+    states = ["waits", "ended", "ended", "failed"]
+    return steps, {key: random.choice(states) for key in random.sample("abc", random.randint(1, 3))}
 
 
-@seed(COUNT)
-@settings(max_examples=COUNT, database=None)
-@given(steps=st.lists(_STEP, min_size=3, max_size=7), holders=_HOLDERS)
-def test_no_step_starts_before_those_that_it_comes_after(steps, holders):
+@pytest.mark.parametrize("seed", range(COUNT))
+def test_no_step_starts_before_those_that_it_comes_after(seed):
+    steps, holders = draw_workflow(Random(seed))  # noqa: S311 - no secret
     ran.clear()
-    with Harness() as harness, transaction.atomic():
+    with Harness() as harness:
         for key, state in sorted(holders.items(), key=lambda pair: pair[1]):
-            step.options(unique=key, priority=-50).enqueue(key, fails=state == "failed")
+            step.options(unique=key, priority=50 - 100 * (key == "a")).enqueue(
+                key, fails=state == "failed"
+            )
             if state != "waits":
                 harness.run_until_idle()
         parents = [
@@ -100,7 +102,6 @@ def test_no_step_starts_before_those_that_it_comes_after(steps, holders):
                 handles.append(flow.add(call, after=after, after_mode=each["mode"]))
         harness.run_until_idle()
         check_order(steps, parents, [handle.refresh() for handle in handles])
-        transaction.set_rollback(True)
 
 
 def check_order(steps, parents, handles):

@@ -1,7 +1,6 @@
 """Generated tasks: their parameters, decorators, calls and values."""
 
 import enum
-import keyword
 from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
 from dataclasses import dataclass
 from functools import wraps
@@ -147,33 +146,35 @@ class Case:
 
 @st.composite
 def cases(draw):
-    few, is_so = st.integers(0, 2), st.booleans()
-    unnamed = [f"p{n}" for n in range(draw(st.sampled_from([0, 0, 1, 2])))]
-    ordered = unnamed + [f"a{n}" for n in range(draw(few))]
-    required = draw(st.integers(0, len(ordered)))
-    keywords = [f"k{n}" for n in range(draw(few))]
-    takes_rest, takes_more, is_async = draw(is_so), draw(is_so), draw(is_so)
+    # Hypothesis prefers small values, and most calls would have no decorator or no argument.
+    random = draw(st.randoms(use_true_random=True))
+    unnamed = [f"p{n}" for n in range(random.choice([0, 0, 1, 2]))]
+    ordered = unnamed + [f"a{n}" for n in range(random.randint(0, 2))]
+    required = random.randint(0, len(ordered))
+    keywords = [f"k{n}" for n in range(random.randint(0, 2))]
+    takes_rest, takes_more, is_async, takes_context = (random.random() < 0.3 for _ in range(4))
     listed = [name + "='default'" * (place >= required) for place, name in enumerate(ordered)]
     listed[len(unnamed) : len(unnamed)] = ["/"] * bool(unnamed)
     listed += ["*rest"] if takes_rest else ["*"] * bool(keywords)
-    listed += [name + "='default'" * draw(is_so) for name in keywords] + ["**more"] * takes_more
-    takes_context = draw(st.sampled_from([False, False, True]))
+    listed += [name + "='default'" * random.randint(0, 1) for name in keywords]
+    listed += ["**more"] * takes_more
     unfit = {"atomic"} if is_async else set()
     unfit |= {"renames", "bare"} if takes_context else set()  # Django looks for ``context``.
-    decorators = draw(st.lists(st.sampled_from(sorted(DECORATORS.keys() - unfit)), max_size=2))
+    decorators = random.choices(sorted(DECORATORS.keys() - unfit), k=random.choice([0, 1, 1, 2]))
 
-    count = draw(st.integers(min(required, len(unnamed)), len(ordered) + 2 * takes_rest))
+    count = random.randint(min(required, len(unnamed)), len(ordered) + 2 * takes_rest)
     names = [*ordered[max(count, len(unnamed)) :], *keywords]
     if takes_more:
-        odd = [*unnamed, "args", "kwargs", "rest", "with space", "$x", "*", keyword.kwlist[0]]
-        names += draw(st.lists(st.sampled_from(odd), max_size=2, unique=True))
+        odd = [*unnamed, "args", "kwargs", "rest", "with space", "$x", "*", "class"]
+        names += random.sample(odd, random.randint(0, 2))
     for decorator in decorators:
         if decorator == "renames":
-            count = draw(st.integers(0, 2))
+            count = random.randint(0, 2)
             names = ["pk", "note"][count:]
         count = max(0, count + (decorator == "drops") - (decorator == "prepends"))
         names += ["dry_run"] * (decorator == "drops_keyword")
         names = [name for name in names if (decorator, name) != ("adds_keyword", "k0")]
+    random.shuffle(names)
     args = [draw(VALUES) for _ in range(count)]
-    kwargs = {name: draw(VALUES) for name in draw(st.permutations(names))}
+    kwargs = {name: draw(VALUES) for name in names}
     return Case(", ".join(listed), decorators, is_async, takes_context, args, kwargs, draw(VALUES))
