@@ -68,6 +68,8 @@ def test_pods_are_scaled_by_their_slots():
 def test_systemd_spares_programs_of_jobs_and_restarts_after_any_exit():
     lines = (FILES / "backwave.service").read_text().splitlines()
     assert {"KillMode=mixed", "OOMPolicy=continue", "Restart=always"} <= set(lines)
+    (watchdog,) = (line.partition("=")[2] for line in lines if line.startswith("WatchdogSec="))
+    assert int(watchdog) > DEFAULTS.lease_duration.total_seconds()
 
 
 def test_systemd_accepts_each_line_of_the_unit(need_program, tmp_path):

@@ -36,6 +36,8 @@ WINDOW_SECONDS: Final = 60.0
 _RECOVERY_SECONDS: Final = 5.0
 _LOOK_SECONDS: Final = 1.0
 #: Children report every second that they are alive.
+_LATE_SECONDS: Final = 3.0
+#: No child is killed sooner.
 _SILENT_SECONDS: Final = 5.0
 #: How long a child may take to load the project.
 _START_SECONDS: Final = 300.0
@@ -117,10 +119,11 @@ class Supervisor:
         return tuple(child.pid for child in self._running_children())
 
     def _notify_manager(self) -> None:
-        """Report to systemd for the children. A frozen one is no reason to restart them all."""
+        """Report to systemd for the children, but not as healthy while any of them hangs."""
         if all(slot.child and slot.child.is_ready for slot in self._slots):
             self._manager.ready()
-        self._manager.alive()
+        if all(child.silent_seconds < _LATE_SECONDS for child in self._running_children()):
+            self._manager.alive()
 
     def _kill_frozen(self) -> None:
         for child in set(self._running_children()) - self._killed:
