@@ -30,7 +30,8 @@ from tests.pumps.waiting import until
 
 pytestmark = pytest.mark.django_db
 
-INCIDENTS = int(os.environ.get("INCIDENTS", "120"))
+BATCH = 120
+INCIDENTS = int(os.environ.get("INCIDENTS", BATCH))
 PAGE = reverse("admin:app_list", args=["backwave"])
 
 
@@ -55,8 +56,9 @@ def check(seed):
         assert not any("calm" in alert.text for alert in found), story
 
 
-def test_exactly_the_cause_is_named():
-    for seed in range(INCIDENTS):
+@pytest.mark.parametrize("first", range(0, INCIDENTS, BATCH))
+def test_exactly_the_cause_is_named(first):
+    for seed in range(first, first + BATCH):
         check(seed)
 
 
@@ -106,7 +108,7 @@ BUGS = {
 def test_incidents_catch_a_known_bug(bug, monkeypatch):
     monkeypatch.setattr(*BUGS[bug])
     with pytest.raises(AssertionError, match="seed"):
-        test_exactly_the_cause_is_named()
+        test_exactly_the_cause_is_named(0)
 
 
 def test_moving_backlog_and_lone_hung_job_are_shown_without_failing():
