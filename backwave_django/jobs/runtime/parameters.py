@@ -65,8 +65,8 @@ class Parameters:
             listed = listed[1:]
         #: Whether a decorator may accept calls that do not fit ``signature``.
         self.is_guess: Final = is_guess
-        #: Whether a decorator sees which arguments come by position.
-        self.is_decorated: Final = hasattr(function, "__wrapped__")
+        #: Whether a decorator may act on which arguments come by position.
+        self.is_decorated: Final = is_guess or hasattr(function, "__signature__")
         self.injected: Final = {
             parameter.name: injection
             for parameter in (*parameters_of(function), *listed)

@@ -130,7 +130,12 @@ def test_decorator_sees_the_positions():
 def test_stored_positions_outlive_another_order_of_parameters():
     def declare(function):
         function.__qualname__ = "reordered"
-        return backwave.job("names.reordered")(transaction.atomic(function))
+
+        @functools.wraps(function)
+        def wrapper(*args, **kwargs):
+            return function(*args, **kwargs)
+
+        return backwave.job("names.reordered")(wrapper)
 
     with Harness():
         handle = declare(lambda first, second: None).enqueue(1, 2)
@@ -162,3 +167,8 @@ def test_wrong_call_is_refused_where_the_signature_is_certain():
     for number, function in enumerate((declared, transaction.atomic(lambda order_id: None))):
         with pytest.raises(backwave.WrongArguments):
             backwave.job(f"names.certain{number}")(function).enqueue(1, 2)
+
+
+def test_payload_under_a_known_decorator_stays_readable_for_each_release():
+    backwave.job("names.atomic")(transaction.atomic(lambda order_id: None)).enqueue(1)
+    assert Job.objects.get().payload == '{"args":[],"kwargs":{"order_id":1}}'
