@@ -32,7 +32,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode
-from backwave_django.jobs.validators import check_wait_name, validate_instant
+from backwave_django.jobs.validators import check_key, check_wait_name, validate_instant
 from backwave_django.models import Checkpoint, FailureGroup, Limit, OperatorAction, Queue
 from backwave_django.store import default_store
 from backwave_django.store.database.pauses import give_way
@@ -94,15 +94,32 @@ def cancel(job_ids: Iterable[UUID], *, actor: Actor, now: datetime) -> tuple[Act
 
 
 def requeue(
-    job_ids: Iterable[UUID], *, from_beginning: bool = False, actor: Actor, now: datetime
+    job_ids: Iterable[UUID],
+    *,
+    from_beginning: bool = False,
+    from_step: str | None = None,
+    actor: Actor,
+    now: datetime,
 ) -> tuple[ActionAnswer, ...]:
     """Requeue ended jobs that did not succeed, due now with all attempts available.
 
-    Jobs continue from their saved positions, unless ``from_beginning``. Jobs that were cancelled
-    because of them wait again: see the ``dependents`` of each answer.
+    Jobs continue from their saved positions, unless ``from_beginning`` or ``from_step``. Jobs that
+    were cancelled because of them wait again: see the ``dependents`` of each answer.
     """
-    ids = dict.fromkeys(job_ids)
-    return tuple(on_jobs("requeue", ids, from_beginning=from_beginning, actor=actor, now=now))
+    start: dict[str, Any] = {"from_beginning": from_beginning, "from_step": from_step}
+    return tuple(on_jobs("requeue", dict.fromkeys(job_ids), actor=actor, now=now, **start))
+
+
+def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> ActionAnswer:
+    """End a job's sleep, or time its wait for an event out. ``None`` means its only such wait."""
+    _check_reason(actor)
+    name = None if name is None else check_wait_name(name)
+    return default_store().end_wait(job_id, name, actor=actor, now=now)
+
+
+def find_parts(job_ids: Iterable[UUID]) -> list[UUID]:
+    """Return the unfinished jobs that only these jobs gather, to any depth. Changes nothing."""
+    return default_store().find_parts(list(job_ids))
 
 
 def send_event(
@@ -135,7 +152,7 @@ def on_jobs(
 ) -> Iterator[ActionAnswer]:
     """Act on any number of jobs, and yield an answer for each.
 
-    ``action`` is ``cancel``, ``requeue`` (perhaps ``from_beginning``), ``run_now``, ``move``
+    ``action`` is ``cancel``, ``requeue`` (perhaps from a start), ``run_now``, ``move``
     (with a ``queue`` or a ``priority``, high first) or ``delete``. Each step of up to 500 jobs is
     a transaction of its own. The next one begins when its first answer is asked for, and reads on
     from ``job_ids`` then. Several jobs have one entry in the operator log, which counts their
@@ -147,6 +164,7 @@ def on_jobs(
     store = default_store()
     act: Callable[..., tuple[ActionAnswer, ...]] = getattr(store, action)
     if action == "requeue":
+        _check_start(**options)
         act = partial(_requeue_once, act, {})
     whole: OperatorAction | None = None
     counts: Counter[ActionResult] = Counter()
@@ -165,6 +183,13 @@ def on_jobs(
             whole.result = max(counts, key=lambda result: (result.changed, counts[result]))
             whole.save(update_fields=["after", "result"])
         yield from answers
+
+
+def _check_start(*, from_beginning: bool = False, from_step: str | None = None) -> None:
+    if from_step is not None:
+        check_key("from_step", from_step, cap=bounds.MAX_ANSWER_NAME_CHARS)
+        if from_beginning:
+            raise InvalidOption("from_step", from_step, "cannot be combined with from_beginning")
 
 
 def _requeue_once(

@@ -87,6 +87,7 @@ LONG = (
     "tests/monitor/test_remedies.py",
     "tests/testing/test_harness_limits.py",
     "tests/torture",
+    "tests/waits/test_pumps.py",
 )
 
 # A quick run also leaves these out. Of the admin, it keeps the test that opens every page.
@@ -104,6 +105,7 @@ NOT_QUICK = (
     "tests/store/test_races.py",
     "tests/test_migrations.py",
     "tests/test_tidy.py",
+    "tests/waits/test_generated.py",
 )
 
 # What databases do in their own way.

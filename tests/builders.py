@@ -10,6 +10,7 @@ from uuid import UUID
 
 from backwave_django.core.actions import Actor
 from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.jobs.checkpoints import Checkpoint
 from backwave_django.core.jobs.job import EdgeMode, LeasedJob, NewJob
 from backwave_django.core.jobs.leases import Beat, PumpInfo
 from backwave_django.core.jobs.outcomes import Failure, Outcome, OutcomeKind, Unroutable
@@ -216,3 +217,9 @@ def undecodable(job: LeasedJob, **options: Any) -> Outcome:
         failure=FAILURE,
         **options,
     )
+
+
+def load_checkpoint(store, job_id, name):
+    """One saved value of a job, as it would be saved again, or ``None``."""
+    rows = store.read_checkpoints(job_id=job_id, names=[name])
+    return next((Checkpoint(name, row.value, row.version, row.saves) for row in rows), None)

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
+    from backwave_django.core.jobs.checkpoints import Checkpoint, SavedValue, Setbacks
     from backwave_django.core.jobs.job import Enqueued, LeasedJob, NewJob
     from backwave_django.core.jobs.leases import Beat, BeatAnswer, PumpInfo
     from backwave_django.core.jobs.outcomes import Outcome, Reported
@@ -124,8 +124,9 @@ class Store(Protocol):
         nothing of the row is applied. ``busy``: another transaction holds the lease or the job;
         nothing is applied and the outcome may be offered again.
 
-        A job that is snoozed by a run that saved ``WAITING`` is due now if its event has come. If
-        it gathers jobs, it is due now too, and ``awaiting`` while it has pending parents.
+        A job that is snoozed by a run that saved ``WAITING`` is due now if one of its events has
+        come. If its only wait is a gather, it is due now too, and ``awaiting`` while it has pending
+        parents. Beside other waits, a gather makes it due when the edge of its ``part`` settles.
 
         The output of an outcome becomes the job's, however the attempt ended; a success without
         one removes an earlier one. Its progress always replaces the job's.
@@ -147,8 +148,13 @@ class Store(Protocol):
     def is_recorded(self, *, job_id: UUID, run: int) -> bool:
         """Return whether a run succeeded, for a caller that lost the answer to its commit."""
 
-    def load_checkpoint(self, *, job_id: UUID, name: str) -> Checkpoint | None:
-        """Return the value that a job saved under ``name``, or ``None``."""
+    def read_checkpoints(
+        self, *, job_id: UUID, names: Sequence[str] | None = None
+    ) -> list[SavedValue]:
+        """Return the values that a job has saved under ``names``, in the order of their first save.
+
+        Without ``names``, this returns all of them with empty values.
+        """
 
     def save_checkpoint(
         self,
@@ -172,8 +178,9 @@ class Store(Protocol):
         """Make ``gathered`` jobs the parents of a running job, in the transaction that is open.
 
         Each gets an ``on_any`` edge of the kind ``gather``, unless it has one. The edges of those
-        that have not ended are unsettled. Raises ``InvalidOption`` if one of them is that job, or
-        waits for it.
+        that have not ended are unsettled, and its other edges of that kind are settled. Raises
+        ``InvalidOption`` if one of them is that job, or waits for it. Of two calls that would close
+        a circle together, the second one raises.
         """
 
     def send_event(
@@ -182,7 +189,17 @@ class Store(Protocol):
         """Save the value of an event for a job, in the caller's transaction. Waits for row locks.
 
         A scheduled job whose last run waits for this event is due now. ``conflict`` if the event
-        or its timeout is saved already, ``refused`` after a success. Audited if it has an actor.
+        or its timeout is saved already, or if the wait has ended by ``now``. ``refused`` after a
+        success. Audited if it has an actor.
+        """
+
+    def end_wait(
+        self, job_id: UUID, name: str | None, *, actor: Actor, now: datetime
+    ) -> ActionAnswer:
+        """Let a sleep, or a wait for an event, end at ``now``, and make the job due. Audited.
+
+        ``refused`` unless the job is scheduled, and its last run has that wait. Without a ``name``,
+        it must have exactly one such wait. ``conflict`` if the wait is over already.
         """
 
     def turn(
@@ -276,12 +293,15 @@ class Store(Protocol):
         job_ids: Sequence[UUID],
         *,
         from_beginning: bool = False,
+        from_step: str | None = None,
         actor: Actor,
         now: datetime,
     ) -> tuple[ActionAnswer, ...]:
         """Requeue terminal jobs other than successes: ``spent`` 0, due now. Audited.
 
         They continue from their checkpoints, unless ``from_beginning``: only events stay then.
+        ``from_step`` deletes that step and all later checkpoints but events, and is ``refused`` for
+        a job without that step. The edges of ``ctx.gather()`` are settled.
 
         Without a deadline, and waiting again for unfinished parents; parents that are named are
         requeued before their children. ``refused`` with an ``on_success`` parent that has failed or
@@ -331,7 +351,7 @@ class Store(Protocol):
 
         Edges between them wait again; those to members that stay as they are stay settled.
         ``refused`` when there is nothing to retry, ``conflict`` when a live job holds the unique
-        key of one. Audited.
+        key of one. The members of ``to_start_over`` lose their checkpoints but events. Audited.
         """
 
     def restart_workflow(

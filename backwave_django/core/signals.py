@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from backwave_django.core.durations import as_wait
-from backwave_django.core.errors import BackwaveError
+from backwave_django.core.errors import BackwaveError, UsageError
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -61,6 +61,13 @@ class GiveUp(AttemptSignal):
         self.reason = reason
 
 
+class CannotReplay(GiveUp, UsageError):
+    """Dead-letters a job whose function would go wrong if it started again from the top.
+
+    A retry would skip or repeat work, and might then succeed.
+    """
+
+
 class Cancelled(BaseException):
     """Raised in a job function that must stop. You can also raise it to cancel the job.
 
@@ -72,9 +79,9 @@ class Cancelled(BaseException):
 class Suspended(BaseException):
     """Raised at a wait to end the attempt as a snooze. ``except Exception`` does not catch it."""
 
-    def __init__(self, delay: timedelta) -> None:
+    def __init__(self, delay: timedelta, reason: str) -> None:
         self.delay = delay
-        super().__init__(f"waits for up to {delay}")
+        super().__init__(reason)
 
 
 class Released(Cancelled):

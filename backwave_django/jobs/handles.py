@@ -162,17 +162,25 @@ class JobHandle(Generic[R_co]):
         """The job's latest progress, as last read, or ``None`` if it reported none."""
         return self.record.progress
 
-    def cancel(self, *, actor: str, reason: str = "") -> ActionAnswer:
+    def cancel(self, *, with_parts: bool = False, actor: str, reason: str = "") -> ActionAnswer:
         """Cancel the job. A running job gets a stop request, and stops when its code next checks.
 
-        ``actor`` is the name of the person or program that cancels, for the operator log. The
-        ``result`` of the answer is ``done``, ``requested``, ``refused`` or ``gone``.
+        ``with_parts`` also cancels the jobs that it gathers. ``actor`` is the name of the person or
+        program that cancels, for the operator log. The ``result`` of the answer is ``done``,
+        ``requested``, ``refused`` or ``gone``.
         """
-        return self._act("cancel", actor_of(actor, reason))
+        who, wired = actor_of(actor, reason), ports.get_ports()
+        answer = self._act("cancel", who)
+        if with_parts:
+            parts = wired.operations.find_parts([self.id])
+            list(wired.operations.on_jobs("cancel", parts, actor=who, now=wired.now()))
+        return answer
 
-    async def acancel(self, *, actor: str, reason: str = "") -> ActionAnswer:
+    async def acancel(
+        self, *, with_parts: bool = False, actor: str, reason: str = ""
+    ) -> ActionAnswer:
         """``cancel`` for async code."""
-        return await sync_to_async(self.cancel)(actor=actor, reason=reason)
+        return await sync_to_async(self.cancel)(with_parts=with_parts, actor=actor, reason=reason)
 
     def send(self, name: str, value: object = None) -> ActionAnswer:
         """Send the event ``name`` to the job, in your transaction. See ``JobContext.wait_for``.
@@ -189,17 +197,33 @@ class JobHandle(Generic[R_co]):
         """``send`` for async code."""
         return await sync_to_async(self.send)(name, value)
 
+    def end_wait(self, name: str | None = None, *, actor: str, reason: str = "") -> ActionAnswer:
+        """End the job's sleep now, or time its wait for an event out. See ``cancel``.
+
+        Pass the ``name`` of the wait if the job has several. The ``result`` of the answer is
+        ``done``, ``refused`` without such a wait, ``conflict`` if it is over, or ``gone``.
+        """
+        who, wired = actor_of(actor, reason), ports.get_ports()
+        return wired.operations.end_wait(self.id, name, actor=who, now=wired.now())
+
     def requeue(
-        self, *, from_beginning: bool = False, actor: str, reason: str = ""
+        self,
+        *,
+        from_beginning: bool = False,
+        from_step: str | None = None,
+        actor: str,
+        reason: str = "",
     ) -> ActionAnswer:
         """Run a job again that has ended without success, with all attempts available.
 
-        It continues from its saved position, unless ``from_beginning``. See ``cancel``.
+        It continues from its saved position, unless ``from_beginning``. With ``from_step``, it
+        takes the call or wait of that name again, and all later ones. See ``cancel``.
         """
-        return self._act("requeue", actor_of(actor, reason), from_beginning=from_beginning)
+        start = {"from_beginning": from_beginning, "from_step": from_step}
+        return self._act("requeue", actor_of(actor, reason), **start)
 
     def run_now(self, *, actor: str, reason: str = "") -> ActionAnswer:
-        """Make a scheduled job due now. See ``cancel``."""
+        """Make a scheduled job due now. This does not shorten a wait. See ``cancel``."""
         return self._act("run_now", actor_of(actor, reason))
 
     def delete(self, *, actor: str, reason: str = "") -> ActionAnswer:

@@ -211,6 +211,14 @@ class Operations(Protocol):
     ) -> Iterator[ActionAnswer]:
         """Cancel, requeue, run or delete jobs."""
 
+    def end_wait(
+        self, job_id: UUID, name: str | None, *, actor: Actor, now: datetime
+    ) -> ActionAnswer:
+        """End a job's sleep, or time its wait for an event out."""
+
+    def find_parts(self, job_ids: Iterable[UUID]) -> list[UUID]:
+        """Return the unfinished jobs that only these jobs gather."""
+
     def pause(self, queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None:
         """Pause a queue."""
 

@@ -11,8 +11,8 @@ class Checkpoint(models.Model):
 
     ``value`` is a JSON text of the payload codec, written by ``version`` of the job type in the
     run ``run``. ``saves`` counts how often it was written, so that nothing is written twice when
-    the answer to a commit is lost. There is no index beside the unique one: a position is written
-    with every chunk.
+    the answer to a commit is lost. No index has a column that changes: a position is written with
+    every chunk.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -33,6 +33,8 @@ class Checkpoint(models.Model):
         constraints = [
             models.UniqueConstraint(name="backwave_checkpoint_name", fields=["job", "name"])
         ]
+        # By this index, operators find the jobs that have a wait of some name.
+        indexes = [models.Index(name="backwave_checkpoint_by_name", fields=["name"])]
 
     def __str__(self) -> str:
         return f"checkpoint {self.name!r} of job {self.job_id}"

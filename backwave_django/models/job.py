@@ -86,6 +86,7 @@ class Job(PartlyIndexed):
             ("move_job", "Can change the queue and priority of jobs"),
             ("delete_job", "Can delete jobs"),
             ("send_job_event", "Can send events to jobs"),
+            ("end_job_wait", "Can end the waits of jobs"),
         ]
         verbose_name = _("job")
         verbose_name_plural = _("jobs")

@@ -28,7 +28,14 @@ from backwave_django.monitor.health.overview import Overview, overview
 from backwave_django.monitor.health.preflight import Stranded, find_stranded
 from backwave_django.monitor.health.status import status
 from backwave_django.monitor.jobs.about import JobAbout, jobs_about
-from backwave_django.monitor.jobs.checkpoints import have_saved, last_wait
+from backwave_django.monitor.jobs.checkpoints import (
+    Step,
+    have_saved,
+    label_waits,
+    saved_steps,
+    waits_of,
+    workflows_of,
+)
 from backwave_django.monitor.jobs.details import AttemptDetail, JobDetail, Relative, read_job
 from backwave_django.monitor.jobs.explain import explain, paused_text, why
 from backwave_django.monitor.jobs.graph import MAX_NODES, GraphNode, WorkflowGraph, workflow_graph
@@ -139,6 +146,7 @@ __all__ = [
     "ScheduleStatus",
     "ScheduleView",
     "Selection",
+    "Step",
     "Stranded",
     "Trial",
     "TypeView",
@@ -172,9 +180,9 @@ __all__ = [
     "known_limits",
     "known_queues",
     "known_wire_names",
+    "label_waits",
     "lane_counts",
     "last_hour_of_queues",
-    "last_wait",
     "limit_notes",
     "limit_views",
     "local",
@@ -200,6 +208,7 @@ __all__ = [
     "read_record",
     "read_time",
     "read_workflow",
+    "saved_steps",
     "schedule_view",
     "schedule_views",
     "set_by",
@@ -209,9 +218,11 @@ __all__ = [
     "type_view",
     "type_views",
     "waiting_shares",
+    "waits_of",
     "why",
     "workflow_detail",
     "workflow_graph",
+    "workflows_of",
     "worst_failures",
     "worst_first",
 ]

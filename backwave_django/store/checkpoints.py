@@ -4,23 +4,32 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.core.jobs.checkpoints import WAITING, Checkpoint, Wait
+from backwave_django.core.jobs.checkpoints import (
+    ALL_WAITS,
+    WAITING,
+    Checkpoint,
+    SavedValue,
+    Wait,
+    decode_waits,
+)
 from backwave_django.store.database.statements import Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Mapping, Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
     from backwave_django.core.jobs.checkpoints import Setbacks
     from backwave_django.store.database.session import Session
 
-_LOAD: Final = Statement(
-    """
-SELECT c.name, c.value, c.version, c.saves FROM {checkpoint} c
-WHERE c.job_id = %(job)s AND c.name = %(name)s
-""",
-    Checkpoint,
+_READ: Final = """
+SELECT c.id, c.name, VALUE AS value, length(c.value) AS size, c.version, c.saves, c.run, c.saved_at
+FROM {checkpoint} c WHERE c.job_id = %(job)s
+"""
+# Python sorts them, because an order by ID would tempt the planner to walk over the whole table.
+READ_ALL: Final = Statement(_READ.replace("VALUE", "''"), SavedValue)
+READ_NAMED: Final = Statement(
+    _READ.replace("VALUE", "c.value") + "AND c.name {any:names}", SavedValue
 )
 
 
@@ -74,28 +83,37 @@ WHERE id = %(job)s
 
 class _Value(NamedTuple):
     job_id: UUID
+    name: str
     value: str
 
 
 WAITS: Final = Statement(
     """
-SELECT c.job_id, c.value FROM {checkpoint} c WHERE c.job_id {any:jobs} AND c.name = %(name)s
+SELECT c.job_id, c.name, c.value FROM {checkpoint} c
+WHERE c.job_id {any:jobs} AND c.name {any:names}
   AND c.run = (SELECT j.run FROM {job} j WHERE j.id = c.job_id)
 """,
     _Value,
 )
 
 
-def read_waits(session: Session, job_ids: Collection[UUID]) -> dict[UUID, Wait]:
-    """Return the waits of those jobs whose last run has saved one."""
-    rows = session.executor.fetch(WAITS, {"jobs": list(job_ids), "name": WAITING})
-    return {row.job_id: wait for row in rows if (wait := Wait.decode(row.value))}
+def read_waits(session: Session, job_ids: Collection[UUID]) -> dict[UUID, tuple[Wait, ...]]:
+    """Return the waits of those jobs whose last run has saved some."""
+    values: dict[UUID, dict[str, str]] = {}
+    for row in session.executor.fetch(
+        WAITS, {"jobs": list(job_ids), "names": [WAITING, ALL_WAITS]}
+    ):
+        values.setdefault(row.job_id, {})[row.name] = row.value
+    return {job_id: decode_waits(found) for job_id, found in values.items()}
 
 
-def load_checkpoint(session: Session, *, job_id: UUID, name: str) -> Checkpoint | None:
-    """Return a saved value of a job; see ``Store.load_checkpoint``."""
-    rows = session.executor.fetch(_LOAD, {"job": job_id, "name": name})
-    return rows[0] if rows else None
+def read_checkpoints(
+    session: Session, *, job_id: UUID, names: Sequence[str] | None = None
+) -> list[SavedValue]:
+    """Return saved values of a job; see ``Store.read_checkpoints``."""
+    if names is None:
+        return sorted(session.executor.fetch(READ_ALL, {"job": job_id}))
+    return sorted(session.executor.fetch(READ_NAMED, {"job": job_id, "names": list(names)}))
 
 
 def save_checkpoint(

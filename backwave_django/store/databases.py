@@ -60,6 +60,9 @@ _BEGUN: Final = range(1, 4)
 #: How long PostgreSQL may take to end a session; it takes a millisecond.
 _CLOSE_SECONDS: Final = 0.25
 _TRY_LOCKS: Final = Statement("SELECT k.key FROM {locked:keys}")
+_LOCK_GATHERS: Final = Statement(
+    f"SELECT 1 FROM pg_advisory_xact_lock('{table('dependency')}'::regclass::oid::int, 0)"  # noqa: S608 - a constant
+)
 
 
 class Database(Operations):
@@ -87,6 +90,10 @@ class Database(Operations):
 
     def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
         """Do nothing, because unique indexes keep keys apart."""
+
+    def lock_gathers(self, executor: Executor) -> None:
+        """Wait until no other transaction lets a job wait for jobs that existed before."""
+        self.lock_keys(executor, ["ctx.gather"])
 
     def hold_keys(self, executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:  # noqa: ARG002 - MySQL needs them
         """Hold none, because an enqueue can try again after a holder has changed."""
@@ -241,6 +248,10 @@ class PostgreSQL(Database):
             lease_duration=lease_duration,
             pooler=pooler,
         )
+
+    def lock_gathers(self, executor: Executor) -> None:
+        """Take an advisory lock, until the transaction ends."""
+        executor.fetch(_LOCK_GATHERS, {})
 
 
 class SQLite(Database):

@@ -7,7 +7,16 @@ from backwave_django.store.claim import claim, turn
 from backwave_django.store.database.faults import translate_errors
 from backwave_django.store.database.session import Session
 from backwave_django.store.enqueue import dependencies, enqueue
-from backwave_django.store.operators import delete, jobs, limits, move, queues, requeue, workflows
+from backwave_django.store.operators import (
+    delete,
+    jobs,
+    limits,
+    move,
+    queues,
+    requeue,
+    steps,
+    workflows,
+)
 from backwave_django.store.report import atomic, report, unroutable
 from backwave_django.store.schedules import actions, runs
 from backwave_django.store.upkeep import deadlines, expired, heartbeat, purge
@@ -29,10 +38,11 @@ class DatabaseStore(Session):
     turn = translate_errors(turn.turn)
     report_inside = translate_errors(atomic.report_inside)
     is_recorded = translate_errors(atomic.is_recorded)
-    load_checkpoint = translate_errors(checkpoints.load_checkpoint)
+    read_checkpoints = translate_errors(checkpoints.read_checkpoints)
     save_checkpoint = translate_errors(checkpoints.save_checkpoint)
     await_jobs = translate_errors(dependencies.await_jobs)
-    send_event = translate_errors(jobs.send_event)
+    send_event = translate_errors(steps.send_event)
+    end_wait = translate_errors(steps.end_wait)
 
     register = translate_errors(pumps.register)
     retire = translate_errors(pumps.retire)
@@ -46,6 +56,7 @@ class DatabaseStore(Session):
     # Beside the contract:
     retry_unroutable = translate_errors(unroutable.retry_unroutable)
     add_attempts = translate_errors(attempt_counts.add_attempts)
+    find_parts = translate_errors(steps.find_parts)
     count_dependents = translate_errors(requeue.count_dependents)
 
     cancel = translate_errors(jobs.cancel)

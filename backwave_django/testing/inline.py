@@ -15,7 +15,7 @@ from django.utils import timezone, translation
 
 from backwave_django.conf import get_config
 from backwave_django.core.driver import events as e
-from backwave_django.core.signals import GiveUp, RetryAfter
+from backwave_django.core.signals import CannotReplay, GiveUp, RetryAfter
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.cancellation import Signals
@@ -78,7 +78,8 @@ class _Errors(AttemptLogger):
         decision: RetryDecision | None = None,
     ) -> None:
         super().failed(end, error, failure, decision=decision)
-        if not isinstance(error, GiveUp | RetryAfter):  # these are decisions, not mistakes
+        # GiveUp and RetryAfter are decisions, not mistakes, unless a step was refused with one.
+        if isinstance(error, CannotReplay) or not isinstance(error, GiveUp | RetryAfter):
             self.raised.append(error)
 
     def forget(self, error: BaseException, *, on_loop: bool) -> None:

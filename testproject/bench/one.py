@@ -31,7 +31,7 @@ WORKLOADS = (
     "recovery",
 )
 #: What no peer has; large states of our own tables are not among ``all``: each takes minutes.
-OURS = ("limited", "shares", "ordered", "gather")
+OURS = ("limited", "shares", "ordered", "gather", "wake")
 #: What queues have that run async functions on an event loop.
 ASYNC = ("await",)
 FLAT = (

@@ -24,6 +24,7 @@ HEADLINE = {
     "shares": "of_plain",
     "ordered": "growth",
     "gather": "growth",
+    "wake": "growth",
     "await": "share",
     "flat-backlog": "flatness",
     "flat-future": "flatness",

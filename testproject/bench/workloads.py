@@ -37,6 +37,7 @@ __all__ = [
     "setup",
     "shares",
     "start",
+    "wake",
     "web",
 ]
 
@@ -357,6 +358,22 @@ def gather(bench: Bench) -> dict[str, Any]:
     from testproject.bench.ours import jobs
 
     return _proportion(bench, lambda count: jobs.gather.enqueue(count).wait(5 * bench.seconds))
+
+
+def wake(bench: Bench) -> dict[str, Any]:
+    """Time of an attempt that replays as many steps as there are jobs, and of one with 10."""
+    from testproject.bench.ours import jobs
+
+    each, wakes = [], 20
+    bench.contestant.clear()
+    with bench.workers(bench.processes) as workers:
+        _warm(bench, workers)
+        for steps in (10, bench.jobs):
+            attempts = jobs.replay.enqueue(steps, wakes).wait(5 * bench.seconds).history().attempts
+            seconds = [(one.finished_at - one.started_at).total_seconds() for one in attempts[1:]]
+            each.append(1000 * statistics.median(seconds))
+    few, many = each
+    return {"jobs": bench.jobs, "ms_per_wake": many, "ms_per_wake_of_10": few, "growth": many / few}
 
 
 def _proportion(bench: Bench, begin: Callable[[int], object]) -> dict[str, Any]:

@@ -9,6 +9,8 @@ from django.urls import reverse
 from django.utils import timezone
 
 from backwave_django.models import Job, Lease, Queue
+from backwave_django.testing import Harness
+from tests.admin.jobs.test_waits import order
 from tests.browser import browser
 from tests.console import pages, visits
 from tests.console.incident import Incident
@@ -23,6 +25,7 @@ from tests.factories import (
     ScheduleFactory,
     WorkflowFactory,
 )
+from tests.pumps.attempting import body_of
 
 PAGE = reverse("admin:app_list", args=["backwave"])
 #: Somebody comes back to the tab, which refreshes it without a wait.
@@ -182,3 +185,14 @@ def test_one_of_two_racing_operators_wins(page, live_server, need_program, tmp_p
             if each.run("document.querySelector('.messagelist li').className") == "success"
         ]
     assert winners == [Queue.objects.get().pause_reason]
+
+
+def test_steps_fit_a_phone_and_keep_nobody_out(page, live_server):
+    with Harness() as harness, body_of(order) as job:
+        handle = job.enqueue()
+        harness.run_until_idle()
+    for view in ("change", "end_wait", "send_event"):
+        for width, scheme in ((1280, "light"), (1280, "dark"), (390, "light")):
+            page.show(width, scheme=scheme)
+            page.open(live_server.url + reverse(f"admin:backwave_job_{view}", args=[handle.id]))
+            assert (page.barriers("#content"), page.run(TOO_WIDE)) == ([], 0), (view, width, scheme)

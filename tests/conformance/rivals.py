@@ -26,7 +26,7 @@ from backwave_django.core.schedules.schedule import Decision
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.database.executor import Executor
 from backwave_django.store.store import DatabaseStore
-from tests.builders import T0, uid
+from tests.builders import T0, load_checkpoint, uid
 from tests.conformance.observing import observe_database
 from tests.memory import MemoryStore, Snapshot
 from tests.memory.rows import ActionRow
@@ -137,7 +137,7 @@ class Rivals:
             theirs = self.theirs.save_checkpoint(checkpoint, lease_id=pair.theirs.lease_id, **how)
         assert theirs == ours
         job_id, name = pair.ours.job_id, checkpoint.name
-        self.both(lambda store: store.load_checkpoint(job_id=job_id, name=name))
+        self.both(lambda store: load_checkpoint(store, job_id, name))
 
     def turn(self, ends: Sequence[tuple[Pair, MakeOutcome]], request: ClaimRequest) -> None:
         """Report to both and claim from both."""

@@ -22,6 +22,7 @@ from tests.builders import (
     beat,
     claim_request,
     failed,
+    load_checkpoint,
     new_job,
     uid,
 )
@@ -58,7 +59,7 @@ def save(
 
 
 def position(store: Store) -> Checkpoint | None:
-    return store.load_checkpoint(job_id=uid(1), name=POSITION)
+    return load_checkpoint(store, uid(1), POSITION)
 
 
 def test_position_is_there_for_the_next_attempt(subject: Subject) -> None:
@@ -72,7 +73,7 @@ def test_position_is_there_for_the_next_attempt(subject: Subject) -> None:
 def test_answers_are_kept_apart_by_their_names(subject: Subject) -> None:
     job = leased(subject.store)
     assert all(save(subject, job, f'"{name}"', name=name) for name in ("", "charge", "mail"))
-    found = [subject.store.load_checkpoint(job_id=uid(1), name=each) for each in ("charge", "no")]
+    found = [load_checkpoint(subject.store, uid(1), each) for each in ("charge", "no")]
     assert found == [Checkpoint("charge", '"charge"', 1, 1), None]
 
 

@@ -14,6 +14,7 @@ from tests.builders import (
     claim_request,
     failed,
     gave_up,
+    load_checkpoint,
     new_job,
     snoozed,
     succeeded,
@@ -54,7 +55,7 @@ def test_event_wakes_the_job_whenever_it_comes(subject, moment, in_a_turn):
     for step in steps:
         step()
     assert standing(subject) == ("scheduled", NOW, 0)
-    assert subject.store.load_checkpoint(job_id=uid(1), name=event_key("approval")).value == "true"
+    assert load_checkpoint(subject.store, uid(1), event_key("approval")).value == "true"
 
 
 @pytest.mark.parametrize(
@@ -87,7 +88,7 @@ def test_each_name_has_one_result(subject):
     store, job = subject.store, leased(subject.store)
     assert [send(store, value="1"), send(store, value="2")] == ["done", "conflict"]
     assert not save(subject, job, TIMED_OUT, name=event_key("approval"))
-    assert store.load_checkpoint(job_id=uid(1), name=event_key("approval")).value == "1"
+    assert load_checkpoint(store, uid(1), event_key("approval")).value == "1"
     assert save(subject, job, TIMED_OUT, name=event_key("late"))
     assert send(store, "late") == "conflict"
 

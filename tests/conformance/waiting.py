@@ -3,9 +3,16 @@
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
-from backwave_django.core.jobs.checkpoints import WAITING, Checkpoint, Wait, WaitKind
+from backwave_django.core.jobs.checkpoints import (
+    Checkpoint,
+    Wait,
+    WaitKind,
+    encode_end,
+    encode_waits,
+)
 from backwave_django.core.jobs.job import Debounce, IfDuplicate
 from tests import builders as b
+from tests.builders import load_checkpoint
 from tests.conformance.machine import RivalMachine, some
 from tests.conformance.rivals import decided
 
@@ -55,15 +62,28 @@ class Waiting(RivalMachine):
         self.claim_jobs(b.PUMP, ("default",), 2)
 
     @precondition(lambda self: self.rivals.ours.tables.leases)
-    @rule(kind=st.sampled_from(WaitKind), name=names, picks=some, reports=st.booleans())
-    def wait(self, kind, name, picks, reports):
+    @rule(
+        kinds=st.lists(st.sampled_from(WaitKind), min_size=1, max_size=2),
+        picks=some,
+        reports=st.booleans(),
+    )
+    def wait(self, kinds, picks, reports):
         tables = self.rivals.ours.tables
         pair = next(each for each in self.rivals.pairs if each.ours.lease_id in tables.leases)
         job_id, gathered = pair.ours.job_id, self.jobs(picks)
-        known = self.rivals.ours.load_checkpoint(job_id=job_id, name=WAITING)
-        saved = Checkpoint(WAITING, Wait(kind, name).encode(), 1, known.saves if known else 0)
-        self.rivals.save(pair, saved, setbacks=None)
-        if kind is WaitKind.GATHER:
+        until = self.now + b.HOUR
+        waits = [
+            Wait(kind, name, part=gathered[0])
+            if kind is WaitKind.GATHER
+            else Wait(kind, name, until)
+            for kind, name in zip(kinds, ("yes", "no"), strict=False)
+        ]
+        begun = {wait.kind.key(wait.name): encode_end(until) for wait in waits}
+        for key, text in (begun | encode_waits(waits)).items():
+            known = load_checkpoint(self.rivals.ours, job_id, key)
+            saved = Checkpoint(key, text, 1, known.saves if known else 0)
+            self.rivals.save(pair, saved, setbacks=None)
+        if WaitKind.GATHER in kinds:
             self.rivals.both(lambda store: store.await_jobs(job_id, gathered))
         if reports:
             self.rivals.report([(pair, self.ending("snoozed"))])
@@ -75,7 +95,13 @@ class Waiting(RivalMachine):
                 lambda store, to=job_id: store.send_event(to, name, "1", actor=actor, now=self.now)
             )
 
-    @rule(picks=some, from_beginning=st.booleans())
-    def requeue(self, picks, from_beginning):
-        how = {"from_beginning": from_beginning, "actor": b.ACTOR, "now": self.now}
+    @rule(picks=some, name=st.none() | names)
+    def end_wait(self, picks, name):
+        how = {"actor": b.ACTOR, "now": self.now}
+        for job_id in self.jobs(picks):
+            self.rivals.both(lambda store, to=job_id: store.end_wait(to, name, **how))
+
+    @rule(picks=some, start=st.sampled_from(({}, {"from_beginning": True}, {"from_step": "yes"})))
+    def requeue(self, picks, start):
+        how = {**start, "actor": b.ACTOR, "now": self.now}
         self.rivals.both(lambda store: store.requeue(self.jobs(picks[:1]), **how), decided)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from backwave_django.models import Job, OperatorAction
+from backwave_django.models import Job, OperatorAction, Outcome
 from tests.console import pages
 from tests.console.incident import Incident
 from tests.factories import ScheduleFactory
@@ -80,3 +80,22 @@ def test_f127_staff_use_every_page_of_the_admin(manage):
     before = OperatorAction.objects.count()
     manage("shell", "-c", VISIT.format(shown=list(shown.values()), asked=asked))
     assert OperatorAction.objects.count() > before + 5
+
+
+WAIT_IN_TRANSACTION = """
+import backwave_django as backwave
+from backwave_django.testing import Harness
+from django.db import transaction
+@backwave.job("apart.reserve")
+@transaction.atomic(using="default")
+def reserve():
+    backwave.current().remember("reserve", int)
+with Harness(raises=False) as harness:
+    reserve.enqueue()
+    harness.run_until_idle()
+"""
+
+
+def test_step_in_a_transaction_on_another_database_is_refused(manage):
+    manage("shell", "-c", WAIT_IN_TRANSACTION)
+    assert "a transaction is open on 'default'" in Outcome.objects.get().message

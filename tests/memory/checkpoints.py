@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from backwave_django.core.errors import StoreUnavailable
+from backwave_django.core.jobs.checkpoints import SavedValue
 from tests.memory.rows import CheckpointRow
 
 if TYPE_CHECKING:
@@ -15,10 +16,16 @@ if TYPE_CHECKING:
     from tests.memory.tables import Tables
 
 
-def load_checkpoint(tables: Tables, *, job_id: UUID, name: str) -> Checkpoint | None:
-    """Return a saved value of a job."""
-    row = tables.checkpoints.get(job_id, {}).get(name)
-    return None if row is None else row.checkpoint
+def read_checkpoints(tables, *, job_id, names):
+    """Return the named values of a job, or all of them without their values."""
+    found = []
+    for place, (saved, run, at) in enumerate(tables.checkpoints.get(job_id, {}).values()):
+        if names is None or saved.name in names:
+            value, size = "" if names is None else saved.value, len(saved.value)
+            found.append(
+                SavedValue(place, saved.name, value, size, saved.version, saved.saves, run, at)
+            )
+    return found
 
 
 def save_checkpoint(

@@ -11,7 +11,7 @@ from backwave_django.core.jobs.dependencies import due_after_release, is_dead
 from backwave_django.core.jobs.outcomes import LOST, NOT_STARTED, SPENDING, SURVIVED, OutcomeKind
 from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
 from tests.memory.rows import OutcomeRow
-from tests.memory.waits import after_snooze
+from tests.memory.waits import after_snooze, has_ended_part
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -127,6 +127,8 @@ def _settle_edge(tables: Tables, edge: EdgeRow, *, now: datetime) -> bool:
     if child is None:
         return False  # somebody has deleted it
     child.pending_parents -= 1
+    if child.state is JobState.SCHEDULED and has_ended_part(tables, child):
+        child.due_at = min(child.due_at, now)
     if child.state is not JobState.AWAITING:
         return False
     if is_dead(edge.mode, tables.state_of(edge.parent)):

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.jobs.checkpoints import describe_start, no_such_step
 from backwave_django.core.jobs.dependencies import initial_state_of, is_dead, is_over, parents_first
 from backwave_django.core.jobs.job import EdgeMode
 from backwave_django.core.jobs.states import CANCELLABLE, REQUEUEABLE, TERMINAL, Cause, JobState
@@ -15,7 +17,14 @@ from tests.memory.endings import settle
 from tests.memory.lines import close_gaps, places_of
 from tests.memory.rows import ActionRow
 from tests.memory.sweeps import forget, has_live_child
-from tests.memory.waits import send_event
+from tests.memory.waits import (
+    edges_into,
+    end_gathers,
+    end_wait,
+    forget_steps,
+    place_of_step,
+    send_event,
+)
 from tests.values import replace
 
 if TYPE_CHECKING:
@@ -46,26 +55,27 @@ class Desk:
         settle(self._tables, done, now=self._now)
         return tuple(answers[job_id] for job_id in job_ids)
 
-    def requeue(self, job_ids: Sequence[UUID], *, from_beginning: bool) -> tuple[ActionAnswer, ...]:
+    def requeue(
+        self, job_ids: Sequence[UUID], *, from_beginning: bool, from_step: str | None
+    ) -> tuple[ActionAnswer, ...]:
         """Bring jobs back with what their ends cancelled, parents before their children."""
         tables = self._tables
         ids = sorted(self._with_dependents(job_ids), key=self._key_of)
-        parents = {job_id: tuple(tables.parents.get(job_id, ())) for job_id in ids}
-        more = {"from_beginning": True} if from_beginning else {}
+        parents = {job_id: tuple(e.parent for e in edges_into(tables, job_id)) for job_id in ids}
+        more = describe_start(from_beginning=from_beginning, from_step=from_step)
         answers: dict[UUID, ActionAnswer] = {}
         roots: dict[UUID, UUID] = {}
         for job_id in parents_first(ids, parents=parents):
-            edges = [
-                Edge(e.parent, job_id, e.mode) for e in tables.parents.get(job_id, {}).values()
-            ]
+            edges = [Edge(e.parent, job_id, e.mode) for e in edges_into(tables, job_id)]
             states = {edge.parent: tables.state_of(edge.parent) for edge in edges}
             if job_id in job_ids:
-                answers |= self._each("requeue", [job_id], self._requeue, more)
+                answers |= self._each(
+                    "requeue", [job_id], partial(self._requeue, step=from_step), more
+                )
                 if answers[job_id].result is ActionResult.DONE:
                     roots[job_id] = job_id
-                    if from_beginning:
-                        saved = tables.checkpoints.get(job_id, {}).items()
-                        tables.checkpoints[job_id] = {n: row for n, row in saved if not row.run}
+                    if more:
+                        forget_steps(tables, job_id, from_step)
             elif parent := requeued_parent(edges, states, requeued=roots):
                 root = answers[roots[parent]]
                 answer = self._requeue_dependent(tables.jobs[job_id], root=root.job_id)
@@ -104,6 +114,13 @@ class Desk:
             result, detail = send_event(self._tables, job, name, value, now=self._now)
         if self._actor is not None:
             self._audit("send_event", ("job", str(job_id)), {}, {"event": name}, result)
+        return ActionAnswer(job_id=job_id, result=result, state=job and job.state, detail=detail)
+
+    def end_wait(self, job_id, name):
+        """End a sleep or a wait for an event."""
+        job, answer = self._tables.jobs.get(job_id), (ActionResult.GONE, "", {})
+        result, detail, after = end_wait(self._tables, job, name, now=self._now) if job else answer
+        self._audit("end_wait", ("job", str(job_id)), {}, after, result)
         return ActionAnswer(job_id=job_id, result=result, state=job and job.state, detail=detail)
 
     def run_now(self, job_ids: Sequence[UUID]) -> tuple[ActionAnswer, ...]:
@@ -212,10 +229,12 @@ class Desk:
         lease.cancel_requested = True
         return ActionResult.REQUESTED, "it is running, and was asked to stop"
 
-    def _requeue(self, job: JobRow) -> tuple[ActionResult, str]:
+    def _requeue(self, job: JobRow, step: str | None = None) -> tuple[ActionResult, str]:
+        if step is not None and place_of_step(self._tables, job.id, step) is None:
+            return ActionResult.REFUSED, no_such_step(step)
         if job.state not in REQUEUEABLE:
             return _refused(job, "requeued")
-        edges = list(self._tables.parents.get(job.id, {}).values())
+        edges = edges_into(self._tables, job.id)
         states = {edge.parent: self._tables.state_of(edge.parent) for edge in edges}
         failed = [str(e.parent) for e in edges if is_dead(e.mode, states[e.parent])]
         if failed:
@@ -224,6 +243,7 @@ class Desk:
         holder = None if key is None else self._tables.live_keys.get(key)
         if holder is not None:
             return ActionResult.CONFLICT, f"job {holder} holds its unique key"
+        end_gathers(self._tables, job.id)
         for edge in edges:
             edge.settled = is_over(states[edge.parent])
         born = initial_state_of((edge.mode, states[edge.parent]) for edge in edges)

@@ -140,7 +140,7 @@ class WorkflowRow:
 
 
 class CheckpointRow(NamedTuple):
-    """A saved value, with the run that wrote it and when."""
+    """A saved value, with the run that wrote it and when. A job's rows keep their order."""
 
     checkpoint: Checkpoint
     run: int

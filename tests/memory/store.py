@@ -122,9 +122,9 @@ class MemoryStore:
         """See ``Store.is_recorded``."""
         return reports.is_recorded(self.tables, job_id=job_id, run=run)
 
-    def load_checkpoint(self, *, job_id: UUID, name: str) -> Checkpoint | None:
-        """See ``Store.load_checkpoint``."""
-        return checkpoints.load_checkpoint(self.tables, job_id=job_id, name=name)
+    def read_checkpoints(self, *, job_id, names=None):
+        """See ``Store.read_checkpoints``."""
+        return checkpoints.read_checkpoints(self.tables, job_id=job_id, names=names)
 
     def save_checkpoint(
         self,
@@ -154,6 +154,10 @@ class MemoryStore:
     ) -> ActionAnswer:
         """See ``Store.send_event``."""
         return self._desk(actor, now).send_event(job_id, name, value)
+
+    def end_wait(self, job_id, name, *, actor, now):
+        """See ``Store.end_wait``."""
+        return self._desk(actor, now).end_wait(job_id, name)
 
     def turn(
         self, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
@@ -209,11 +213,14 @@ class MemoryStore:
         job_ids: Sequence[UUID],
         *,
         from_beginning: bool = False,
+        from_step: str | None = None,
         actor: Actor,
         now: datetime,
     ) -> tuple[ActionAnswer, ...]:
         """See ``Store.requeue``."""
-        return self._desk(actor, now).requeue(job_ids, from_beginning=from_beginning)
+        return self._desk(actor, now).requeue(
+            job_ids, from_beginning=from_beginning, from_step=from_step
+        )
 
     def run_now(
         self, job_ids: Sequence[UUID], *, actor: Actor, now: datetime

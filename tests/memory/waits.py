@@ -1,26 +1,49 @@
 """Waits: events, gathered jobs, and what they do to a job that is snoozed."""
 
 from backwave_django.core.actions import ActionResult
-from backwave_django.core.jobs.checkpoints import WAITING, Checkpoint, Wait, WaitKind, event_key
+from backwave_django.core.jobs.checkpoints import (
+    ALL_WAITS,
+    WAITING,
+    Checkpoint,
+    WaitKind,
+    choose_wait,
+    decode_waits,
+    encode_end,
+    encode_waits,
+    event_key,
+    is_only_gathering,
+    keys_of_step,
+    read_end,
+)
 from backwave_django.core.jobs.dependencies import circle_error, is_over
 from backwave_django.core.jobs.job import EdgeMode
 from backwave_django.core.jobs.states import JobState
 from tests.memory.rows import CheckpointRow, EdgeRow
+from tests.values import replace
 
 
-def wait_of(tables, job):
-    """Return the wait that the last run of a job has saved."""
-    row = tables.checkpoints.get(job.id, {}).get(WAITING)
-    return Wait.decode(row.checkpoint.value) if row and row.run == job.run else None
+def waits_of(tables, job):
+    """Return the waits that the last run of a job has saved."""
+    saved = tables.checkpoints.get(job.id, {})
+    rows = {name: saved[name] for name in (WAITING, ALL_WAITS) if name in saved}
+    return decode_waits({n: row.checkpoint.value for n, row in rows.items() if row.run == job.run})
+
+
+def has_ended_part(tables, job):
+    """Tell whether the edge of a part that one of the job's waits names is not open."""
+    edges = tables.parents.get(job.id, {})
+    parts = [wait.part for wait in waits_of(tables, job) if wait.part]
+    return any(part not in edges or edges[part].settled for part in parts)
 
 
 def after_snooze(tables, job, *, due_at, now):
     """Return the state and the due time of a job that is snoozed until ``due_at``."""
-    wait = wait_of(tables, job)
-    if wait and wait.kind is WaitKind.GATHER:
-        return JobState.AWAITING if job.pending_parents else JobState.SCHEDULED, now
-    if wait and wait.kind is WaitKind.EVENT and event_key(wait.name) in tables.checkpoints[job.id]:
-        return JobState.SCHEDULED, now
+    waits, early = waits_of(tables, job), min(now, due_at)
+    if is_only_gathering(waits):
+        return JobState.AWAITING if job.pending_parents else JobState.SCHEDULED, early
+    events = [event_key(wait.name) for wait in waits if wait.kind is WaitKind.EVENT]
+    if any(key in tables.checkpoints[job.id] for key in events) or has_ended_part(tables, job):
+        return JobState.SCHEDULED, early
     return JobState.SCHEDULED, due_at
 
 
@@ -29,17 +52,61 @@ def send_event(tables, job, name, value, *, now):
     if job.state is JobState.SUCCEEDED:
         return ActionResult.REFUSED, "a job that is succeeded cannot be sent an event"
     saved, key = tables.checkpoints.setdefault(job.id, {}), event_key(name)
-    if key in saved:
+    begun = saved.get(WaitKind.EVENT.key(name))
+    if key in saved or (begun and read_end(begun.checkpoint.value) <= now):
         return ActionResult.CONFLICT, "the event was sent before, or the wait has timed out"
     saved[key] = CheckpointRow(Checkpoint(key, value, 1, 1), 0, now)
-    wait = wait_of(tables, job)
-    if (
-        job.state is JobState.SCHEDULED
-        and wait
-        and (wait.kind, wait.name) == (WaitKind.EVENT, name)
-    ):
+    awaited = [wait.name for wait in waits_of(tables, job) if wait.kind is WaitKind.EVENT]
+    if job.state is JobState.SCHEDULED and name in awaited:
         job.due_at = min(job.due_at, now)
     return ActionResult.DONE, ""
+
+
+def end_wait(tables, job, name, *, now):
+    """End a wait, and return the result, its detail, and what the operator log keeps."""
+    waits = waits_of(tables, job) if job.state is JobState.SCHEDULED else ()
+    wait, saved = choose_wait(waits, name), tables.checkpoints.get(job.id, {})
+    if isinstance(wait, str):
+        return ActionResult.REFUSED, wait, {}
+    has_event = wait.kind is WaitKind.EVENT and event_key(wait.name) in saved
+    if has_event or (wait.until and wait.until <= now):
+        return ActionResult.CONFLICT, "the wait is over already", {}
+    values = encode_waits([replace(each, until=now) if each == wait else each for each in waits])
+    for key, value in (values | {wait.kind.key(wait.name): encode_end(now)}).items():
+        if key in saved:
+            saved[key] = saved[key]._replace(checkpoint=saved[key].checkpoint._replace(value=value))
+    job.due_at = min(job.due_at, now)
+    return ActionResult.DONE, "", {"wait": wait.name}
+
+
+def place_of_step(tables, job_id, name):
+    """Return how many checkpoints a job has saved before a step, or ``None``."""
+    saved = enumerate(tables.checkpoints.get(job_id, {}).items())
+    return next((n for n, (key, row) in saved if row.run and key in keys_of_step(name)), None)
+
+
+def forget_steps(tables, job_id, step=None):
+    """Delete what a job has saved from a step on, or from the beginning. Events stay."""
+    first = 0 if step is None else place_of_step(tables, job_id, step)
+    also = (WAITING, ALL_WAITS, event_key(step or ""))
+    saved = enumerate(tables.checkpoints.get(job_id, {}).items())
+    tables.checkpoints[job_id] = {
+        key: row for n, (key, row) in saved if not row.run or (n < first and key not in also)
+    }
+
+
+def edges_into(tables, job_id):
+    """Return the edges into a job that a requeue looks at."""
+    return [edge for edge in tables.parents.get(job_id, {}).values() if edge.kind != "gather"]
+
+
+def end_gathers(tables, job_id, but=()):
+    """Settle the edges of a job's gathers, and return how many were open."""
+    edges = [e for e in tables.parents.get(job_id, {}).values() if e.kind == "gather"]
+    ended = [edge for edge in edges if not edge.settled and edge.parent not in but]
+    for edge in ended:
+        edge.settled = True
+    return len(ended)
 
 
 def await_jobs(tables, job_id, gathered):
@@ -57,6 +124,7 @@ def await_jobs(tables, job_id, gathered):
             tables.add_edge(
                 EdgeRow(parent=each, child=job_id, mode=mode, settled=True, kind="gather")
             )
+    tables.jobs[job_id].pending_parents -= end_gathers(tables, job_id, but=gathered)
     for each in live:
         edge = tables.parents[job_id][each]
         tables.jobs[job_id].pending_parents += edge.settled

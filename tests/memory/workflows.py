@@ -19,10 +19,12 @@ from backwave_django.core.jobs.workflows import (
     shared_key,
     tally,
     to_retry,
+    to_start_over,
 )
 from tests.memory.endings import settle
 from tests.memory.intake import enqueue
 from tests.memory.rows import ActionRow, WorkflowRow
+from tests.memory.waits import edges_into, end_gathers, forget_steps
 from tests.values import replace
 
 if TYPE_CHECKING:
@@ -101,12 +103,8 @@ class WorkflowDesk:
             for edge in edges
             if edge.parent not in known and (state := tables.state_of(edge.parent)) is not None
         }
-        chosen = to_retry(
-            {job.id: Standing(_state(job), job.cause) for job in self._members},
-            edges,
-            outside,
-            scope=scope,
-        )
+        members = {job.id: Standing(_state(job), job.cause) for job in self._members}
+        chosen = to_retry(members, edges, outside, scope=scope)
         if not chosen:
             return self._answer(ActionResult.REFUSED, NOTHING_TO_RETRY)
         back = [tables.jobs[job_id] for job_id in chosen]
@@ -115,6 +113,8 @@ class WorkflowDesk:
             return self._answer(ActionResult.CONFLICT, key_is_held(*in_the_way))
         for job in back:
             self._reschedule(job)
+        for job_id in to_start_over(chosen, members, edges, scope=scope):
+            forget_steps(tables, job_id)
         return self._answer(ActionResult.DONE, jobs=sorted(chosen))
 
     def _holder_in_the_way(self, jobs: Sequence[JobRow]) -> tuple[UUID, UUID] | None:
@@ -126,7 +126,8 @@ class WorkflowDesk:
         return next(((job_id, holder) for job_id, holder in held if holder is not None), None)
 
     def _reschedule(self, job: JobRow) -> None:
-        edges = list(self._tables.parents.get(job.id, {}).values())
+        edges = edges_into(self._tables, job.id)
+        end_gathers(self._tables, job.id)
         states = {edge.parent: self._tables.state_of(edge.parent) for edge in edges}
         for edge in edges:
             edge.settled = is_over(states[edge.parent])

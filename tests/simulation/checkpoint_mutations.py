@@ -5,9 +5,9 @@ from tests.simulation.mutations import Mutation
 CHECKPOINTS = (
     Mutation(
         "rows are committed although their position was not saved",
-        "jobs.runtime.checkpoints:Checkpoints._save",
-        "if not self.store.save(written, setbacks=count.correction(self._count)):",
-        "if self.store.save(written, setbacks=count.correction(self._count)) is None:",
+        "jobs.runtime.checkpoints:Checkpoints.save",
+        "if not self.try_save(checkpoint, differs=differs):",
+        "if self.try_save(checkpoint, differs=differs) is None:",
     ),
     Mutation(
         "a position that was written since is written again",
@@ -17,14 +17,14 @@ CHECKPOINTS = (
     ),
     Mutation(
         "a stored answer is not looked for",
-        "jobs.runtime.checkpoints:Checkpoints.begin_step",
-        "saved = self.store.load(key)",
-        "saved = None",
+        "jobs.runtime.calls:Calls.begin",
+        "checkpoints.take(name)",
+        "None",
     ),
     Mutation(
         "the position of an earlier attempt is not looked for",
         "jobs.runtime.checkpoints:Checkpoints._position",
-        "saved = self.store.load(name)",
+        "saved = self.take(name)",
         "saved = None",
     ),
 )

@@ -16,6 +16,7 @@ from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
 from backwave_django.core.signals import Cancelled, Released
 from backwave_django.jobs.payload.codec import decode
+from backwave_django.jobs.runtime.calls import Calls
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 
 if TYPE_CHECKING:
@@ -94,9 +95,11 @@ class Saver:
         """Do the next thing; tell whether all is done."""
         job_id, watch = self._body.job.job_id, self._world.watch
         if self._steps == 1:
-            if self._checkpoints.known_answer(CHARGE) is None:
-                watch.paid(job_id)
-                self._checkpoints.keep_answer(CHARGE, self._body.job.run)
+            calls = Calls(self._checkpoints)
+            if (call := calls.begin(CHARGE)).saved is None:
+                with calls.calling(call):
+                    watch.paid(job_id)
+                calls.keep(CHARGE, self._body.job.run)
             return False
         row = self._checkpoints.position() or 0
         if row < ROWS:
@@ -118,9 +121,15 @@ class Saver:
             self._world.reached("checkpoint: committed without an answer")
             raise LostConnectionError
 
-    def load(self, name: str) -> Checkpoint | None:
+    def read(self, names=None):
         self._check_connection()
-        return self._world.store.load_checkpoint(job_id=self._body.job.job_id, name=name)
+        return self._world.store.read_checkpoints(job_id=self._body.job.job_id, names=names)
+
+    def refuse_transaction(self):
+        pass
+
+    def reconnect(self, _error, **_how):
+        return False
 
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
         world, job, now = self._world, self._body.job, self._node.now()

@@ -18,6 +18,7 @@ from backwave_django.core.jobs.outcomes import OutcomeKind
 from backwave_django.core.jobs.states import TERMINAL, JobState
 from backwave_django.core.signals import Cancelled, Released, Suspended
 from backwave_django.jobs import ports
+from backwave_django.jobs.runtime.calls import Calls
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.waits import Waits
 from tests.simulation.checkpoints import FAILS, UNHEARD, LostConnectionError
@@ -144,9 +145,8 @@ class Waiter:
         self.cancel_reason = body.asked
         wired = ports.wire(SimpleNamespace(intake=self, ancestors=self))
         try:
-            self._function(
-                Waits(Checkpoints(self, self, setbacks=self._job.setbacks), wire_name="w")
-            )
+            checkpoints = Checkpoints(self, self, setbacks=self._job.setbacks)
+            self._function(Waits(checkpoints, Calls(checkpoints), wire_name="w"))
             body.kind = "return"
         except Suspended as suspended:
             body.kind, body.ends = "snooze", partial(_snoozes, body.ends, suspended.delay)
@@ -169,17 +169,17 @@ class Waiter:
     def _function(self, waits):
         job_id, waiting, require = self._job.job_id, self._waiting, self._world.watch.require
         self._at = WaitKind.SNOOZE
-        waits.snooze("pause", SLEEP)
+        waits.wait(waits.begin_snooze("pause", SLEEP))
         early = waiting.reached[job_id] + SLEEP - self.now()
         require("sleep-never-short", early <= timedelta(0), f"job {job_id.int}: {early} early")
         self._at = WaitKind.EVENT
         try:
-            waiting.note_result(job_id, waits.wait_for("go", TIMEOUT))
+            waiting.note_result(job_id, waits.wait(waits.begin_wait_for("go", TIMEOUT)))
         except WaitTimeout:
             waiting.note_result(job_id, None)
         self._at = WaitKind.GATHER
         calls = (SimpleNamespace(new_step=partial(waiting.new_job, n)) for n in range(3))
-        ids = [part.id for part in waits.gather("parts", calls)]
+        ids = [part.id for part in waits.wait(waits.begin_gather("parts", calls))]
         over = all(self._world.store.tables.state_of(each) in TERMINAL for each in ids)
         require(
             "gather-waits-for-all", over and ids == waiting.children[job_id], f"job {job_id.int}"
@@ -203,8 +203,11 @@ class Waiter:
     def _perform(self, kind, call, request=None):
         return self._world.watch.perform(kind, call, now=self.now(), request=request)
 
-    def load(self, name):
-        return self._world.store.load_checkpoint(job_id=self._job.job_id, name=name)
+    def read(self, names=None):
+        return self._world.store.read_checkpoints(job_id=self._job.job_id, names=names)
+
+    def refuse_transaction(self):
+        pass
 
     def save(self, checkpoint, *, setbacks):
         how = {"lease_id": self._job.lease_id, "max_wait": None, "now": self.now()}

@@ -27,9 +27,9 @@ WAITING = (
     ),
     Mutation(
         "a sleep ends early",
-        WAITS + "_timed",
-        "self._store.now() + end",
-        "self._store.now() + end / 2",
+        WAITS + "_end_of",
+        "as_delay(length, option=option)",
+        "length / 2",
     ),
     Mutation(
         "an event does not wake its job",
@@ -40,14 +40,14 @@ WAITING = (
     Mutation(
         "an event during the attempt is not noticed",
         "memory.waits:after_snooze",
-        "wait.kind is WaitKind.EVENT",
-        "False",
+        "if wait.kind is WaitKind.EVENT",
+        "if False",
     ),
     Mutation(
         "a timeout is not saved",
-        WAITS + "wait_for",
-        "self._time_out(event_key(name))",
-        "Checkpoint(name, TIMED_OUT)",
+        WAITS + "finish",
+        "self._time_out(event_key(wait.name))",
+        "TIMED_OUT",
     ),
     Mutation(
         "a job polls for its children",
@@ -55,5 +55,7 @@ WAITING = (
         "if job.pending_parents",
         "if False",
     ),
-    Mutation("children are enqueued again", WAITS + "gather", "if saved is None:", "if True:"),
+    Mutation(
+        "children are enqueued again", WAITS + "begin_gather", "if saved is None:", "if True:"
+    ),
 )

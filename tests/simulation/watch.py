@@ -12,6 +12,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.jobs.checkpoints import POSITION
 from backwave_django.core.jobs.outcomes import OutcomeKind
 from backwave_django.core.jobs.states import TERMINAL
+from tests.builders import load_checkpoint
 from tests.memory.rows import LeaseRow
 from tests.simulation import (
     atomicity,
@@ -215,7 +216,7 @@ class Watch:
     def wrote(self, job_id: UUID, row: int) -> None:
         """A checkpoint was committed, with a row."""
         self.rows[job_id][row] += 1
-        saved = self._world.store.load_checkpoint(job_id=job_id, name=POSITION)
+        saved = load_checkpoint(self._world.store, job_id, POSITION)
         wrong = checkpoints.amiss(self, job_id, saved)
         self.require("row-written-once", not wrong, wrong)
 

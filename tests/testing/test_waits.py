@@ -293,13 +293,14 @@ def test_function_that_swallows_a_wait_does_not_succeed(is_async):
             ctx().wait_for("approval", timeout=DAY)
 
     async def aswallow():
-        await asyncio.gather(ctx().await_for("approval", timeout=DAY), return_exceptions=True)
+        with suppress(BaseException):
+            await asyncio.gather(ctx().await_for("approval", timeout=DAY))
 
     with Harness(raises=False) as harness, body_of(aswallow if is_async else swallow) as job:
         handle = job.enqueue()
         harness.run_until_idle()
         assert handle.refresh().state == "dead_lettered"
-        assert "'approval' was still waiting" in Outcome.objects.get().message
+        assert "still waiting for the event 'approval'" in Outcome.objects.get().message
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 """The races of lines and waits, made to order, and the bugs that these checks must notice."""
 
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from itertools import count
@@ -9,6 +9,7 @@ from itertools import count
 import pytest
 from django.db import transaction
 
+from backwave_django.core.errors import InvalidOption
 from backwave_django.core.jobs.checkpoints import (
     TIMED_OUT,
     WAITING,
@@ -19,7 +20,7 @@ from backwave_django.core.jobs.checkpoints import (
 )
 from backwave_django.models import Job
 from backwave_django.store import default_store
-from tests.builders import ACTOR, DAY, T0, new_job, snoozed, succeeded, uid
+from tests.builders import ACTOR, DAY, T0, load_checkpoint, new_job, snoozed, succeeded, uid
 from tests.conformance.lining import claim, debounced, in_line, work_off
 from tests.conformance.observing import observe_database
 from tests.pumps.waiting import until
@@ -112,10 +113,30 @@ def child_that_ends_while_it_is_gathered_is_counted():
         assert (racing.happened, Job.objects.get(pk=uid(1)).state) == (True, "scheduled")
 
 
+def jobs_that_gather_each_other_at_the_same_time_are_refused():
+    with stores(2) as (one, other):
+        one.enqueue([new_job(number, unique_key=f"page {number}") for number in (1, 2)])
+        claim(one)
+
+        def gather_back():
+            with suppress(InvalidOption):
+                other.await_jobs(uid(2), [uid(1)])
+                return "waits"
+            return "refused"
+
+        with beside(gather_back) as (start, results), one.executor.transaction():
+            one.await_jobs(uid(1), [uid(2)])
+            start()
+        assert results == ["refused"]
+
+
 NO_LOCK = Swap(
     r"^(SELECT j\.id FROM \S+ j WHERE j\.id = ANY\S+ ORDER BY j\.id) FOR UPDATE OF j$", r"\1"
 )
 BUGS = {
+    jobs_that_gather_each_other_at_the_same_time_are_refused: Swap(
+        r"pg_advisory_xact_lock", "greatest"
+    ),
     change_is_seen_when_a_claim_races_it: NO_LOCK,
     neighbours_that_are_cancelled_together_release_nobody: NO_LOCK,
     event_that_is_uncommitted_during_the_report_wakes_the_job: Swap(
@@ -174,7 +195,7 @@ def test_event_and_timeout_at_the_same_time_give_one_result(event_is_first):
         with beside(partial(second, other)) as (start, results), one.executor.transaction():
             assert first(one) in {"done", True}
             start()
-        saved = one.load_checkpoint(job_id=uid(1), name=EVENT).value
+        saved = load_checkpoint(one, uid(1), EVENT).value
         assert (saved, results) == (("1", [False]) if event_is_first else (TIMED_OUT, ["conflict"]))
 
 

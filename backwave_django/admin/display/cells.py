@@ -57,11 +57,15 @@ def state_badge(state: str, label: str) -> SafeString:
     )
 
 
-def job_badge(job: Job) -> SafeString:
-    """Return the badge of a job's state. A job that waits after a failure shows as retrying."""
-    if job.state == JobState.SCHEDULED and job.fingerprint is not None and job.spent:
+def job_badge(job: Job, *, now: datetime | None = None, waiting: str = "") -> SafeString:
+    """Return the badge of a job's state. ``waiting`` says what the job waits for, if it does.
+
+    A job that waits for its next attempt after a failure shows as retrying, as in the list's tabs.
+    """
+    is_delayed = job.state == JobState.SCHEDULED and job.due_at > (now or timezone.now())
+    if is_delayed and job.fingerprint is not None:
         return state_badge(_RETRYING, _("retrying"))
-    return state_badge(job.state, job.get_state_display())
+    return state_badge(job.state, waiting or job.get_state_display())
 
 
 def pulse_badge(view: PumpView) -> SafeString:

@@ -39,9 +39,9 @@ class Stretch(Struct, frozen=True):
 
 
 def timeline(found: monitor.JobDetail, *, clock: datetime) -> Picture | None:
-    """Return the picture of a job's last attempts; ``None`` before the first one."""
+    """Return the picture of a job's last attempts; ``None`` before the first, or if it waits."""
     stretches = list(_stretches(found, clock))
-    if not stretches:
+    if not stretches or any(step.is_wait for step in found.saved.steps):
         return None
     boxes, lines, texts, x = [], [], [], 1.0
     for stretch in stretches[-MOST:]:

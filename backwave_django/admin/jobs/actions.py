@@ -12,12 +12,11 @@ from django.utils.translation import gettext_lazy, ngettext
 from backwave_django import monitor, operations, trials
 from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, Plural, unchanged
 from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH, JobSelection
+from backwave_django.admin.jobs.waits import END_WAIT, SEND_EVENT
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs.checkpoints import WaitKind
 from backwave_django.core.jobs.states import TERMINAL, JobState
 from backwave_django.core.texts import shell_word
-from backwave_django.jobs.payload.documents import read_json
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.store.database.time_limits import StatementTimeout
 
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
     from backwave_django.core.actions import ActionAnswer
 
 #: The form fields that are passed to the operation.
-_OPTIONS: Final = frozenset({"queue", "priority", "from_beginning"})
+_OPTIONS: Final = frozenset({"queue", "priority", "from_beginning", "from_step"})
 _DEPENDENTS: Final[dict[ActionResult, Plural]] = {
     ActionResult.DONE: lambda number: ngettext(
         "%(count)s dependent job is waiting again.",
@@ -78,7 +77,7 @@ class MoveForm(ActionForm):
 
 
 class RequeueForm(ActionForm):
-    """How many jobs to requeue, and whether jobs with a checkpoint start from the beginning."""
+    """How many jobs to requeue, and where jobs with saved steps start."""
 
     number = forms.ChoiceField(label=gettext_lazy("Jobs"), required=False)
     from_beginning = forms.BooleanField(
@@ -87,6 +86,11 @@ class RequeueForm(ActionForm):
         help_text=gettext_lazy(
             "Deletes positions, answers and waits, but keeps events. Otherwise, the jobs continue."
         ),
+    )
+    from_step = forms.ChoiceField(
+        label=gettext_lazy("Start from step"),
+        required=False,
+        help_text=gettext_lazy("The job takes this step again, and all later ones."),
     )
 
     def __init__(self, data: Any, *, target: JobSelection, **about: Any) -> None:
@@ -99,20 +103,35 @@ class RequeueForm(ActionForm):
             del self.fields["number"]
         if target.selection is None and not monitor.have_saved(job.pk for job in target.jobs):
             del self.fields["from_beginning"]
+        is_one = target.selection is None and target.total == 1 and "from_beginning" in self.fields
+        clock = monitor.database_clock()
+        steps = monitor.saved_steps(target.jobs[0], clock=clock).steps if is_one else ()
+        start = self.fields["from_step"]
+        assert isinstance(start, forms.ChoiceField)
+        names = dict.fromkeys(step.name for step in steps)
+        start.choices = [("", _("continue where it ended")), *((name, name) for name in names)]
+        if not names:
+            del self.fields["from_step"]
 
 
-class EventForm(ActionForm):
-    """The event that a job waits for, and its value."""
+class CancelForm(ActionForm):
+    """Whether the jobs that a job gathers are cancelled with it."""
 
-    name = forms.CharField(label=gettext_lazy("Event"), strip=False)
-    value = forms.CharField(
-        label=gettext_lazy("Value"),
-        help_text=gettext_lazy('JSON, such as true, false, 42 or "a text".'),
-    )
+    with_parts = forms.BooleanField(required=False, initial=True)
 
-    def values_of(self, target: JobSelection) -> dict[str, Any]:
-        """Return the name of the event."""
-        return {"name": _awaited_event(target)}
+    def __init__(self, data: Any, *, target: JobSelection, **about: Any) -> None:
+        super().__init__(data, target=target, **about)
+        field = self.fields["with_parts"]
+        field.label = _("Also cancel the jobs that they gather")
+        if target.selection is not None:
+            field.initial = False
+        elif count := len(operations.find_parts(target.ids())):
+            text = ngettext(
+                "Also cancel %(count)s gathered job", "Also cancel %(count)s gathered jobs", count
+            )
+            field.label = _format_count(text, count)
+        else:
+            del self.fields["with_parts"]
 
 
 class DeleteForm(ActionForm):
@@ -215,6 +234,12 @@ def _explain_running(chosen: JobSelection) -> Iterator[str]:
         yield text % {"count": running}
 
 
+def _can_run_now(chosen: JobSelection) -> bool:
+    """Return whether there are scheduled jobs, other than one that would only wait again."""
+    is_waiting = chosen.total == 1 and chosen.selection is None and monitor.waits_of(chosen.jobs[0])
+    return bool(chosen.among(operations.STATES["run_now"])) and not is_waiting
+
+
 def _command(name: str, chosen: JobSelection, *more: str) -> str:
     """Return the equivalent management command, if it fits on one line."""
     ids = [str(job.pk) for job in chosen.jobs] if chosen.selection is None else []
@@ -224,6 +249,18 @@ def _command(name: str, chosen: JobSelection, *more: str) -> str:
         f"--{option.replace('_', '-')}={shell_word(text)}" for option, text in chosen.by.items()
     )
     return " ".join([name, *ids, *options, *more])
+
+
+def _cancel_parts(
+    answers: Sequence[ActionAnswer], message: ActionMessage, **by: Any
+) -> ActionMessage:
+    """Cancel the jobs that cancelled jobs gather, and add that to the message."""
+    parts = operations.find_parts(answer.job_id for answer in answers if answer.result.changed)
+    count = sum(answer.result.changed for answer in operations.cancel(parts, **by))
+    text = ngettext(
+        "Also cancelled %(count)s gathered job.", "Also cancelled %(count)s gathered jobs.", count
+    )
+    return ActionMessage(f"{message.text} {_format_count(text, count)}") if count else message
 
 
 def _make_action(
@@ -243,8 +280,9 @@ def _make_action(
         if name == "requeue" and values.get("number"):
             first, waiting = trials.begin(list(chosen.ids()), chosen=chosen.by, **options, **by)
             return _describe_results(done, first, chosen=chosen, waiting=waiting)
-        answers = operations.on_jobs(name, chosen.ids(), chosen=selected, **options, **by)
-        return _describe_results(done, tuple(answers), chosen=chosen)
+        answers = tuple(operations.on_jobs(name, chosen.ids(), chosen=selected, **options, **by))
+        message = _describe_results(done, answers, chosen=chosen)
+        return _cancel_parts(answers, message, **by) if values.get("with_parts") else message
 
     def all_warnings(chosen: JobSelection) -> Iterator[str]:
         rest = chosen.total - chosen.among(states)
@@ -257,40 +295,13 @@ def _make_action(
             yield text % {"count": rest}
         yield from chain.from_iterable(warning(chosen) for warning in warnings)
 
-    return Action(
-        name=name,
-        run=run,
-        applies_to=lambda chosen: bool(chosen.among(states)),
-        warnings=all_warnings,
-        **declared,
-    )
-
-
-def _awaited_event(chosen: JobSelection) -> str:
-    """Return the event that the job waits for, or an empty text."""
-    job = chosen.jobs[0]
-    wait = monitor.last_wait(job) if job.state == JobState.SCHEDULED else None
-    return wait.name if wait is not None and wait.kind is WaitKind.EVENT else ""
-
-
-def _send_event(chosen: JobSelection, values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    value = read_json(values["value"], option="value")
-    answer = operations.send_event(chosen.jobs[0].pk, values["name"], value, **by)
-    if not answer.result.changed:
-        return unchanged(answer.detail or _("the job no longer exists"))
-    return ActionMessage(_("Sent the event “%(name)s”.") % {"name": values["name"]})
+    declared.setdefault("applies_to", lambda chosen: bool(chosen.among(states)))
+    return Action(name=name, run=run, warnings=all_warnings, **declared)
 
 
 ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
-    Action(
-        name="send_event",
-        run=_send_event,
-        applies_to=lambda chosen: bool(_awaited_event(chosen)),
-        permission="send_job_event",
-        label=gettext_lazy("Send event"),
-        effect=gettext_lazy("The job continues with this value. You cannot send the event again."),
-        form=EventForm,
-    ),
+    SEND_EVENT,
+    END_WAIT,
     _make_action(
         "requeue",
         lambda number: ngettext("Requeued %(count)s job.", "Requeued %(count)s jobs.", number),
@@ -315,16 +326,21 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
             "Waiting jobs never start. Running jobs get a stop request but may still finish."
         ),
         command=lambda chosen: _command("backwave_cancel", chosen),
+        form=CancelForm,
         destructive=True,
     ),
     _make_action(
         "run_now",
         lambda number: ngettext("%(count)s job is due now.", "%(count)s jobs are due now.", number),
         _explain_blocked,
+        applies_to=_can_run_now,
         permission="run_job_now",
         label=gettext_lazy("Run job now"),
         plural=gettext_lazy("Run jobs now"),
-        effect=gettext_lazy("The jobs are due now, and wait their turn in their queue."),
+        effect=gettext_lazy(
+            "The jobs are due now, and wait their turn in their queue. "
+            "This does not end a sleep or a wait for an event."
+        ),
     ),
     _make_action(
         "move",

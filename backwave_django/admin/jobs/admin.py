@@ -55,6 +55,7 @@ LISTED: Final = (
     "cause",
     "fingerprint",
     "terminal_at",
+    "unique_key",
 )
 _ON_MANY: Final = tuple(action for action in ACTIONS if action.plural)
 #: Fields of the list's form: act on all that it shows, as of an instant.
@@ -102,7 +103,7 @@ class JobAdmin(ActingAdmin):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Job], search_term: str
     ) -> tuple[QuerySet[Job], bool]:
-        """Search by the beginning of an id, or by type."""
+        """Search by the beginning of an id, by type, by unique key, or by the name of a wait."""
         return (queryset.filter(search(search_term)) if search_term.strip() else queryset), False
 
     def get_actions(self, request: HttpRequest, action_location: Any = None) -> dict[str, Any]:
@@ -242,7 +243,7 @@ class JobAdmin(ActingAdmin):
     @admin.display(description=gettext_lazy("state"))
     def state_badge(self, job: Job) -> SafeString:
         """Return the state as a word with its icon."""
-        return cells.job_badge(job)
+        return getattr(job, "badge", None) or cells.job_badge(job)
 
     @admin.display(description=gettext_lazy("attempt"))
     def attempt(self, job: Job) -> str:

@@ -13,6 +13,7 @@ from msgspec import Struct
 from backwave_django import monitor
 from backwave_django.admin.base.changelist import KeysetChangeList
 from backwave_django.admin.base.search import MAX_CHOICES, start_of_id
+from backwave_django.admin.display import cells
 from backwave_django.admin.display.redaction import preview_of
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.jobs.states import TERMINAL, JobState
@@ -100,9 +101,11 @@ class JobChangeList(KeysetChangeList):
     def get_results(self, request: HttpRequest) -> None:
         """Read one page, the errors of its failing jobs, and the arguments if they are shown."""
         super().get_results(request)
-        errors = monitor.errors_of(self.page.rows)
+        errors, now = monitor.errors_of(self.page.rows), self.wanted.now
+        waiting = monitor.label_waits(self.page.rows, clock=now)
         for job in self.page.rows:
             job.error = errors.get(job.pk, "")
+            job.badge = cells.job_badge(job, now=now, waiting=waiting.get(job.pk, ""))
         if "call" in self.list_display:
             payloads = short_payloads([job.pk for job in self.page.rows])
             for job in self.page.rows:

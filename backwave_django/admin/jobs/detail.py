@@ -20,6 +20,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.limits.keys import own_key
 from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.observers import MARK
+from backwave_django.monitor.jobs.checkpoints import SHORT_RESULT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -57,6 +58,15 @@ class AttemptRow(Struct, frozen=True):
     log: str
 
 
+class StepRow(Struct, frozen=True):
+    """A step. ``result`` is empty if the user may not see it."""
+
+    step: monitor.Step
+    at: object
+    status: object
+    result: str
+
+
 class RelativeRow(Struct, frozen=True):
     """A parent or a child, with a link as long as it exists."""
 
@@ -80,17 +90,20 @@ class JobPage:
     def context(self, *, clock: datetime) -> dict[str, Any]:
         """Return the variables of the template."""
         found, job = self._found, self._found.job
+        waiting = monitor.label_waits([job], clock=clock)
         return {
             "title": f"{job.wire_name} {job.pk}",
             "detail": found,
             "job": job,
-            "badge": cells.job_badge(job),
+            "badge": cells.job_badge(job, now=clock, waiting=waiting.get(job.pk, "")),
+            "more_reasons": [each.text for each in found.reasons if each.text != found.headline],
+            "steps": list(self._steps(clock)),
             "facts": tuple(self._facts(job, clock)),
             "lease_facts": tuple(self._lease_facts(clock)),
             "progress": monitor.progress_of(job, lease=found.lease),
             "is_moving": job.state in {"leased", "scheduled"} and job.due_at <= clock,
             "timeline": timeline(found, clock=clock),
-            "attempts": [self._attempt(each, clock) for each in found.attempts],
+            "attempts": [self._attempt(each, clock) for each in found.notable_attempts],
             "created": cells.instant(job.created_at, now=clock),
             "relations": self._relations(),
             "log": self._log(clock),
@@ -135,15 +148,22 @@ class JobPage:
         return _("Tag %(tag)s") % {"tag": name}, value
 
     def _saved_facts(self, clock: datetime) -> Iterator[Fact]:
-        position, answers, waits = self._found.saved
+        position = self._found.saved.position
         if position is not None:
             view = redaction.values_of if self._open else redaction.shape_of
             yield _("Saved position"), view(position.value)
             yield _("Position saved"), cells.instant(position.saved_at, now=clock)
-        if answers:
-            yield _("Stored answers"), ", ".join(answers)
-        if waits:
-            yield _("Finished waits"), ", ".join(waits)
+
+    def _steps(self, clock: datetime) -> Iterator[StepRow]:
+        steps = self._found.saved.steps
+        workflows = monitor.workflows_of(steps)
+        for step in steps:
+            status: object = step.status
+            if step.part and (flow := workflows.get(step.part)):
+                url = f"{self._admin.url('changelist')}?{urlencode({'workflow': str(flow)})}"
+                status = format_html('<a href="{}">{}</a>', url, status)
+            result = _show_result(step.result) if self._open else ""
+            yield StepRow(step, cells.instant(step.at, now=clock), status, result)
 
     def _lease_facts(self, clock: datetime) -> Iterator[Fact]:
         lease, pump = self._found.lease, self._found.pump
@@ -212,6 +232,12 @@ class JobPage:
             return workflow_id
         url = self._admin.url("change", workflow_id, model="workflow")
         return format_html('<a href="{}">{}</a>', url, workflow_id)
+
+
+def _show_result(start: str) -> str:
+    if start in {"", "null"}:
+        return ""
+    return f"{start}…" if len(start) >= SHORT_RESULT else redaction.values_of(start)
 
 
 def _drop_missing(*facts: Fact) -> Sequence[Fact]:

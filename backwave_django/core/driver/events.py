@@ -106,12 +106,13 @@ class AttemptCancelled(Struct, frozen=True, kw_only=True):
 
 
 class AttemptSnoozed(Struct, frozen=True, kw_only=True):
-    """The job function asked to be run again after ``delay``."""
+    """The job function asked to be run again after ``delay``. ``waits`` names its waits."""
 
     lease_id: UUID
     started_at: datetime
     finished_at: datetime
     delay: timedelta
+    waits: str = ""
     tags: str | None = None
     output: str | None = None
     log: str | None = None

@@ -1,14 +1,20 @@
-"""The values that a job saves to continue later: its position, and remembered answers."""
+"""The values that a job saves to continue later: its position, its answers and its waits."""
 
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
+from hashlib import sha256
 from typing import Final, NamedTuple
+from uuid import UUID
 
+import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
+
+from backwave_django.core.bounds import MAX_ANSWER_NAME_CHARS
 
 #: The name under which a position is saved. Remembered calls have names of their own.
 POSITION: Final = ""
@@ -18,8 +24,12 @@ LOOP_PREFIX: Final = "ctx.chunks "
 INPUT_PREFIX: Final = "backwave.input "
 #: The name under which an attempt saves the ``Wait`` that ends it.
 WAITING: Final = "ctx.waiting"
+#: The name under which it also saves all its waits, if it has several.
+ALL_WAITS: Final = "ctx.waiting for several"
 #: The value of an event that did not come in time. No encoded value is empty.
 TIMED_OUT: Final = ""
+#: The value of an exception that does not count any more.
+FORGOTTEN: Final = ""
 #: The names of events begin with this.
 EVENT_PREFIX: Final = "ctx.event "
 
@@ -41,15 +51,49 @@ def event_key(name: str) -> str:
     return EVENT_PREFIX + name
 
 
+class Mark(StrEnum):
+    """Something that a replay must find as it was, although it is not the answer of a step.
+
+    A mark is saved together with the next step. Until then, a later attempt may find otherwise.
+    """
+
+    #: The exception of a remembered call, or ``FORGOTTEN`` if the call is to be made again.
+    RAISED = "ctx.raised"
+    #: A piece of the text that says how gathered jobs had ended.
+    PARTS = "ctx.parts"
+    #: A wait of an async job ended at this place in the order of its steps.
+    OVER = "ctx.over"
+    #: A loop of ``ctx.chunks()`` has given all its rows.
+    FINISHED = "ctx.finished"
+
+    def key(self, name: str, number: int = 1) -> str:
+        """Return the name of the checkpoint with the ``number``-th such mark of a step."""
+        key = f"{self} {number} {name}"
+        if len(key) <= MAX_ANSWER_NAME_CHARS:
+            return key
+        digest = sha256(key.encode()).hexdigest()[:16]
+        return key[: MAX_ANSWER_NAME_CHARS - len(digest)] + digest
+
+
+MARK_PREFIXES: Final = tuple(f"{mark} " for mark in Mark)
+WAIT_PREFIXES: Final = tuple(kind.key("") for kind in WaitKind)
+#: The names of remembered calls must not begin with these.
+RESERVED: Final = (WAITING, LOOP_PREFIX, INPUT_PREFIX, EVENT_PREFIX, *MARK_PREFIXES, *WAIT_PREFIXES)
+
+
 class Wait(Struct, frozen=True):
-    """The wait that ended an attempt. A wait for gathered jobs has no end time."""
+    """A wait that ended an attempt. A wait for gathered jobs has no end time.
+
+    If the job has other waits too, a gather names the ``part`` whose end wakes the job.
+    """
 
     kind: WaitKind
     name: str
     until: datetime | None = None
+    part: UUID | None = None
 
     def encode(self) -> str:
-        """Return the wait as it is stored."""
+        """Return the wait as it is stored under ``WAITING``."""
         return json.dumps([self.kind, self.name, self.until and self.until.isoformat()])
 
     @classmethod
@@ -60,6 +104,90 @@ class Wait(Struct, frozen=True):
             return cls(WaitKind(kind), str(name), until and datetime.fromisoformat(until))
         except (ValueError, TypeError):
             return None
+
+
+def encode_waits(waits: Sequence[Wait]) -> dict[str, str]:
+    """Return the checkpoints, by name, that say what a job waits for."""
+    # Releases that know only one wait read this row, and should wake the job for an event.
+    first = min(waits, key=lambda wait: wait.kind is not WaitKind.EVENT)
+    if len(waits) == 1:
+        return {WAITING: first.encode()}
+    return {WAITING: first.encode(), ALL_WAITS: msgspec.json.encode(waits).decode()}
+
+
+def decode_waits(values: Mapping[str, str]) -> tuple[Wait, ...]:
+    """Return the waits in the checkpoints of one run. There are none in a damaged one."""
+    if ALL_WAITS not in values:
+        return tuple(filter(None, [Wait.decode(values.get(WAITING, ""))]))
+    try:
+        return msgspec.json.decode(values[ALL_WAITS], type=tuple[Wait, ...])
+    except msgspec.DecodeError:
+        return ()
+
+
+def is_only_gathering(waits: Sequence[Wait]) -> bool:
+    """Return whether a job waits for one gather and nothing else, which makes it ``awaiting``."""
+    return [wait.kind for wait in waits] == [WaitKind.GATHER]
+
+
+def keys_of_step(name: str) -> list[str]:
+    """Return the names of the checkpoints with which a call or wait of this name can begin."""
+    return [name, Mark.RAISED.key(name), *(kind.key(name) for kind in WaitKind)]
+
+
+def describe_start(*, from_beginning: bool, from_step: str | None) -> dict[str, object]:
+    """Return what the operator log keeps of where a requeued job starts."""
+    if from_beginning:
+        return {"from_beginning": True}
+    return {} if from_step is None else {"from_step": from_step}
+
+
+def no_such_step(name: str) -> str:
+    """Return why a job cannot be requeued from a step."""
+    return f"the job has saved no step {name!r}"
+
+
+def read_end(text: str) -> datetime | None:
+    """Return the end time that a snooze or a wait for an event has saved. ``None`` if damaged."""
+    try:
+        return datetime.fromisoformat(json.loads(text))
+    except (ValueError, TypeError):
+        return None
+
+
+def encode_end(until: datetime) -> str:
+    """Return the end time of a wait as it is stored."""
+    return json.dumps(until.isoformat())
+
+
+def choose_wait(waits: Sequence[Wait], name: str | None) -> Wait | str:
+    """Return the wait that an operator wants to end, or why there is none."""
+    timed = {wait.name: wait for wait in waits if wait.kind is not WaitKind.GATHER}
+    if not timed:
+        return "the job is not sleeping or waiting for an event"
+    if name is None and len(timed) == 1:
+        (name,) = timed
+    return timed.get(name or "") or f"name one of its waits: {', '.join(map(repr, timed))}"
+
+
+class SavedValue(NamedTuple):
+    """A checkpoint as it is stored. Of two checkpoints, the one saved first has the lower ``id``.
+
+    ``size`` is the length of the value. A list of all checkpoints leaves ``value`` empty.
+    ``run`` is 0 for a value from outside the job, such as an event.
+    """
+
+    id: int
+    name: str
+    value: str
+    size: int
+    version: int
+    saves: int
+    run: int
+    saved_at: datetime
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}(name={self.name!r}, saves={self.saves})"
 
 
 class Checkpoint(NamedTuple):

@@ -179,3 +179,19 @@ def shared_key(keys: Iterable[tuple[UUID, str | None]]) -> tuple[UUID, UUID] | N
         if key is not None and seen.setdefault(key, job_id) != job_id:
             return job_id, seen[key]
     return None
+
+
+def to_start_over(
+    chosen: Iterable[UUID],
+    members: Mapping[UUID, Standing],
+    edges: Iterable[Edge],
+    *,
+    scope: RetryScope,
+) -> list[UUID]:
+    """Return those retried jobs that run again, rather than continue with what they have saved.
+
+    These are the jobs that had succeeded, and with ``failed_and_below`` all that are below another.
+    """
+    retried = set(chosen)
+    below = {e.child for e in edges if e.parent in retried and scope is not RetryScope.FAILED}
+    return sorted(j for j in retried if j in below or members[j].state is JobState.SUCCEEDED)

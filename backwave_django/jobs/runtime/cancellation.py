@@ -25,7 +25,8 @@ class Signals:
 
     ``stopping`` is true while the pump shuts down. ``cancel_reason`` is why the function must stop
     now. ``timed_out`` is true after the timeout. ``interrupt`` is called with each reason to stop,
-    if it is set.
+    if it is set. While an async function runs, ``task`` is its task, and ``tasks`` returns all
+    tasks of the attempt.
     """
 
     __slots__ = (
@@ -36,6 +37,8 @@ class Signals:
         "cancel_reason",
         "interrupt",
         "stopping",
+        "task",
+        "tasks",
         "timed_out",
     )
 
@@ -44,6 +47,8 @@ class Signals:
         self.cancel_reason: CancelReason | None = None
         self.timed_out = False
         self.interrupt: Callable[[CancelReason], None] | None = None
+        self.task: asyncio.Task[Any] | None = None
+        self.tasks: Callable[[], set[asyncio.Task[Any]]] = asyncio.all_tasks
         self._changed: threading.Condition | None = None
         self._sleepers: tuple[Callable[[], None], ...] = ()
         self._ends_at = 0.0
@@ -101,15 +106,18 @@ class Signals:
             self._sleepers = tuple(each for each in self._sleepers if each is not wake)
         return reason
 
-    async def shield(self, call: Coroutine[Any, Any, T]) -> T:
-        """Await ``call``. A shutdown does not cancel it, because repeating it may be costly."""
+    async def shield(self, call: Coroutine[Any, Any, T], *, is_ending: Callable[[], bool]) -> T:
+        """Await ``call``, which would be costly to repeat.
+
+        So a shutdown does not cancel it, and neither does an attempt that ``is_ending`` anyway.
+        """
         task = asyncio.ensure_future(call)
         self._shielded = (*(each for each in self._shielded if not each.done()), task)
         while not task.done():
             try:
                 await asyncio.wait({task})
             except asyncio.CancelledError:
-                await self._finish(task, cancel=not self.stopping)
+                await self._finish(task, cancel=not (self.stopping or is_ending()))
                 raise
         return task.result()
 

@@ -1,71 +1,88 @@
-"""Saves and loads a job's position and the results of remembered calls."""
+"""Saves a job's positions and steps, and knows when its attempt must save no more.
+
+A step is a remembered call or a wait. Each attempt runs the job function from the top, and gets the
+saved result of each step that an earlier attempt has finished. That is a replay.
+"""
 
 from __future__ import annotations
 
 from contextlib import contextmanager
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from django.db import transaction
 
 from backwave_django.conf import get_config
-from backwave_django.core.bounds import (
-    MAX_ANSWER_NAME_CHARS,
-    MAX_OUTPUT_BYTES,
-    MAX_POSITION_BYTES,
+from backwave_django.core.bounds import MAX_POSITION_BYTES
+from backwave_django.core.errors import InvalidOption, UsageError
+from backwave_django.core.jobs.checkpoints import (
+    ALL_WAITS,
+    POSITION,
+    WAITING,
+    Checkpoint,
+    SavedValue,
+    SetbackCount,
+    Setbacks,
+    decode_waits,
 )
-from backwave_django.core.errors import (
-    InvalidOption,
-    PayloadTooLarge,
-    UnserializableValue,
-    UsageError,
-)
-from backwave_django.core.jobs.checkpoints import POSITION, Checkpoint, SetbackCount, Setbacks
-from backwave_django.core.signals import Cancelled, GiveUp, Released, SavedByNewerVersion
+from backwave_django.core.signals import Cancelled, CannotReplay, Released, SavedByNewerVersion
 from backwave_django.jobs.payload.codec import decode, encode
-from backwave_django.jobs.validators import check_key
+from backwave_django.jobs.runtime.saved import SavedValues, Source
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Sequence
     from contextlib import AbstractContextManager
 
     from backwave_django.jobs.runtime.cancellation import Signals
 
 T = TypeVar("T")
+E = TypeVar("E", bound=BaseException)
 
 #: The key under which ``chunks`` saves a digest of its source. Job functions never see it.
 DIGEST: Final = "chunks_digest"
 
 
-class CheckpointStore(Protocol):
+class CheckpointStore(Source, Protocol):
     """Stores the saved values of one job."""
+
+    def refuse_transaction(self) -> None:
+        """Raise ``InsideTransaction`` if the job function has opened one, on any database."""
+        ...
 
     def transaction(self) -> AbstractContextManager[None]:
         """Open a transaction on the jobs' database. Raises ``InsideTransaction`` if nested."""
-        ...
-
-    def load(self, name: str) -> Checkpoint | None:
-        """Return a saved value, or ``None``."""
         ...
 
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
         """Save a value in the open transaction; false if that must not be committed."""
         ...
 
+    def reconnect(self, error: Exception, *, tries: int) -> bool:
+        """Drop a connection that has failed, and pause. Return whether to try again."""
+        ...
+
 
 class NoCheckpointStore:
     """The checkpoint store of a job function that is called directly. It keeps nothing."""
+
+    def refuse_transaction(self) -> None:
+        """Allow the caller's transaction."""
 
     def transaction(self) -> AbstractContextManager[None]:
         """Open a transaction, or a savepoint in the caller's."""
         return transaction.atomic(using=get_config().database)
 
-    def load(self, name: str) -> Checkpoint | None:  # noqa: ARG002 - as on every store
+    def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:  # noqa: ARG002 - as on every store
         """Return nothing: each call begins at the beginning."""
-        return None
+        return ()
 
-    def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:  # noqa: ARG002 - as above
+    def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:  # noqa: ARG002 - as on every store
         """Return true, so that the block's writes are committed."""
         return True
+
+    def reconnect(self, error: Exception, *, tries: int) -> bool:  # noqa: ARG002 - as on every store
+        """Return false, because the connection is the caller's."""
+        return False
 
 
 class Checkpoints:
@@ -84,6 +101,11 @@ class Checkpoints:
         upcast: Callable[[Any, int], Any] = lambda position, _version: position,
     ) -> None:
         self.store: Final = store
+        self.saved: Final = SavedValues(store)
+        #: The exception that ends this attempt. No step starts once it is set.
+        self.ending: BaseException | None = None
+        #: Whether a loop of ``chunks`` is running, and whether one was left before its end.
+        self.in_loop = self.has_left_loop = False
         self._signals = signals
         self._count = SetbackCount(setbacks or Setbacks())
         self._version = version
@@ -91,11 +113,20 @@ class Checkpoints:
         self._names: set[str] = set()
         self._began_with: dict[str, str] = {}
         self._positions: dict[str, Checkpoint] = {}
+        self._marks: list[Iterable[Checkpoint]] = []
+        self._unsaved_marks: list[Iterable[Checkpoint]] = []
+        #: The waits that the job's own position may skip.
+        self._at_risk: set[str] = set()
         self._unused = False
 
-    def position(self, name: str = POSITION) -> Any:
-        """Return the saved position, or ``None`` for the beginning."""
-        return self.position_and_digest(name)[0]
+    def position(self) -> Any:
+        """Return the position that the job function has saved, or ``None`` for the beginning."""
+        row, waiting = (self.saved.rows.get(name) for name in (POSITION, WAITING))
+        if row and waiting and row.run <= waiting.run and POSITION not in self._positions:
+            rows = self.store.read([WAITING, ALL_WAITS])
+            waits = decode_waits({row.name: row.value for row in rows if row.run == waiting.run})
+            self._at_risk = {wait.name for wait in waits}
+        return self.position_and_digest(POSITION)[0]
 
     def position_and_digest(self, name: str) -> tuple[Any, int | None]:
         """Return the saved position, and its digest if this version of the job type saved one."""
@@ -132,98 +163,143 @@ class Checkpoints:
     @contextmanager
     def _block(self, name: str, text: str, given: T) -> Iterator[T]:
         self._unused = False
+        self.check_continues()
         before = self._position(name)
-        with self.store.transaction():
+        with self.saving():
             yield given
             differs = text != self._began_with.get(name)
-            count = self._save(before._replace(value=text), differs=differs)
-        # Update these only after the commit. If the commit gets no response, the attempt saves
+            self.save(before._replace(value=text), differs=differs)
+        # Update this only after the commit. If the commit gets no response, the attempt saves
         # nothing more, because the database's state is unknown.
-        self._count = count
         self._positions[name] = Checkpoint(name, text, self._version, before.saves + 1)
         self.end_if_asked()
 
-    def known_answer(self, name: str) -> Checkpoint | None:
-        """Return the stored result of a call. If there is none, honour a stop request first."""
-        saved = self.begin_step(check_key("name", name, cap=MAX_ANSWER_NAME_CHARS), key=name)
-        if saved is None:
-            self.end_if_asked()
-        return saved
-
-    def begin_step(self, name: str, *, key: str) -> Checkpoint | None:
-        """Use ``name`` for a call or a wait, and return the value that is saved under ``key``."""
+    def begin_step(self, name: str) -> None:
+        """Use ``name`` for a call or a wait. Raises if no step may be here."""
+        if self.ending is not None:
+            raise self.ending
+        if self.in_loop:
+            raise self.refuse(
+                f"step {name!r} is inside a loop of chunks(), where a later attempt would skip it: "
+                "remember the rows' IDs, and use a plain loop over batches of them"
+            )
+        self.store.refuse_transaction()
         if name in self._names:
             hint = "was used before in this attempt; give each call a name of its own"
             raise InvalidOption("name", name, hint)
-        # In a transaction of its own: inside another one, a rollback would lose the answer.
-        with self.store.transaction():
-            saved = self.store.load(key)
         self._names.add(name)
-        if saved is not None:
-            check_version(saved.version, known=self._version)
+
+    def free(self, name: str) -> None:
+        """Let the job function use ``name`` again, because its call has raised."""
+        self._names.discard(name)
+
+    def take(self, key: str) -> SavedValue | None:
+        """Return the value that an earlier attempt has saved under ``key``."""
+        saved = self.saved.take(key)
+        try:
+            check_version(0 if saved is None else saved.version, known=self._version)
+        except SavedByNewerVersion as error:
+            self.ending = error
+            raise
         return saved
 
-    @contextmanager
-    def calling(self, name: str) -> Iterator[None]:
-        """Free ``name`` if the call raises, so that the job function can make it again."""
-        try:
-            yield
-        except BaseException:
-            self._names.discard(name)
-            raise
+    def check_continues(self) -> None:
+        """Raise unless the job function may go beyond its replay."""
+        if self.ending is not None:
+            raise self.ending
+        self.check_no_wait_is_skipped()
 
-    def keep_answer(self, name: str, answer: object) -> None:
-        """Store the answer of a call, so that no later attempt makes the call."""
-        try:
-            text = encode(answer, where=f"answer of {name!r}", limit=MAX_OUTPUT_BYTES)
-        except (PayloadTooLarge, UnserializableValue) as error:
-            # Each further attempt would pay for the call again, and end here too.
-            raise GiveUp(f"the call was made, but its answer cannot be stored: {error}") from error
-        with self.saving():
-            self.save(Checkpoint(name, text), differs=True)
+    def check_no_wait_is_skipped(self) -> None:
+        """Refuse a job whose own position has led it past the wait that it woke from."""
+        if self._at_risk and self._at_risk.isdisjoint(self._names):
+            raise self.refuse(
+                f"ctx.position has skipped the wait {min(self._at_risk)!r} and the code after it: "
+                "in a loop, put the wait before the checkpoint, or raise backwave.Snooze"
+            )
+
+    def refuse(self, reason: str) -> CannotReplay:
+        """Return the refusal that ends the attempt, even if the job function catches it."""
+        return self.end(CannotReplay(reason))
+
+    def end(self, error: E) -> E:
+        """Note that ``error`` ends the attempt, and return it."""
+        self.ending = error
+        return error
+
+    def mark(self, marks: Iterable[Checkpoint]) -> None:
+        """Save ``marks`` with the next step or checkpoint. They may be read more than once."""
+        self._marks.append(marks)
 
     @contextmanager
-    def saving(self) -> Iterator[None]:
-        """Open the transaction for one or more calls of ``save``."""
-        count = self._count
+    def saving(self, *, with_marks: bool = True) -> Iterator[None]:
+        """Open the transaction for calls of ``save``. The first call saves the marks too."""
+        count, marks = self._count, self._marks[:] if with_marks else []
         try:
             with self.store.transaction():
+                # Saving locks the lease, so it must wait for the end of a job's own block.
+                self._unsaved_marks = marks
                 yield
         except BaseException:
             self._count = count
             raise
+        del self._marks[: len(marks)]
 
     def save(self, checkpoint: Checkpoint, *, differs: bool) -> None:
         """Save a value inside ``saving``. ``differs`` means that the job has made progress."""
-        self._count = self._save(checkpoint, differs=differs)
+        if not self.try_save(checkpoint, differs=differs):
+            text = "nothing was saved: the lease is lost, or an earlier commit is unclear"
+            raise self.end(Released(text))
+
+    def try_save(self, checkpoint: Checkpoint, *, differs: bool) -> bool:
+        """Like ``save``, but return false if the value was not saved."""
+        marks, self._unsaved_marks = self._unsaved_marks, []
+        for mark in chain.from_iterable(marks):
+            self.save(mark, differs=False)
+        count = self._count.after(checkpoint.name, differs=differs)
+        written = checkpoint._replace(version=self._version)
+        is_saved = self.store.save(written, setbacks=count.correction(self._count))
+        self._count = count if is_saved else self._count
+        return is_saved
+
+    def keep(self, answer: Checkpoint) -> None:
+        """Save a new value that only this process has, even across a lost connection."""
+        tries, marks = 0, len(self._marks)
+        while True:
+            try:
+                if tries and self.store.read([answer.name]):  # Only the commit's answer was lost.
+                    del self._marks[:marks]
+                    return
+                marks = len(self._marks)
+                with self.saving():
+                    self.save(answer, differs=True)
+            except Exception as error:
+                tries += 1
+                if not self.store.reconnect(error, tries=tries):
+                    raise
+            else:
+                return
 
     def end_if_asked(self) -> None:
         """End the attempt if it has to stop, or if the pump shuts down."""
         self.end_if_cancelled()
         if self._signals.stopping:
-            raise Released("the pump is shutting down")
+            raise self.end(Released("the pump is shutting down"))
 
     def end_if_cancelled(self) -> None:
         """End the attempt if it has to stop."""
         reason = self._signals.cancel_reason
         if reason is not None:
-            raise Cancelled(f"stop requested: {reason}")
-
-    def _save(self, checkpoint: Checkpoint, *, differs: bool) -> SetbackCount:
-        count = self._count.after(checkpoint.name, differs=differs)
-        written = checkpoint._replace(version=self._version)
-        if not self.store.save(written, setbacks=count.correction(self._count)):
-            raise Released("nothing was saved: the lease is lost, or an earlier commit is unclear")
-        return count
+            raise self.end(Cancelled(f"stop requested: {reason}"))
 
     def _position(self, name: str) -> Checkpoint:
         """Return the saved position, as it is known here; with no ``saves`` if there is none."""
         if name not in self._positions:
-            saved = self.store.load(name)
-            if saved is not None:
-                check_version(saved.version, known=self._version)
+            saved = self.take(name)
+            if saved is None:
+                self._positions[name] = Checkpoint(name, "null")
+            else:
+                self._positions[name] = Checkpoint(name, saved.value, saved.version, saved.saves)
                 self._began_with[name] = saved.value
-            self._positions[name] = saved or Checkpoint(name, "null")
         return self._positions[name]
 
 

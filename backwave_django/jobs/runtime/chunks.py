@@ -2,7 +2,8 @@
 
 A loop gives each row once, across attempts, or it is refused before its first chunk. So each loop
 has a position of its own, and each position has a digest that tells whether it belongs to the rows
-that a later attempt passes.
+that a later attempt passes. A loop that has finished before a later step gives no more rows, even
+if its source has new ones.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from django.db.models.sql.where import WhereNode
 
 from backwave_django.core.bounds import MAX_ANSWER_NAME_CHARS
 from backwave_django.core.errors import InvalidOption, UsageError
-from backwave_django.core.jobs.checkpoints import LOOP_PREFIX, POSITION
+from backwave_django.core.jobs.checkpoints import LOOP_PREFIX, POSITION, Checkpoint, Mark
 from backwave_django.core.texts import is_storable
 from backwave_django.jobs.runtime.checkpoints import DIGEST
 
@@ -56,7 +57,6 @@ class ChunkLoops:
         self._checkpoints = checkpoints
         self._names: set[str] = set()
         self._unnamed = 0
-        self._open = False
 
     def begin(
         self, rows: Iterable[Any], size: int, *, name: str | None
@@ -66,18 +66,28 @@ class ChunkLoops:
             raise InvalidOption("size", size, "must be a whole number, 1 or more")
         saved_as = self._next_unnamed() if name is None else self._checked_name(name)
         position, digest = self._checkpoints.position_and_digest(saved_as)
+        saved = self._checkpoints.saved.rows
+        is_finished = Mark.FINISHED.key(saved_as) in saved
+        # The source only tells several loops without names apart, and it may have changed since.
+        is_known = name is not None or f"{LOOP_PREFIX}2" not in saved
         if isinstance(rows, QuerySet):
             ordered, after = _order_by_key(rows), _read_position(position, _AFTER)
             source = _digest_queryset(rows)
             if name is None and digest not in {None, source}:
                 raise UsageError(_OTHER_ROWS)
             pages = _read_by_key(ordered, size, after=after, digest=source)
+        elif is_finished and is_known:
+            return iter(())
         else:
             done = _read_position(position, _ROWS) or 0
             if isinstance(rows, set | frozenset):
                 rows = _sort(rows, is_unchecked=bool(done) and digest is None)
             pages = _read_counted(rows, size, done=done, saved_digest=digest)
-        return self._blocks(pages, name=saved_as)
+        if not is_finished:
+            return self._blocks(pages, name=saved_as)
+        if not isinstance(rows, QuerySet):
+            next(pages, None)  # This compares the source with the digest.
+        return iter(())
 
     def _next_unnamed(self) -> str:
         self._unnamed += 1
@@ -94,16 +104,20 @@ class ChunkLoops:
         return f"{_NAMED}{name}"
 
     def _blocks(self, pages: _Pages, *, name: str) -> Iterator[AbstractContextManager[list[Any]]]:
-        if self._open:
+        checkpoints = self._checkpoints
+        if checkpoints.in_loop:
             # A later attempt skips saved chunks of the outer loop, with their unfinished inner one.
             raise UsageError("loops of chunks() cannot be nested: make the outer one a plain loop")
-        self._open = True
+        had_left, checkpoints.has_left_loop = checkpoints.has_left_loop, True
+        checkpoints.in_loop = True
         try:
             for chunk, position in pages:
-                yield self._checkpoints.checkpoint(position, chunk, name=name)
-                self._checkpoints.check_used()
+                yield checkpoints.checkpoint(position, chunk, name=name)
+                checkpoints.check_used()
         finally:
-            self._open = False
+            checkpoints.in_loop = False
+        checkpoints.has_left_loop = had_left
+        checkpoints.mark([Checkpoint(Mark.FINISHED.key(name), "null")])
 
 
 def _read_position(position: object, kind: str) -> Any:

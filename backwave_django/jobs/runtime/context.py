@@ -18,7 +18,7 @@ from backwave_django.compat.deprecation import old_keyword, warn
 from backwave_django.core.durations import as_timeout
 from backwave_django.core.signals import Cancelled
 from backwave_django.core.texts import object_in
-from backwave_django.jobs.payload.codec import decode, encode_output
+from backwave_django.jobs.payload.codec import encode_output
 from backwave_django.jobs.tags import encode_tags, validate_tags
 
 if TYPE_CHECKING:
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     )
     from backwave_django.jobs.runtime.cancellation import Signals
     from backwave_django.jobs.runtime.checkpoints import Checkpoints
-    from backwave_django.jobs.runtime.chunks import ChunkLoops
-    from backwave_django.jobs.runtime.waits import Call, Waits
+    from backwave_django.jobs.runtime.steps import Steps
+    from backwave_django.jobs.runtime.waits import Begun, Call, Waits
     from backwave_django.jobs.tags import TagValue
 
 T = TypeVar("T")
@@ -75,14 +75,12 @@ class JobContext:
         self._progress = progress
         self._lease_left = lease_left
         self._open_checkpoints = checkpoints
-        self._known_checkpoints: Checkpoints | None = None
-        self._loops: ChunkLoops | None = None
         self._added_tags: dict[str, TagValue] = {}
         self._output: object = None
         #: ``output`` as it is stored.
         self.stored_output: str | None = None
-        #: The attempt's waits, once it has begun one.
-        self.begun_waits: Waits | None = None
+        #: The attempt's steps, once it has begun one.
+        self.begun_steps: Steps | None = None
         self.max_attempts: Final = max_attempts
         #: The pump that runs the attempt; ``None`` in a function that is called as plain Python.
         self.pump_id: Final = pump_id
@@ -235,7 +233,7 @@ class JobContext:
     def position(self) -> Any:
         """The position that was saved last, or ``None`` to start from the beginning."""
         with _naming("aposition"):
-            return self._checkpoints.position()
+            return self._steps.checkpoints.position()
 
     def checkpoint(self, position: object) -> AbstractContextManager[None]:
         """Save ``position`` together with what the ``with`` block writes to the jobs' database.
@@ -244,7 +242,7 @@ class JobContext:
         attempt, this raises ``Cancelled`` after the commit. A later attempt continues from there.
         Raises ``InsideTransaction`` inside ``transaction.atomic()``.
         """
-        return self._checkpoints.checkpoint(position, None)
+        return self._steps.checkpoints.checkpoint(position, None)
 
     def chunks(
         self, rows: Iterable[Row], size: int = 500, *, name: str | None = None
@@ -256,27 +254,25 @@ class JobContext:
         other iterable must give the same rows in the same order in each attempt.
 
         Each loop has its own position. Give loops a ``name`` if a later attempt may run other
-        loops, or the same ones in another order.
+        loops, or the same ones in another order. ``remember`` and waits are refused inside a loop.
         """
-        from backwave_django.jobs.runtime.chunks import ChunkLoops  # noqa: PLC0415
-
-        self._loops = self._loops or ChunkLoops(self._checkpoints)
-        return self._loops.begin(rows, size, name=name)
+        return self._steps.loops.begin(rows, size, name=name)
 
     def remember(self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Return ``call(*args, **kwargs)``, and store the answer under ``name``.
 
         Later attempts get the stored answer instead of making the call. If the process dies after
-        the call and before the answer is stored, the call is made again.
+        the call and before the answer is stored, the call is made again. If the call raises, a
+        retry makes it again, but a job that continues after a wait gets the same exception.
         """
+        calls = self._steps.calls
         with _naming("aremember"):
-            saved = self._checkpoints.known_answer(name)
-        if saved is not None:
-            return cast("T", decode(saved.value))
-        with self._checkpoints.calling(name):
+            begun = calls.begin(name)
+        if begun.saved is not None:
+            return cast("T", calls.replay(begun))
+        with calls.calling(begun):
             answer = call(*args, **kwargs)
-        with _naming("aremember"):
-            self._checkpoints.keep_answer(name, answer)
+        calls.keep(name, answer)
         return answer
 
     async def aposition(self) -> Any:
@@ -290,23 +286,13 @@ class JobContext:
             with self.checkpoint(position):
                 pass
 
-        await self._signals.shield(sync_to_async(save)())
+        await self._steps.conductor.checkpoint(save)
 
     async def aremember(
         self, name: str, call: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """``remember`` for async job functions and async calls."""
-        saved = await sync_to_async(lambda: self._checkpoints.known_answer(name))()
-        if saved is not None:
-            return cast("T", decode(saved.value))
-
-        async def call_and_store() -> T:
-            with self._checkpoints.calling(name):
-                answer = await call(*args, **kwargs)
-            await sync_to_async(self._checkpoints.keep_answer)(name, answer)
-            return answer
-
-        return await self._signals.shield(call_and_store())
+        return cast("T", await self._steps.conductor.remember(name, lambda: call(*args, **kwargs)))
 
     def snooze(self, name: str, until: Duration | datetime) -> None:
         """Continue after a duration or at an aware ``datetime``, without holding a slot.
@@ -315,8 +301,7 @@ class JobContext:
         immediately. So put earlier side effects into ``remember``. The duration counts from when
         the job first reached ``name``. Raises ``InsideTransaction`` in ``transaction.atomic()``.
         """
-        with _naming("asnooze"):
-            self._waits.snooze(name, until)
+        self._wait("asnooze", lambda waits: waits.begin_snooze(name, until))
 
     def wait_for(self, name: str, *, timeout: Duration | datetime) -> Any:
         """Return the value of the event ``name``, which ``JobHandle.send`` sends to this job.
@@ -324,29 +309,28 @@ class JobContext:
         Until the event comes, the job waits as in ``snooze``. After ``timeout``, this raises
         ``WaitTimeout``. Every later attempt gets the same result.
         """
-        with _naming("await_for"):
-            return self._waits.wait_for(name, timeout)
+        return self._wait("await_for", lambda waits: waits.begin_wait_for(name, timeout))
 
     def gather(self, name: str, calls: Iterable[Call[T]]) -> list[JobHandle[T]]:
         """Enqueue up to 10,000 ``calls`` once, and return their handles when all have ended.
 
         Until then, the job waits as in ``snooze``. The handles have the order of the calls, and
-        include jobs that failed. Raises ``JobGone`` if one of the jobs was deleted.
+        include jobs that failed. Once a later step is saved, they stay as they were. Before that,
+        a deleted job raises ``JobGone``.
         """
-        with _naming("agather"):
-            return self._waits.gather(name, calls)
+        return list(self._wait("agather", lambda waits: waits.begin_gather(name, calls)))
 
     async def asnooze(self, name: str, until: Duration | datetime) -> None:
         """``snooze`` for async job functions."""
-        await self._signals.shield(sync_to_async(self.snooze)(name, until))
+        await self._await(lambda waits: waits.begin_snooze(name, until))
 
     async def await_for(self, name: str, *, timeout: Duration | datetime) -> Any:
         """``wait_for`` for async job functions."""
-        return await self._signals.shield(sync_to_async(self.wait_for)(name, timeout=timeout))
+        return await self._await(lambda waits: waits.begin_wait_for(name, timeout))
 
     async def agather(self, name: str, calls: Iterable[Call[T]]) -> list[JobHandle[T]]:
         """``gather`` for async job functions."""
-        return await self._signals.shield(sync_to_async(self.gather)(name, calls))
+        return list(await self._await(lambda waits: waits.begin_gather(name, calls)))
 
     @cached_property
     def _ancestors(self) -> StoredAncestors | NoAncestors:
@@ -356,17 +340,21 @@ class JobContext:
         return kind(self._job)
 
     @property
-    def _waits(self) -> Waits:
-        from backwave_django.jobs.runtime.waits import Waits  # noqa: PLC0415
+    def _steps(self) -> Steps:
+        if self.begun_steps is None:
+            from backwave_django.jobs.runtime.steps import Steps  # noqa: PLC0415
 
-        self.begun_waits = self.begun_waits or Waits(self._checkpoints, wire_name=self.wire_name)
-        return self.begun_waits
+            checkpoints = self._open_checkpoints()
+            self.begun_steps = Steps(checkpoints, self._signals, wire_name=self.wire_name)
+        return self.begun_steps
 
-    @property
-    def _checkpoints(self) -> Checkpoints:
-        if self._known_checkpoints is None:
-            self._known_checkpoints = self._open_checkpoints()
-        return self._known_checkpoints
+    def _wait(self, method: str, begin: Callable[[Waits], Begun]) -> Any:
+        with _naming(method):
+            waits = self._steps.waits
+            return waits.wait(begin(waits))
+
+    async def _await(self, begin: Callable[[Waits], Begun]) -> Any:
+        return await self._steps.conductor.wait(lambda: begin(self._steps.waits))
 
     def add_tags(self, tags: Mapping[str, TagValue] | None = None, /, **more: TagValue) -> None:
         """Add tags to the job, or replace those with the same name, even if the attempt fails.

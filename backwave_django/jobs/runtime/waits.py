@@ -1,53 +1,62 @@
 """Waits that hold no slot: for a time, for an event, and for other jobs.
 
 A wait saves what it waits for, and ends the attempt as a snooze. The next attempt starts from the
-top of the function, and finds each wait by its name.
+top of the function, and finds each wait by its name. A wait that is found ignores its arguments.
 """
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
-from itertools import islice
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar, cast, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast, runtime_checkable
 from uuid import UUID
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from backwave_django import telemetry
-from backwave_django.core.bounds import (
-    MAX_GATHERED,
-    MAX_OUTPUT_BYTES,
-    MAX_WORKFLOW_CHARS,
-)
+from backwave_django.core.bounds import MAX_WORKFLOW_CHARS
 from backwave_django.core.durations import ZERO, as_delay
-from backwave_django.core.errors import InvalidOption, JobGone, UsageError, WaitTimeout
+from backwave_django.core.errors import JobGone, UsageError, WaitTimeout
 from backwave_django.core.jobs.checkpoints import (
     TIMED_OUT,
-    WAITING,
     Checkpoint,
+    SavedValue,
     Wait,
     WaitKind,
+    encode_end,
+    encode_waits,
     event_key,
 )
-from backwave_django.core.jobs.states import TERMINAL
 from backwave_django.core.jobs.workflows import NewWorkflow
-from backwave_django.core.signals import GiveUp, Released, Suspended
+from backwave_django.core.signals import Released, Suspended
 from backwave_django.jobs import ports
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import decode, encode
+from backwave_django.jobs.runtime.calls import running_call
+from backwave_django.jobs.runtime.parts import EndedParts, new_jobs, read_ended_parts
 from backwave_django.jobs.validators import check_wait_name, validate_instant
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
-    from datetime import timedelta
 
     from backwave_django.core.jobs.job import NewJob
+    from backwave_django.jobs.ports import JobRecord
+    from backwave_django.jobs.runtime.calls import Calls
     from backwave_django.jobs.runtime.checkpoints import Checkpoints
 
 
 R_co = TypeVar("R_co", covariant=True)
+
+#: A job with several gathers is scheduled, so it needs a due time. An ended part wakes it earlier.
+_LOOK_AGAIN: Final = timedelta(days=1)
+_MOST_LOGGED: Final = 5
+_WORDS: Final = {
+    WaitKind.SNOOZE: "sleeping at {name!r} until {until:%Y-%m-%d %H:%M:%S %Z}",
+    WaitKind.EVENT: "waiting for the event {name!r} until {until:%Y-%m-%d %H:%M:%S %Z}",
+    WaitKind.GATHER: "waiting for the jobs of {name!r}",
+}
 
 
 class Call(Protocol[R_co]):
@@ -68,143 +77,201 @@ class _WaitStore(Protocol):
         """Return the time by the pump's clock."""
 
     def await_jobs(self, gathered: Sequence[UUID]) -> None:
-        """Make these jobs the parents of this one, in the open transaction."""
+        """Let this job wait for exactly these jobs, in the open transaction."""
+
+
+class Begun(Struct, eq=False):
+    """A wait that the job function has reached, with what is known of its end.
+
+    ``parts`` are the jobs of a gather, as last read. ``is_fixed`` means that they are a copy.
+    """
+
+    wait: Wait
+    event: SavedValue | None = None
+    parts: Sequence[JobRecord] = ()
+    is_fixed: bool = False
+
+    def ended_at(self, now: datetime) -> datetime | None:
+        """Return when the wait was over, or ``None`` if it is not."""
+        if self.wait.until is None:
+            ends = [part.terminal_at for part in self.parts]
+            return None if None in ends else max(filter(None, ends), default=now)
+        if self.event is not None:
+            return self.wait.until if self.event.value == TIMED_OUT else self.event.saved_at
+        return self.wait.until if self.wait.until <= now else None
 
 
 class Waits:
     """The waits of one attempt. Raises ``UsageError`` in a function that is called directly."""
 
-    def __init__(self, checkpoints: Checkpoints, *, wire_name: str) -> None:
+    def __init__(self, checkpoints: Checkpoints, calls: Calls, *, wire_name: str) -> None:
         if not isinstance(checkpoints.store, _WaitStore):
             raise UsageError(
                 f"{wire_name} was called directly, so it cannot wait and start again: enqueue it; "
                 "in a test, run it with a Harness"
             )
         self._checkpoints = checkpoints
+        self._calls = calls
         self._store: _WaitStore = checkpoints.store
         self._wire_name = wire_name
-        #: The wait that ends this attempt. Waits in other tasks of an async job do not replace it.
-        self._ending: Wait | None = None
+        self.now: Final = self._store.now
 
-    def refuse_return(self) -> None:
-        """Raise ``GiveUp`` for a function that returns although a wait has ended its attempt."""
-        if self._ending is not None:
-            raise GiveUp(
-                f"the function continued although {self._ending.name!r} was still waiting: do not "
-                "put a wait into except BaseException or gather(return_exceptions=True)"
-            )
+    def begin_snooze(self, name: str, until: object) -> Begun:
+        """Reach the wait of ``JobContext.snooze``."""
+        saved = self._begin(WaitKind.SNOOZE, name)
+        if saved is not None:
+            return Begun(_read_timed(WaitKind.SNOOZE, name, saved))
+        wait = Wait(WaitKind.SNOOZE, name, self._end_of("until", until))
+        with self._checkpoints.saving():
+            self._save_timed(wait)
+        return Begun(wait)
 
-    def snooze(self, name: str, until: object) -> None:
-        """See ``JobContext.snooze``."""
-        wait = self._timed(WaitKind.SNOOZE, name, _read_end("until", until))
-        if not self._is_over(wait):
-            self._suspend(wait)
+    def begin_wait_for(self, name: str, timeout: object) -> Begun:
+        """Reach the wait of ``JobContext.wait_for``."""
+        saved = self._begin(WaitKind.EVENT, name)
+        event = self._checkpoints.take(event_key(name))
+        if saved is not None:
+            return Begun(_read_timed(WaitKind.EVENT, name, saved), event)
+        wait = Wait(WaitKind.EVENT, name, self._end_of("timeout", timeout))
+        with self._checkpoints.saving():
+            self._save_timed(wait)
+            # The job is late. Had it been on time, the sender would have got a conflict.
+            if event and isinstance(timeout, datetime) and event.saved_at > timeout:
+                event = event._replace(value=TIMED_OUT)
+                late = Checkpoint(event.name, TIMED_OUT, saves=event.saves)
+                self._checkpoints.save(late, differs=False)
+        return Begun(wait, event)
 
-    def wait_for(self, name: str, timeout: object) -> Any:
-        """See ``JobContext.wait_for``."""
-        wait = self._timed(WaitKind.EVENT, name, _read_end("timeout", timeout))
-        event = self._checkpoints.store.load(event_key(name))
-        if event is None and not self._is_over(wait):
-            self._suspend(wait)
-        event = event or self._time_out(event_key(name))
-        if event.value == TIMED_OUT:
-            raise WaitTimeout(f"event {name!r} was not sent by {wait.until}")
-        return decode(event.value)
-
-    def gather(self, name: str, calls: Iterable[Any]) -> list[JobHandle]:
-        """See ``JobContext.gather``."""
-        wait = Wait(WaitKind.GATHER, check_wait_name(name))
-        saved = self._checkpoints.begin_step(name, key=wait.kind.key(name))
+    def begin_gather(self, name: str, calls: Iterable[Any]) -> Begun:
+        """Reach the wait of ``JobContext.gather``."""
+        saved = self._begin(WaitKind.GATHER, name)
+        wait = Wait(WaitKind.GATHER, name)
         if saved is None:
-            return self._start(wait, _new_jobs(calls))
+            return Begun(wait, parts=_read_parts(self._start(name, new_jobs(calls))))
+        if (fixed := read_ended_parts(self._checkpoints, name)) is not None:
+            return Begun(wait, parts=fixed, is_fixed=True)
         ids = [UUID(each) for each in cast("list[str]", decode(saved.value))]
-        records = ports.get_ports().ancestors.records(ids)
-        for gone in set(ids) - {record.id for record in records}:
-            raise JobGone(gone)
-        if any(record.state not in TERMINAL for record in records):
-            self._suspend(wait, ids)
-        return [JobHandle(record.id).set_record(record) for record in records]
+        return Begun(wait, parts=_read_parts(ids))
 
-    def _start(self, wait: Wait, jobs: Sequence[NewJob]) -> list[JobHandle]:
+    def wait(self, begun: Begun) -> Any:
+        """Return the result of a wait that is the only one. Ends the attempt if it is not over."""
+        if begun.ended_at(self.now()) is None:
+            raise self.suspend([begun])
+        return self.finish(begun)
+
+    def look_again(self, waits: Sequence[Begun]) -> None:
+        """Read the events and the gathered jobs of waits that are not over."""
+        asking = {event_key(b.wait.name): b for b in waits if b.wait.kind is WaitKind.EVENT}
+        for event in self._checkpoints.store.read(list(asking)) if asking else ():
+            asking[event.name].event = event
+        for begun in waits:
+            begun.parts = _read_parts([part.id for part in begun.parts])
+
+    def finish(self, begun: Begun) -> Any:
+        """Return the result of a wait that is over, or raise ``WaitTimeout``."""
+        wait = begun.wait
+        if wait.kind is WaitKind.GATHER:
+            if begun.parts and not begun.is_fixed:
+                self._checkpoints.mark(EndedParts(wait.name, begun.parts))
+            return [JobHandle(record.id).set_record(record) for record in begun.parts]
+        if wait.kind is WaitKind.SNOOZE:
+            return None
+        value = self._time_out(event_key(wait.name)) if begun.event is None else begun.event.value
+        if value == TIMED_OUT:
+            raise WaitTimeout(f"event {wait.name!r} was not sent by {wait.until}")
+        return decode(value)
+
+    def suspend(self, waits: Sequence[Begun]) -> Suspended:
+        """Save what the job waits for, and return the exception that ends its attempt."""
+        checkpoints, named = self._checkpoints, [_with_last_part(begun) for begun in waits]
+        with checkpoints.saving():
+            for name, text in encode_waits(named).items():
+                known = checkpoints.saved.rows.get(name)
+                value = Checkpoint(name, text, saves=0 if known is None else known.saves)
+                checkpoints.save(value, differs=False)
+            if gathered := [part.id for begun in waits for part in begun.parts]:
+                self._store.await_jobs(gathered)
+        ends = [wait.until - self.now() for wait in named if wait.until is not None]
+        delay = min(ends, default=_LOOK_AGAIN if len(named) > 1 else ZERO)
+        words = (_WORDS[w.kind].format(name=w.name, until=w.until) for w in named[:_MOST_LOGGED])
+        return checkpoints.end(Suspended(max(delay, ZERO), ", and ".join(words)))
+
+    def _begin(self, kind: WaitKind, name: str) -> SavedValue | None:
+        checkpoints = self._checkpoints
+        checkpoints.begin_step(check_wait_name(name))
+        if (call := running_call.get()) is not None:
+            raise checkpoints.refuse(
+                f"the wait {name!r} is inside the remembered call {call!r}, which would be made "
+                "twice: wait before or after ctx.remember()"
+            )
+        if checkpoints.has_left_loop:
+            raise checkpoints.refuse(
+                f"the wait {name!r} follows a loop of chunks() that was left before its end, and "
+                "a later attempt would continue that loop: to pause it, raise backwave.Snooze"
+            )
+        self._calls.reach_wait()
+        saved = checkpoints.take(kind.key(name))
+        if saved is None:
+            checkpoints.check_continues()
+            checkpoints.end_if_cancelled()
+        return saved
+
+    def _start(self, name: str, jobs: Sequence[NewJob]) -> list[UUID]:
         """Enqueue the jobs of a gather, together with the checkpoint that names them."""
-        self._checkpoints.end_if_cancelled()
-        name = f"{self._wire_name} {wait.name}"[-MAX_WORKFLOW_CHARS:]
-        flow = NewWorkflow(id=new_id(), name=name, steps={})
+        flow = NewWorkflow(id=new_id(), name=workflow_name(self._wire_name, name), steps={})
         start = partial(ports.get_ports().intake.start_workflow, flow)
         with self._checkpoints.saving():
             members = [replace(job, workflow=flow.id) for job in jobs]
             ids = [answer.id for answer in telemetry.send(members, start)] if jobs else []
-            self._save(wait, [each.hex for each in ids])
-            if not ids:
-                return []
-            self._save_wait(wait, ids)
-        return self._end(wait)
+            self._save(WaitKind.GATHER, name, encode([each.hex for each in ids], where=name))
+            if ids:
+                self._store.await_jobs(ids)
+        return ids
 
-    def _timed(self, kind: WaitKind, name: str, end: datetime | timedelta) -> Wait:
-        """Return a wait with the end time that it got when the job first reached it."""
-        saved = self._checkpoints.begin_step(check_wait_name(name), key=kind.key(name))
-        if saved is not None:
-            return Wait(kind, name, datetime.fromisoformat(str(decode(saved.value))))
-        until = end if isinstance(end, datetime) else self._store.now() + end
-        wait = Wait(kind, name, until)
-        with self._checkpoints.saving():
-            self._save(wait, until.isoformat())
-        return wait
+    def _end_of(self, option: str, value: object) -> datetime:
+        if isinstance(value, datetime):
+            return validate_instant(option, value)
+        # "The time that is left" is negative for a job that starts late.
+        length = max(value, ZERO) if isinstance(value, timedelta) else value
+        return self.now() + as_delay(length, option=option)
 
-    def _save(self, wait: Wait, value: object) -> None:
-        text = encode(value, where=wait.name, limit=MAX_OUTPUT_BYTES)
-        self._checkpoints.save(Checkpoint(wait.kind.key(wait.name), text), differs=True)
+    def _save_timed(self, wait: Wait) -> None:
+        assert wait.until is not None, "only a gather has no end time"
+        self._save(wait.kind, wait.name, encode_end(wait.until))
 
-    def _is_over(self, wait: Wait) -> bool:
-        return wait.until is not None and wait.until <= self._store.now()
+    def _save(self, kind: WaitKind, name: str, text: str) -> None:
+        self._checkpoints.save(Checkpoint(kind.key(name), text), differs=True)
 
-    def _time_out(self, key: str) -> Checkpoint:
-        """Save the timeout, unless the event gets there first. Return the one that is saved."""
-        try:
-            # As progress, this would lock the job, which a sender does before it saves its event.
-            with self._checkpoints.saving():
-                self._checkpoints.save(Checkpoint(key, TIMED_OUT), differs=False)
-        except Released:
-            event = self._checkpoints.store.load(key)
-            if event is None:
-                raise
-            return event
-        return Checkpoint(key, TIMED_OUT)
-
-    def _suspend(self, wait: Wait, gathered: Sequence[UUID] = ()) -> NoReturn:
-        with self._checkpoints.saving():
-            self._save_wait(wait, gathered)
-        self._end(wait)
-
-    def _save_wait(self, wait: Wait, gathered: Sequence[UUID]) -> None:
-        known = self._checkpoints.store.load(WAITING) or Checkpoint(WAITING, "")
-        text = (self._ending or wait).encode()
-        self._checkpoints.save(known._replace(value=text), differs=False)
-        if gathered:
-            self._store.await_jobs(gathered)
-
-    def _end(self, wait: Wait) -> NoReturn:
-        self._ending = wait = self._ending or wait
-        raise Suspended(ZERO if wait.until is None else wait.until - self._store.now())
+    def _time_out(self, key: str) -> str:
+        """Save the timeout, unless the event gets there first. Return the value that is saved."""
+        checkpoints = self._checkpoints
+        # As progress, this would lock the job, which a sender does before it saves its event.
+        with checkpoints.saving(with_marks=False):
+            if checkpoints.try_save(Checkpoint(key, TIMED_OUT), differs=False):
+                return TIMED_OUT
+        for event in checkpoints.store.read([key]):
+            return event.value
+        raise checkpoints.end(Released("nothing was saved: the lease is lost"))
 
 
-def _read_end(option: str, value: object) -> datetime | timedelta:
-    if isinstance(value, datetime):
-        return validate_instant(option, value)
-    return as_delay(value, option=option)
+def workflow_name(wire_name: str, wait: str) -> str:
+    """Return the name of the workflow that holds the jobs of a gather."""
+    return f"{wire_name} {wait}"[-MAX_WORKFLOW_CHARS:]
 
 
-def _new_jobs(calls: Iterable[Any]) -> list[NewJob]:
-    hint = "must be calls, such as (resize.s(pk) for pk in photo_ids)"
-    try:
-        found = iter(calls)
-    except TypeError:
-        raise InvalidOption("calls", type(calls).__name__, hint) from None
-    listed = list(islice(found, MAX_GATHERED + 1))
-    if len(listed) > MAX_GATHERED:
-        hint = f"must be at most {MAX_GATHERED:,}: give each job several items"
-        raise InvalidOption("calls", f"more than {MAX_GATHERED:,}", hint)
-    for call in listed:
-        if not hasattr(call, "new_step"):
-            raise InvalidOption("calls", type(call).__name__, hint)
-    return [call.new_step() for call in listed]
+def _read_timed(kind: WaitKind, name: str, saved: SavedValue) -> Wait:
+    """Return a wait with the end time that it got when the job first reached it."""
+    return Wait(kind, name, datetime.fromisoformat(str(decode(saved.value))))
+
+
+def _read_parts(ids: Sequence[UUID]) -> Sequence[JobRecord]:
+    records = ports.get_ports().ancestors.records(ids) if ids else ()
+    for gone in set(ids) - {record.id for record in records}:
+        raise JobGone(gone)
+    return records
+
+
+def _with_last_part(begun: Begun) -> Wait:
+    """Return a wait that names the part which will probably end last, if it has parts."""
+    left = [(part.due_at, part.id) for part in begun.parts if part.terminal_at is None]
+    return replace(begun.wait, part=max(left)[1]) if left else begun.wait

@@ -23,12 +23,19 @@ class Command(DatabaseCommand):
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Take ids or conditions."""
         add_job_arguments(parser)
-        parser.add_argument(
+        start = parser.add_mutually_exclusive_group()
+        start.add_argument(
             "--from-beginning",
             action="store_true",
             help="Delete the saved positions and stored answers. Otherwise, the jobs continue.",
         )
+        start.add_argument(
+            "--from-step",
+            metavar="NAME",
+            help="Take this call or wait again, and all later ones. Earlier steps are kept.",
+        )
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Requeue, and print the results."""
-        act(self, "requeue", options, from_beginning=options["from_beginning"])
+        start = {name: options[name] for name in ("from_beginning", "from_step")}
+        act(self, "requeue", options, **start)

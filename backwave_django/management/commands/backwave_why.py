@@ -23,7 +23,7 @@ class Command(DatabaseCommand):
         parser.add_argument("job", type=job_id, metavar="JOB_ID", help="The ID of a job.")
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Print the reasons and the attempts, without arguments and error messages."""
+        """Print the reasons, steps and attempts, without arguments, results and error messages."""
         clock = monitor.database_clock()
         found = monitor.read_job(options["job"], clock=clock)
         if found is None:
@@ -31,10 +31,16 @@ class Command(DatabaseCommand):
                 f"Job {options['job']} does not exist: purged, rolled back or never saved."
             )
         job = found.job
-        self.stdout.write(f"{job.wire_name} {job.pk}: {job.get_state_display()}, queue {job.queue}")
+        state = monitor.label_waits([job], clock=clock).get(job.pk, job.get_state_display())
+        self.stdout.write(f"{job.wire_name} {job.pk}: {state}, queue {job.queue}")
         for reason in found.reasons:
             self.stdout.write(f"{'*' if reason.blocks else '-'} {reason.text}")
-        for attempt in found.attempts:
+        if found.saved.is_cut:
+            self.stdout.write("  earlier steps are left out")
+        for step in found.saved.steps:
+            when = monitor.format_instant(step.at, now=clock)
+            self.stdout.write(f"  step “{step.name}”, {step.kind}, {when}: {step.status}")
+        for attempt in found.notable_attempts:
             outcome = attempt.outcome
             when = monitor.format_instant(outcome.finished_at, now=clock)
             error = f" {outcome.error_class}" if outcome.error_class else ""

@@ -1,94 +1,220 @@
-"""The positions, answers and waits that a job has saved, for display."""
+"""The steps, waits and positions that a job has saved, for display."""
 
 from __future__ import annotations
 
-from itertools import starmap
-from typing import TYPE_CHECKING, NamedTuple
+import re
+from functools import reduce
+from operator import or_
+from typing import TYPE_CHECKING, Final, NamedTuple
+from uuid import UUID
 
-from django.db.models import Q
+from django.db.models import F, Q
+from django.db.models.functions import Left, Length
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.jobs.checkpoints import (
+    ALL_WAITS,
     EVENT_PREFIX,
+    FORGOTTEN,
     INPUT_PREFIX,
     LOOP_PREFIX,
     POSITION,
     TIMED_OUT,
+    WAIT_PREFIXES,
     WAITING,
+    Mark,
     Wait,
     WaitKind,
+    decode_waits,
+    event_key,
+    read_end,
 )
-from backwave_django.models import Checkpoint
+from backwave_django.core.jobs.states import JobState
+from backwave_django.models import Checkpoint, Dependency, Job
+from backwave_django.monitor.formats import format_instant
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping, Sequence
     from datetime import datetime
-    from uuid import UUID
 
-    from backwave_django.models import Job
+    from django.db.models import QuerySet
 
-#: Remembered answers that a page names. A job may have one for each row of a file.
-MAX_ANSWERS = 50
-_IS_POSITION = Q(name=POSITION) | Q(name__startswith=LOOP_PREFIX)
-_ENDED_BY_TIME = WaitKind.SNOOZE.key("")
-_GATHERED = WaitKind.GATHER.key("")
-_IS_WAIT = (
-    Q(name__startswith=EVENT_PREFIX)
-    | Q(name__startswith=_ENDED_BY_TIME)
-    | Q(name__startswith=_GATHERED)
-)
-_IS_INPUT = Q(name__startswith=INPUT_PREFIX)
-_IS_PRIVATE = Q(name=WAITING) | Q(name__startswith=WaitKind.EVENT.key("")) | _IS_INPUT
+#: The rows that a page reads. A job may have a step for each row of a file.
+MAX_ROWS: Final = 200
+#: The characters of a result that a page reads.
+SHORT_RESULT: Final = 2_000
+#: The length of a job's ID in the list of a gather, with its quotes and its comma.
+_ID_CHARS: Final = 35
+_RAISED: Final = f"{Mark.RAISED} "
+_IS_POSITION: Final = Q(name=POSITION) | Q(name__startswith=LOOP_PREFIX)
+_IS_INPUT: Final = Q(name__startswith=INPUT_PREFIX)
+_UNSHOWN: Final = (WAITING, *(f"{mark} " for mark in (Mark.PARTS, Mark.OVER, Mark.FINISHED)))
+_IS_UNSHOWN: Final = reduce(or_, (Q(name__startswith=each) for each in _UNSHOWN), _IS_INPUT)
+_KINDS: Final = {
+    WaitKind.SNOOZE: gettext_lazy("sleep"),
+    WaitKind.EVENT: gettext_lazy("event"),
+    WaitKind.GATHER: gettext_lazy("gather"),
+}
+_WAITING_AS: Final = {
+    WaitKind.EVENT: gettext_lazy("waiting for an event"),
+    WaitKind.GATHER: gettext_lazy("gathering"),
+    WaitKind.SNOOZE: gettext_lazy("sleeping"),
+}
 
 
-class SavedValues(NamedTuple):
-    """The last position of a job, its remembered answers and finished waits, which may be cut."""
+class Step(NamedTuple):
+    """A remembered call or a wait. ``at`` is when the call ended, or when the wait began.
 
-    position: Checkpoint | None
-    answers: tuple[str, ...]
-    waits: tuple[str, ...] = ()
+    ``status`` never has a value of the job. ``result`` is the start of an encoded answer or event,
+    which is sensitive. ``part`` is the first job of a gather.
+    """
+
+    name: str
+    kind: str
+    at: datetime
+    status: str
+    result: str = ""
+    is_wait: bool = False
+    is_open: bool = False
+    part: UUID | None = None
 
 
-def saved_values(job: Job) -> SavedValues:
-    """Return what the job has saved."""
-    saved = Checkpoint.objects.using(get_config().database).filter(job_id=job.pk)
-    others = _IS_POSITION | _IS_WAIT | _IS_PRIVATE
-    names = saved.exclude(others).order_by("id").values_list("name", flat=True)
+class SavedSteps(NamedTuple):
+    """The last position of a job, and its last steps. ``is_cut`` means that it has more."""
+
+    position: Checkpoint | None = None
+    steps: Sequence[Step] = ()
+    is_cut: bool = False
+
+
+class _Row(NamedTuple):
+    name: str
+    start: str
+    size: int
+    saved_at: datetime
+
+
+def _saved() -> QuerySet[Checkpoint]:
+    return Checkpoint.objects.using(get_config().database)
+
+
+def saved_steps(job: Job, *, clock: datetime) -> SavedSteps:
+    """Return what the job has saved, in the order in which it did."""
+    saved = _saved().filter(job_id=job.pk)
     position = saved.filter(_IS_POSITION).order_by("saved_at").last()
-    waits = saved.filter(_IS_WAIT).annotate(is_timeout=Q(value=TIMED_OUT)).order_by("id")
-    if wait := last_wait(job):
-        waits = waits.exclude(name=wait.kind.key(wait.name))
-    finished = waits.values_list("name", "is_timeout")[:MAX_ANSWERS]
-    return SavedValues(position, tuple(names[:MAX_ANSWERS]), tuple(starmap(_describe, finished)))
+    # The sum keeps the database from walking over the checkpoints of all jobs by their IDs.
+    newest = saved.exclude(_IS_POSITION | _IS_UNSHOWN).order_by((F("id") + 0).desc())
+    found = newest.values_list("name", Left("value", SHORT_RESULT), Length("value"), "saved_at")
+    rows = {each[0]: _Row(*each) for each in reversed(list(found[:MAX_ROWS]))}
+    is_cut = len(rows) == MAX_ROWS
+    waiting = {wait.name for wait in waits_of(job)}
+    steps = [_as_step(row, rows, waiting, clock, is_cut=is_cut) for row in rows.values()]
+    return SavedSteps(position, [step for step in steps if step is not None], is_cut)
 
 
-def _describe(key: str, is_timeout: bool) -> str:  # noqa: FBT001 - a column
-    if key.startswith(_ENDED_BY_TIME):
-        text = _("%(name)s (slept)")
-    elif key.startswith(_GATHERED):
-        text = _("%(name)s (gathered)")
+def _as_step(
+    row: _Row, rows: Mapping[str, _Row], waiting: set[str], clock: datetime, *, is_cut: bool
+) -> Step | None:
+    prefix, _space, name = row.name.partition(" ")
+    if row.name.startswith(WAIT_PREFIXES):
+        return _wait_step(WaitKind(prefix), name, rows, clock, is_waiting=name in waiting)
+    if row.name.startswith(EVENT_PREFIX):
+        if is_cut or WaitKind.EVENT.key(name) in rows:
+            return None
+        status = _("sent before the job has asked for it")
+        return Step(name, str(_KINDS[WaitKind.EVENT]), row.saved_at, status, row.start)
+    if row.name.startswith(_RAISED):
+        kind = re.search(r'"class":"(?:[^"]*\.)?(\w+)"', row.start)
+        status = _("raised %(error)s") % {"error": kind[1] if kind else "?"}
+        status = _("failed, and may be repeated") if row.start == FORGOTTEN else status
+        return Step(name.partition(" ")[2], _("call"), row.saved_at, status)
+    return Step(row.name, _("call"), row.saved_at, _("done"), row.start)
+
+
+def _wait_step(
+    kind: WaitKind, name: str, rows: Mapping[str, _Row], clock: datetime, *, is_waiting: bool
+) -> Step:
+    row, event = rows[kind.key(name)], rows.get(event_key(name))
+    step = Step(name, str(_KINDS[kind]), row.saved_at, "", is_wait=True, is_open=is_waiting)
+    if kind is WaitKind.GATHER:
+        count, first = row.size // _ID_CHARS, re.match(r'\["([0-9a-f]{32})"', row.start)
+        if is_waiting:
+            text = ngettext("gathering %(count)s job", "gathering %(count)s jobs", count)
+        else:
+            text = ngettext("%(count)s job", "%(count)s jobs", count)
+        return step._replace(status=text % {"count": f"{count:,}"}, part=first and UUID(first[1]))
+    if kind is WaitKind.EVENT and event is not None and event.start != TIMED_OUT:
+        status = _("received %(time)s") % {"time": format_instant(event.saved_at, now=clock)}
+        return step._replace(status=status, result=event.start, is_open=False)
+    until = read_end(row.start) or clock
+    if until <= clock or (kind is WaitKind.EVENT and event is not None):
+        text = _("ended %(time)s") if kind is WaitKind.SNOOZE else _("timed out %(time)s")
+        step = step._replace(is_open=False)
+    elif not is_waiting:
+        text = _("not awaited at the moment, ends %(time)s")
+    elif kind is WaitKind.SNOOZE:
+        text = _("sleeping, ends %(time)s")
     else:
-        text = _("%(name)s (timed out)") if is_timeout else _("%(name)s (event received)")
-    return text % {"name": key.partition(" ")[2]}
+        text = _("waiting, times out %(time)s")
+    return step._replace(status=text % {"time": format_instant(until, now=clock)})
 
 
-def last_wait(job: Job) -> Wait | None:
-    """Return the wait that the job's last run has ended with, if it has."""
-    if not (job.run and getattr(job, "has_saved", True)):  # The job's page has read that.
-        return None
-    saved = Checkpoint.objects.using(get_config().database).filter(job_id=job.pk, run=job.run)
-    text = saved.filter(name=WAITING).values_list("value", flat=True).first()
-    return None if text is None else Wait.decode(text)
+def waits_of(job: Job) -> Sequence[Wait]:
+    """Return the waits of a job that is waiting, as its last run has saved them."""
+    if not hasattr(job, "waits"):
+        read_waits([job])
+    waits: Sequence[Wait] = vars(job)["waits"]
+    return waits
+
+
+def read_waits(jobs: Sequence[Job]) -> None:
+    """Read the waits of several jobs in one statement, and keep them for ``waits_of``."""
+    values: dict[UUID, dict[str, str]] = {}
+    runs = {
+        job.pk: job.run
+        for job in jobs
+        if job.run
+        and job.state in {JobState.SCHEDULED, JobState.AWAITING}
+        and job.fingerprint is None
+        and getattr(job, "has_saved", True)  # The job's page has read that.
+    }
+    rows = _saved().filter(job_id__in=runs, name__in=[WAITING, ALL_WAITS])
+    for job_id, run, name, value in rows.values_list("job_id", "run", "name", "value"):
+        if run == runs[job_id]:
+            values.setdefault(job_id, {})[name] = value
+    for job in jobs:
+        vars(job)["waits"] = decode_waits(values.get(job.pk, {}))
+
+
+def label_waits(jobs: Sequence[Job], *, clock: datetime) -> dict[UUID, str]:
+    """Return what each job that sleeps, waits for an event, gathers or is in line is doing."""
+    read_waits([job for job in jobs if not hasattr(job, "waits")])
+    labels = {}
+    for job in jobs:
+        kinds = {wait.kind for wait in waits_of(job)}
+        if kinds and (job.state == JobState.AWAITING or job.due_at > clock):
+            labels[job.pk] = next(str(text) for kind, text in _WAITING_AS.items() if kind in kinds)
+    keyed = [job.pk for job in jobs if job.state == JobState.AWAITING and job.unique_key]
+    edges = Dependency.objects.using(get_config().database).filter(kind="line", settled=False)
+    in_line = edges.filter(child_id__in=keyed).values_list("child_id", flat=True)
+    return dict.fromkeys(in_line, _("in line")) | labels
+
+
+def workflows_of(steps: Iterable[Step]) -> dict[UUID, UUID | None]:
+    """Return the workflow of each gather among ``steps``, by its first job."""
+    jobs = Job.objects.using(get_config().database)
+    parts = [step.part for step in steps if step.part is not None]
+    return dict(jobs.filter(pk__in=parts).values_list("pk", "workflow"))
 
 
 def saved_at(job_id: UUID) -> datetime | None:
     """Return when the job last saved its position."""
-    saved = Checkpoint.objects.using(get_config().database).filter(_IS_POSITION, job_id=job_id)
+    saved = _saved().filter(_IS_POSITION, job_id=job_id)
     return saved.order_by("saved_at").values_list("saved_at", flat=True).last()
 
 
 def have_saved(job_ids: Iterable[UUID]) -> bool:
     """Return whether any of the jobs has saved something."""
-    saved = Checkpoint.objects.using(get_config().database).exclude(_IS_INPUT)
-    return saved.filter(job_id__in=job_ids).exists()
+    return _saved().exclude(_IS_INPUT).filter(job_id__in=job_ids).exists()

@@ -8,6 +8,7 @@ from django.db.models import Exists
 from django.db.models.functions import Left
 
 from backwave_django.conf import get_config
+from backwave_django.core.jobs.outcomes import OutcomeKind
 from backwave_django.core.jobs.states import JobState
 from backwave_django.models import (
     Checkpoint,
@@ -19,7 +20,7 @@ from backwave_django.models import (
     Outcome,
     Pump,
 )
-from backwave_django.monitor.jobs.checkpoints import SavedValues, saved_values
+from backwave_django.monitor.jobs.checkpoints import SavedSteps, saved_steps
 from backwave_django.monitor.jobs.claim_context import ClaimContext
 from backwave_django.monitor.jobs.explain import headline, iter_reasons, why
 from backwave_django.monitor.pumps import PumpView, view
@@ -76,12 +77,19 @@ class JobDetail(NamedTuple):
     actions: tuple[OperatorAction, ...]
     parents: tuple[Relative, ...]
     children: tuple[Relative, ...]
-    saved: SavedValues
+    saved: SavedSteps
 
     @property
     def headline(self) -> str:
         """The one reason to read first."""
         return headline(self.reasons)
+
+    @property
+    def notable_attempts(self) -> tuple[AttemptDetail, ...]:
+        """The attempts, without those that only ended at a wait: the steps tell of these."""
+        if not any(step.is_wait for step in self.saved.steps):
+            return self.attempts
+        return tuple(each for each in self.attempts if each.outcome.kind != OutcomeKind.SNOOZED)
 
 
 def read_job(
@@ -126,7 +134,7 @@ def read_job(
         actions=tuple(actions.order_by("-id")[:MAX_ACTIONS]) if job.has_actions else (),
         parents=_relatives(job_id, here="child_id", there="parent_id") if job.has_parents else (),
         children=_relatives(job_id, here="parent_id", there="child_id") if job.has_children else (),
-        saved=saved_values(job) if job.has_saved else SavedValues(None, ()),
+        saved=saved_steps(job, clock=clock) if job.has_saved else SavedSteps(),
     )
 
 

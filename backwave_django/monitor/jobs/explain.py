@@ -25,7 +25,7 @@ from backwave_django.jobs.validators import is_found
 from backwave_django.models import Dependency, Job, Lease, Outcome, Queue
 from backwave_django.monitor import remedies
 from backwave_django.monitor.formats import format_duration, format_instant
-from backwave_django.monitor.jobs.checkpoints import last_wait, saved_at
+from backwave_django.monitor.jobs.checkpoints import saved_at, waits_of
 from backwave_django.monitor.jobs.claim_context import MAX_HOLDERS, ClaimContext
 from backwave_django.monitor.labels import describe_ending
 from backwave_django.monitor.limits import (
@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
+    from backwave_django.core.jobs.checkpoints import Wait
     from backwave_django.models import Pump
     from backwave_django.monitor.limits import LimitView
 
@@ -210,7 +211,8 @@ def _explain_scheduled(job: Job, clock: datetime, around: ClaimContext) -> Itera
         text = _("The deadline passed %(time)s. The next sweep ends the job.")
         yield Reason("deadline", text % {"time": format_instant(job.deadline, now=clock)})
     if job.due_at > clock:
-        yield Reason("not_due", _describe_not_due(job, clock))
+        waits = [_describe_wait(wait, clock) for wait in waits_of(job)[:MAX_PARENTS]]
+        yield from (Reason("not_due", text) for text in waits or [_describe_not_due(job, clock)])
     yield from _queue_reasons(job.queue, clock, around)
     for key in keys_of(job.queue, job.limit_key):
         yield from _limit_reasons(around.limits[key], clock, around)
@@ -228,23 +230,21 @@ def _describe_not_due(job: Job, clock: datetime) -> str:
     if delay_cause in {"lost", "crashed"}:
         return _("The next attempt is due %(time)s.") % {"time": due}
     if delay_cause == "snoozed":
-        return _describe_snooze(job, due)
+        return _("The job snoozed itself. It is due %(time)s.") % {"time": due}
     if delay_cause == "unroutable":
         text = _("No pump has been able to run this job yet. The next try is due %(time)s.")
         return text % {"time": due}
     return _("The job is due %(time)s.") % {"time": due}
 
 
-def _describe_snooze(job: Job, due: str) -> str:
-    wait = last_wait(job)
-    if wait is None:
-        return _("The job snoozed itself. It is due %(time)s.") % {"time": due}
-    if wait.kind is WaitKind.EVENT:
+def _describe_wait(wait: Wait, clock: datetime) -> str:
+    if wait.until is None:
+        text = _("The job is waiting at “%(name)s” for the jobs that it gathers.")
+    elif wait.kind is WaitKind.EVENT:
         text = _("The job is waiting for the event “%(name)s”. The wait times out %(time)s.")
     else:
         text = _("The job is sleeping at “%(name)s”. It continues %(time)s.")
-    more = _("“Run job now” does not shorten the wait.")
-    return f"{text % {'name': wait.name, 'time': due}} {more}"
+    return text % {"name": wait.name, "time": format_instant(wait.until or clock, now=clock)}
 
 
 def _queue_reasons(name: str, clock: datetime, around: ClaimContext) -> Iterator[Reason]:
@@ -379,7 +379,7 @@ def _explain_awaiting(job: Job) -> Iterator[Reason]:
     if any(edge.kind == "line" for edge in parents.values()):
         yield from _explain_line(job, before=next(iter(parents)))
         return
-    if parents and (wait := last_wait(job)):
+    for wait in waits_of(job) if parents else ():
         text = ngettext(
             "The job is waiting at “%(name)s” for %(count)s job that it gathers.",
             "The job is waiting at “%(name)s” for %(count)s jobs that it gathers.",

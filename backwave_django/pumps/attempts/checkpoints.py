@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack, contextmanager, suppress
-from typing import TYPE_CHECKING
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
 
 from django.db import Error as DatabaseError
+from django.db import connections
+from django.utils.asyncio import async_unsafe
 
-from backwave_django.core.errors import InsideTransaction, StoreError
+from backwave_django.core.errors import InsideTransaction, StoreError, StoreUnavailable
+from backwave_django.core.jobs.checkpoints import MARK_PREFIXES
+from backwave_django.store.database.faults import is_transient
 from backwave_django.store.opening import project_transaction
 
 if TYPE_CHECKING:
@@ -15,9 +19,14 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
+    from backwave_django.core.jobs.checkpoints import Checkpoint, SavedValue, Setbacks
     from backwave_django.pumps.attempts.assignment import Assignment
     from backwave_django.pumps.attempts.atomic import AtomicRunner
+
+#: With pauses of up to a second, an answer outlasts an outage of five minutes.
+_MOST_TRIES: Final = 300
 
 
 class LeasedCheckpoints:
@@ -34,8 +43,9 @@ class LeasedCheckpoints:
     @contextmanager
     def transaction(self) -> Iterator[None]:
         """Open a durable transaction. Raises ``InsideTransaction`` inside another one."""
+        self.refuse_transaction()
         try:
-            with self._durable_transaction():
+            with project_transaction(self._store.executor, durable=True):
                 yield
         except BaseException:
             # Without this, a job whose commit always fails would never run out of attempts.
@@ -47,32 +57,44 @@ class LeasedCheckpoints:
 
     def _is_committed(self, checkpoint: Checkpoint) -> bool:
         with suppress(StoreError, DatabaseError):
-            found = self.load(checkpoint.name)
-            return found is not None and found.saves > checkpoint.saves
+            return any(found.saves > checkpoint.saves for found in self.read([checkpoint.name]))
         return False
 
-    @contextmanager
-    def _durable_transaction(self) -> Iterator[None]:
-        with ExitStack() as stack:
-            try:
-                stack.enter_context(project_transaction(self._store.executor, durable=True))
-            except RuntimeError as error:
+    @async_unsafe
+    def refuse_transaction(self) -> None:
+        """Raise ``InsideTransaction`` if the job function has opened one, on any database.
+
+        Its rollback, at a wait or a crash, would undo writes whose step stays saved.
+        """
+        for wrapper in connections.all(initialized_only=True):
+            if _is_in_transaction(wrapper):
                 raise InsideTransaction(
                     "checkpoints, remembered calls and waits commit by themselves: use them "
-                    "outside transaction.atomic(), and not in a job with atomic=True"
-                ) from error
-            yield
+                    "outside transaction.atomic(), and not in a job with atomic=True "
+                    f"(a transaction is open on {wrapper.alias!r})"
+                )
 
-    def load(self, name: str) -> Checkpoint | None:
-        """Return a saved value, or ``None``."""
-        return self._store.load_checkpoint(job_id=self._assignment.job.job_id, name=name)
+    def reconnect(self, error: Exception, *, tries: int) -> bool:
+        """Drop a connection that has failed, and pause. Return whether to try again."""
+        wrapper = connections[self._store.executor.using]
+        is_outage = isinstance(error, StoreUnavailable) or is_transient(error)
+        if not is_outage or wrapper.in_atomic_block or tries > _MOST_TRIES:
+            return False
+        with suppress(DatabaseError):
+            wrapper.close()
+        # A stop request ends the pauses, but an idle connection that was cut needs none.
+        return tries == 1 or not self._assignment.signals.wait(min(0.1 * tries, 1.0))
+
+    def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:
+        """Return the named checkpoints, or all of them without their values. Oldest first."""
+        return self._store.read_checkpoints(job_id=self._assignment.job.job_id, names=names)
 
     def now(self) -> datetime:
         """Return the time by the pump's clock."""
         return self._clock.now()
 
     def await_jobs(self, gathered: Sequence[UUID]) -> None:
-        """Make these jobs the parents of this one, in the open transaction."""
+        """Let this job wait for exactly these jobs, in the open transaction."""
         self._store.await_jobs(self._assignment.job.job_id, gathered)
 
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
@@ -84,7 +106,14 @@ class LeasedCheckpoints:
             max_wait=self._max_wait,
             now=self._clock.now(),
         )
-        if saved:
-            self._uncommitted = checkpoint, self._assignment.job.setbacks
+        if saved and not checkpoint.name.startswith(MARK_PREFIXES):
+            self._uncommitted = self._uncommitted or (checkpoint, self._assignment.job.setbacks)
             self._assignment.saved(setbacks)
         return saved
+
+
+def _is_in_transaction(wrapper: BaseDatabaseWrapper) -> bool:
+    if not wrapper.in_atomic_block:
+        return wrapper.connection is not None and not wrapper.autocommit
+    # This is how Django's own durable blocks tell a test's transaction from the code's.
+    return not getattr(wrapper.atomic_blocks[-1], "_from_testcase", False)

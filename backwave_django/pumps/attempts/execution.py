@@ -87,8 +87,8 @@ class Execution(Struct, kw_only=True, eq=False):
 
     def _keep(self, value: object) -> None:
         """Keep what the job function has returned, unless it has swallowed a wait."""
-        if self.context.begun_waits is not None:
-            self.context.begun_waits.refuse_return()
+        if self.context.begun_steps is not None:
+            self.context.begun_steps.after_return()
         self._value = value
 
     def _finish_and_notify(self) -> e.AttemptReported:
@@ -123,6 +123,7 @@ class Execution(Struct, kw_only=True, eq=False):
                     finished_at=now,
                     # Checked again, because a subclass may set it by itself.
                     delay=as_wait(error.delay, option="delay"),
+                    waits=str(error) if isinstance(error, Suspended) else "",
                     tags=tags,
                     output=self.context.stored_output,
                     log=self.log.text(),
@@ -209,21 +210,36 @@ class Execution(Struct, kw_only=True, eq=False):
         return max(self.clock.now(), self.started_at)
 
     def _call(self) -> object:
-        job_type, call = self.job_type, self.call
+        job_type = self.job_type
         raises = job_type.is_async or job_type.timeout_mode is TimeoutMode.RAISE
         guard = Interruption(self.assignment.signals) if raises else None
         if self.handler is None:
-            return job_type.invoke(call, self.context, guard)
-        _invocation.set(lambda given: job_type.invoke(call, given, guard))
+            return self._invoke(self.context, guard)
+        _invocation.set(lambda given: self._invoke(given, guard))
         return self.handler(self.context)
 
+    def _invoke(self, context: JobContext, guard: Interruption | None) -> object:
+        try:
+            return self.job_type.invoke(self.call, context, guard)
+        except BaseException as error:
+            if self.context.begun_steps is not None:
+                self.context.begun_steps.after_error(error)
+            raise
+
     async def _acall(self) -> object:
-        job_type, call = self.job_type, self.call
         guard = Interruption(self.assignment.signals)
         if self.handler is None:
-            return await job_type.ainvoke(call, self.context, guard)
-        _invocation.set(lambda given: job_type.ainvoke(call, given, guard))
+            return await self._ainvoke(self.context, guard)
+        _invocation.set(lambda given: self._ainvoke(given, guard))
         return await self.handler(self.context)
+
+    async def _ainvoke(self, context: JobContext, guard: Interruption) -> object:
+        try:
+            return await self.job_type.ainvoke(self.call, context, guard)
+        except BaseException as error:
+            if self.context.begun_steps is not None:
+                await self.context.begun_steps.aafter_error(error)
+            raise
 
 
 def apply_middleware(middleware: Sequence[Middleware], *, is_async: bool = False) -> Handler | None:

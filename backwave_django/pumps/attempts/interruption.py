@@ -36,6 +36,7 @@ from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.signals import Cancelled
+from backwave_django.pumps.event_loop.task_groups import find_tasks
 from backwave_django.pumps.exception_groups import signal_of
 
 if TYPE_CHECKING:
@@ -88,9 +89,11 @@ class Interruption:
         try:
             if self._signals.cancel_reason is not None or self._signals.timed_out:
                 self._stop()
+            self._signals.task, self._signals.tasks = task, find_tasks
             try:
                 return await call()
             except BaseException:
+                self._signals.task = None
                 await self._signals.finish_shielded()
                 raise
         except asyncio.CancelledError as error:
@@ -103,7 +106,7 @@ class Interruption:
                 raise
             raise signal from signal.__cause__
         finally:
-            self._task = None
+            self._task = self._signals.task = None
             for _ in range(self._cancels):
                 task.uncancel()
 

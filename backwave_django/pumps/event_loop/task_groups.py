@@ -49,6 +49,10 @@ class AttemptTasks:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
+    def all(self) -> set[asyncio.Task[Any]]:
+        """Return the tasks, of which some may just have ended."""
+        return set(self._tasks)
+
     def __contains__(self, task: object) -> bool:
         return task in self._tasks
 
@@ -86,6 +90,12 @@ async def cancel_leftover_tasks() -> None:
     tasks_of_attempt = _attempt_tasks.get()
     if tasks_of_attempt is not None:
         await tasks_of_attempt.end()
+
+
+def find_tasks() -> set[asyncio.Task[Any]]:
+    """Return the tasks of the running attempt. Outside the pumps' loop, it has a loop to itself."""
+    tasks_of_attempt = _attempt_tasks.get()
+    return asyncio.all_tasks() if tasks_of_attempt is None else tasks_of_attempt.all()
 
 
 def is_in_job_task() -> bool:

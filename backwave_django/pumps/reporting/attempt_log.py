@@ -130,8 +130,10 @@ class AttemptLogger:
         if not logger.isEnabledFor(level):
             return
         words, event, job = _WORDS.get(end.kind, ""), end.event, end.job
+        more: tuple[str, ...] = ()
         if isinstance(event, e.AttemptSnoozed):
-            words = f"snoozed for {in_words(event.delay)}"
+            words = "is %s" if event.waits else "snoozed for %s"
+            more = (event.waits or in_words(event.delay),)
         elif end.is_last:
             words += ", no further attempt"
         lines = self._ends if level == logging.INFO else self._problems
@@ -147,6 +149,7 @@ class AttemptLogger:
             text,
             job.job_id,
             job.wire_name,
+            *more,
             job.attempt,
             job.queue,
             end.waited,

@@ -50,6 +50,10 @@ class Operations(Dialect, ABC):
         """Insert rows of jobs. Return the creation time of those whose unique keys were free."""
 
     @abstractmethod
+    def lock_gathers(self, executor: Executor) -> None:
+        """Wait until no other transaction lets a job wait for jobs that existed before."""
+
+    @abstractmethod
     def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
         """Keep others from inserting these keys until the commit, unless a unique index does."""
 

@@ -69,6 +69,15 @@ _REOPEN: Final = Statement(
     "UPDATE {dependency} SET settled = {false}"
     " WHERE child_id = %(job)s AND parent_id {any:parents} AND settled IS TRUE"
 )
+_CLOSE_OTHERS: Final = Statement(
+    "UPDATE {dependency} SET settled = {true} WHERE child_id = %(job)s AND kind = 'gather'"
+    " AND settled IS NOT TRUE AND parent_id {any:parents}"
+)
+_MAY_CLOSE_CIRCLE: Final = Statement(
+    "SELECT j.id FROM {job} j WHERE j.id {any:jobs}"
+    " AND (j.unique_key IS NOT NULL OR j.pending_parents > 0 OR j.run > 0) LIMIT 1",
+    Id,
+)
 _COUNT_PENDING: Final = Statement(
     "UPDATE {job} SET pending_parents = pending_parents + %(count)s WHERE id = %(job)s"
 )
@@ -99,12 +108,17 @@ def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None
         new = [each for each in dict.fromkeys(gathered) if each in states and each not in linked]
         executor.execute(_GATHER, job | {"parents": new})
         count = executor.execute(_REOPEN, job | {"parents": live})
+        if others := sorted(linked - set(gathered)):
+            count -= executor.execute(_CLOSE_OTHERS, job | {"parents": others})
         executor.execute(_COUNT_PENDING, job | {"count": count})
         # One of them may end before we commit, and its report cannot see these edges.
         queue_parents(session, sorted(live))
 
 
 def _refuse_circle(session: Session, job_id: UUID, parents: Sequence[UUID]) -> None:
+    # Two jobs that gather each other at the same moment would each miss the other's new edge.
+    if parents and session.executor.fetch(_MAY_CLOSE_CIRCLE, {"jobs": list(parents)}):
+        session.database.lock_gathers(session.executor)
     if job_id in parents or job_id in reachable(session.executor, _OPEN_PARENTS, parents):
         raise circle_error(job_id)
 

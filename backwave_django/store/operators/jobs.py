@@ -8,10 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
-from backwave_django.core.jobs.checkpoints import WaitKind, event_key
 from backwave_django.core.jobs.states import CANCELLABLE, Cause, JobState
-from backwave_django.store.checkpoints import load_checkpoint, read_waits
-from backwave_django.store.database.faults import database_errors, is_duplicate
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.database.steps import in_turn, lock_found
 from backwave_django.store.hints import announce, announce_cancel
@@ -43,12 +40,6 @@ _LEASES, _FREE_LEASES = (
 )
 _ASK: Final = Statement("UPDATE {lease} SET cancel_requested = {true} WHERE id {any:leases}")
 _MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(due)s WHERE id = %(job)s")
-_SAVE_EVENT: Final = Statement(
-    """
-INSERT INTO {checkpoint} (job_id, name, value, version, run, saves, saved_at)
-VALUES (%(job)s, %(name)s, %(value)s, 1, 0, 1, %(now)s)
-"""
-)
 
 
 class _ClaimedMeanwhile(Exception):
@@ -225,47 +216,3 @@ def _due_view(job: Locked | None, due_at: datetime | None) -> dict[str, object]:
     if job is None or due_at is None:
         return {}
     return {"state": str(job.state), "due_at": due_at.isoformat()}
-
-
-def send_event(
-    session: Session, job_id: UUID, name: str, value: str, *, actor: Actor | None, now: datetime
-) -> ActionAnswer:
-    """Save an event, and wake the job that waits for it; see ``Store.send_event``."""
-    with session.executor.transaction():
-        if session.database.take_write_lock is not None:
-            session.executor.execute(session.database.take_write_lock, {})
-        # A report of the job comes either before this lock, or after our commit.
-        job = lock_jobs(session, [job_id]).get(job_id)
-        if job is None:
-            answer = answer_not_found(job_id)
-        else:
-            result, detail = _deliver(session, job, name, value, now=now)
-            answer = ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
-        if actor is not None:
-            audit = Audit(session, actor, now)
-            audit.note("send_event", ("job", str(job_id)), {}, {"event": name}, answer.result)
-            audit.write()
-    return answer
-
-
-def _deliver(
-    session: Session, job: Locked, name: str, value: str, *, now: datetime
-) -> tuple[ActionResult, str]:
-    if job.state is JobState.SUCCEEDED:
-        return answer_refused(job.state, "sent an event")
-    conflict = ActionResult.CONFLICT, "the event was sent before, or the wait has timed out"
-    if load_checkpoint(session, job_id=job.id, name=event_key(name)) is not None:
-        return conflict
-    try:  # The timeout is saved without the job's lock, so the unique index decides.
-        with session.executor.transaction():
-            event = {"job": job.id, "name": event_key(name), "value": value, "now": now}
-            session.executor.execute(_SAVE_EVENT, event)
-    except database_errors() as error:
-        if not is_duplicate(error):
-            raise
-        return conflict
-    wait = read_waits(session, [job.id]).get(job.id) if job.state is JobState.SCHEDULED else None
-    if wait is not None and (wait.kind, wait.name) == (WaitKind.EVENT, name):
-        session.executor.execute(_MAKE_DUE, {"job": job.id, "due": min(job.due_at, now)})
-        announce(session, [(job.queue, -job.priority)])
-    return ActionResult.DONE, ""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct, field
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.jobs.checkpoints import describe_start, no_such_step
 from backwave_django.core.jobs.dependencies import (
     due_after_release,
     initial_state_of,
@@ -19,7 +20,7 @@ from backwave_django.core.jobs.states import REQUEUEABLE, JobState
 from backwave_django.core.jobs.workflows import TRIAL_TYPE, Edge, requeued_parent
 from backwave_django.store.database.faults import is_duplicate
 from backwave_django.store.database.statements import Id, Statement
-from backwave_django.store.database.steps import delete_where, reachable
+from backwave_django.store.database.steps import reachable
 from backwave_django.store.enqueue.dependencies import read_states
 from backwave_django.store.hints import announce
 from backwave_django.store.operators.audit import Audit
@@ -29,6 +30,7 @@ from backwave_django.store.operators.jobs import (
     answers_to,
     lock_jobs,
 )
+from backwave_django.store.operators.steps import find_step, forget_all, forget_from
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -43,7 +45,7 @@ if TYPE_CHECKING:
 _INTO: Final = """
 SELECT parent_id AS parent, child_id AS child, mode FROM {dependency} WHERE child_id {any:jobs}
 """
-_EDGES: Final = Statement(_INTO + "ORDER BY id", Edge)
+_EDGES: Final = Statement(_INTO + "AND COALESCE(kind, '') <> 'gather' ORDER BY id", Edge)
 _DECLARED_EDGES: Final = Statement(
     _INTO + "AND COALESCE(kind, 'inherited') = 'inherited' ORDER BY id", Edge
 )
@@ -102,8 +104,11 @@ WHERE parent_id = %(parent)s AND child_id = %(child)s
 )
 
 
-# Rows that no run has saved came from outside, such as events. Nobody would send them again.
-_FORGET: Final = delete_where("checkpoint", "job_id {any:jobs} AND run > 0")
+# A requeued job gathers again by itself, and may have other waits that end first.
+_END_GATHERS: Final = Statement(
+    "UPDATE {dependency} SET settled = {true} WHERE child_id {any:jobs} AND kind = 'gather'"
+    " AND settled IS NOT TRUE"
+)
 
 
 class Requeuer(Struct):
@@ -120,6 +125,7 @@ class Requeuer(Struct):
     #: Writes that cannot conflict. They are sent in one batch.
     _jobs_left: list[dict[str, Any]] = field(default_factory=list)
     _edges_left: list[dict[str, Any]] = field(default_factory=list)
+    _requeued: list[UUID] = field(default_factory=list)
     _locked_keys: set[str] = field(default_factory=set)
 
     def requeue(self, job_id: UUID, *, keeps_due: bool) -> tuple[ActionResult, str]:
@@ -170,13 +176,16 @@ class Requeuer(Struct):
             for e in edges
         ]
         self.states[job.id] = initial.state
+        self._requeued.append(job.id)
         return None
 
     def write(self) -> None:
         """Send the remaining writes."""
         self.session.executor.execute_many(_REQUEUE, self._jobs_left)
         self.session.executor.execute_many(_REOPEN, self._edges_left)
-        self._jobs_left, self._edges_left = [], []
+        if self._requeued:
+            self.session.executor.execute(_END_GATHERS, {"jobs": self._requeued})
+        self._jobs_left, self._edges_left, self._requeued = [], [], []
 
 
 def requeue(
@@ -184,6 +193,7 @@ def requeue(
     job_ids: Sequence[UUID],
     *,
     from_beginning: bool = False,
+    from_step: str | None = None,
     actor: Actor,
     now: datetime,
 ) -> tuple[ActionAnswer, ...]:
@@ -192,13 +202,16 @@ def requeue(
         ids, edges, jobs = _lock_with_dependents(session, job_ids)
         requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
         audit = Audit(session, actor, now)
-        more = {"from_beginning": True} if from_beginning else {}
+        more = describe_start(from_beginning=from_beginning, from_step=from_step)
         order = _parents_first(in_key_order(ids, jobs), edges)
         answers = _requeue_each(requeuer, order, named=set(job_ids), audit=audit, more=more)
         requeuer.write()
+        back = [job_id for job_id, a in answers.items() if a.result is ActionResult.DONE]
         if from_beginning:
-            back = [job_id for job_id, a in answers.items() if a.result is ActionResult.DONE]
-            session.executor.execute(_FORGET, {"jobs": back})
+            forget_all(session, back)
+        elif from_step is not None:
+            for job_id in back:
+                forget_from(session, job_id, from_step)
         audit.write()
         due = (jobs[job_id] for job_id, a in answers.items() if a.state is JobState.SCHEDULED)
         announce(session, [(job.queue, -job.priority) for job in due])
@@ -295,7 +308,7 @@ def edges_into(
 ) -> dict[UUID, list[Edge]]:
     """Return the incoming edges of each job that has some, in the order of their making.
 
-    ``declared`` leaves out the edges of lines and of ``ctx.gather()``.
+    The edges of ``ctx.gather()`` are left out. With ``declared``, so are those of lines.
     """
     found: dict[UUID, list[Edge]] = {}
     statement = _DECLARED_EDGES if declared else _EDGES
@@ -317,7 +330,11 @@ def _requeue_one(
         audit.note("requeue", target, {}, {}, ActionResult.GONE)
         return answer_not_found(job_id)
     before = {"state": str(requeuer.states[job_id])}
-    result, detail = requeuer.requeue(job_id, keeps_due=root is not None)
+    step = more.get("from_step")
+    if isinstance(step, str) and find_step(requeuer.session, job_id, step) is None:
+        result, detail = ActionResult.REFUSED, no_such_step(step)
+    else:
+        result, detail = requeuer.requeue(job_id, keeps_due=root is not None)
     state = requeuer.states[job_id]
     after = {"state": str(state), **(more if result is ActionResult.DONE else {})}
     if root is not None:

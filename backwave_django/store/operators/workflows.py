@@ -21,6 +21,7 @@ from backwave_django.core.jobs.workflows import (
     shared_key,
     tally,
     to_retry,
+    to_start_over,
 )
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.enqueue.enqueue import enqueue
@@ -28,6 +29,7 @@ from backwave_django.store.hints import announce, announce_cancel
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.jobs import cancel_each, lock_jobs
 from backwave_django.store.operators.requeue import Requeuer, edges_into, in_key_order
+from backwave_django.store.operators.steps import forget_all
 from backwave_django.store.report.dependents import settle_dependents
 
 if TYPE_CHECKING:
@@ -273,6 +275,7 @@ def _retry(action: _Action, scope: RetryScope) -> WorkflowAnswer:
         if holder is not None:
             raise action.conflict(job_id, holder)
     requeuer.write()
+    forget_all(session, to_start_over(chosen, members, flat, scope=scope))
     due = (jobs[job_id] for job_id in chosen if requeuer.states[job_id] is JobState.SCHEDULED)
     announce(session, [(job.queue, -job.priority) for job in due])
     return action.answer(ActionResult.DONE, jobs=sorted(chosen))

@@ -17,6 +17,7 @@ from backwave_django.store.database.statements import Statement
 from backwave_django.store.database.steps import delete_found, in_turn, lock_found
 from backwave_django.store.hints import announce
 from backwave_django.store.report.observers import observe_ends
+from backwave_django.store.report.waits import wake_for_parts
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -227,6 +228,7 @@ def _move_children(
     settled = Counter(edge.child_id for edge in edges)
     doomed = {edge.child_id for edge in edges if is_dead(edge.mode, edge.parent_state)}
     session.executor.execute_many(_COUNT, _group_by_value("settled", settled))
+    wake_for_parts(session, [c for c in settled if locked[c].state is JobState.SCHEDULED], now=now)
     awaiting = [locked[child] for child in settled if locked[child].state is JobState.AWAITING]
     free = [
         child

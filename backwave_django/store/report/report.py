@@ -16,6 +16,7 @@ from backwave_django.store.report.dependents import leave_queue, settle_dependen
 from backwave_django.store.report.failing import remember_failures
 from backwave_django.store.report.observers import is_watched, observe_applied
 from backwave_django.store.report.unroutable import notify_other_pumps, resolve_unroutable
+from backwave_django.store.report.waits import resume_or_await
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -97,8 +98,6 @@ def _apply_and_observe(
         answers, clock = session.database.apply(session, outcomes, fence=fence, now=now)
         observe_applied(session, outcomes, answers, now=now)
         if snoozed:
-            from backwave_django.store.report.waits import resume_or_await  # noqa: PLC0415
-
             back = {one.job_id for one in answers if one.reported.state is JobState.SCHEDULED}
             resume_or_await(session, back.intersection(snoozed), now=now)
     return answers, clock

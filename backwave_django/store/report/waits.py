@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.jobs.checkpoints import WaitKind, event_key
+from backwave_django.core.jobs.checkpoints import Wait, WaitKind, event_key, is_only_gathering
 from backwave_django.store.checkpoints import read_waits
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.hints import announce_any
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Mapping, Sequence
     from datetime import datetime
     from uuid import UUID
 
@@ -30,25 +30,64 @@ _EVENTS: Final = Statement(
     "SELECT c.job_id, c.name FROM {checkpoint} c WHERE c.job_id {any:jobs} AND c.name {any:names}",
     _Event,
 )
-_MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(now)s WHERE id {any:jobs}")
+_MAKE_DUE: Final = Statement(
+    "UPDATE {job} SET due_at = %(now)s WHERE id {any:jobs} AND due_at > %(now)s"
+)
 _AWAIT: Final = Statement(
     "UPDATE {job} SET state = 'awaiting' WHERE id {any:jobs} AND pending_parents > 0"
 )
 
 
+class _Edge(NamedTuple):
+    parent_id: UUID
+    child_id: UUID
+
+
+_OPEN_EDGES: Final = Statement(
+    "SELECT d.parent_id, d.child_id FROM {dependency} d"
+    " WHERE d.parent_id {any:parts} AND d.child_id {any:jobs} AND d.settled IS NOT TRUE",
+    _Edge,
+)
+
+
 def resume_or_await(session: Session, snoozed: Collection[UUID], *, now: datetime) -> None:
     """Look at the waits of jobs that this transaction has snoozed."""
-    executor, waits = session.executor, read_waits(session, snoozed)
-    gathering = [job for job, wait in waits.items() if wait.kind is WaitKind.GATHER]
-    wanted = {job: event_key(w.name) for job, w in waits.items() if w.kind is WaitKind.EVENT}
-    due = list(gathering)
-    if wanted:
-        events = executor.fetch(
-            _EVENTS, {"jobs": list(wanted), "names": sorted({*wanted.values()})}
-        )
-        due += [event.job_id for event in events if wanted[event.job_id] == event.name]
+    waits = read_waits(session, snoozed)
+    gathering = [job for job, found in waits.items() if is_only_gathering(found)]
+    others = {job: found for job, found in waits.items() if job not in gathering}
+    due = {*gathering, *_have_event(session, others), *_have_ended_part(session, others)}
     if due:
-        executor.execute(_MAKE_DUE, {"jobs": due, "now": now})
-        awaiting = executor.execute(_AWAIT, {"jobs": gathering}) if gathering else 0
+        session.executor.execute(_MAKE_DUE, {"jobs": sorted(due), "now": now})
+        awaiting = session.executor.execute(_AWAIT, {"jobs": gathering}) if gathering else 0
         if awaiting < len(due):
             announce_any(session)
+
+
+def wake_for_parts(session: Session, scheduled: Collection[UUID], *, now: datetime) -> None:
+    """Make locked jobs due that gather beside other waits, if the part they named has ended."""
+    if scheduled and (due := _have_ended_part(session, read_waits(session, scheduled))):
+        session.executor.execute(_MAKE_DUE, {"jobs": sorted(due), "now": now})
+        announce_any(session)
+
+
+def _have_event(session: Session, waits: Mapping[UUID, Sequence[Wait]]) -> set[UUID]:
+    wanted = {
+        (job, event_key(wait.name))
+        for job, found in waits.items()
+        for wait in found
+        if wait.kind is WaitKind.EVENT
+    }
+    if not wanted:
+        return set()
+    jobs, names = (sorted(set(each)) for each in zip(*wanted, strict=True))
+    events = session.executor.fetch(_EVENTS, {"jobs": jobs, "names": names})
+    return {event.job_id for event in events if event in wanted}
+
+
+def _have_ended_part(session: Session, waits: Mapping[UUID, Sequence[Wait]]) -> set[UUID]:
+    wanted = {(wait.part, job) for job, found in waits.items() for wait in found if wait.part}
+    if not wanted:
+        return set()
+    parts, jobs = (sorted(set(each)) for each in zip(*wanted, strict=True))
+    still_open = session.executor.fetch(_OPEN_EDGES, {"parts": parts, "jobs": jobs})
+    return {job for _part, job in wanted.difference(still_open)}

@@ -43,6 +43,15 @@ def gather(count: int, ctx: backwave.JobContext = backwave.context()) -> int:
     return len(ctx.gather("parts", (NOOP.s(number) for number in range(count))))
 
 
+@backwave.job("bench.replay", queue="bench")
+def replay(steps: int, wakes: int, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Take ``steps`` steps, then sleep and wake again and again."""
+    for number in range(steps):
+        ctx.remember(f"step {number}", int, number)
+    for number in range(wakes):
+        ctx.snooze(f"pause {number}", 0.5)
+
+
 TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "noop": NOOP,
     "noop_in_turns": NOOP_IN_TURNS,

@@ -28,7 +28,7 @@ def test_page_shows_the_position_and_names_the_stored_answers(person):
     job = stopped_import()
     text = text_of(person().get(page(job)))
     assert CONTINUES in text
-    assert "<dt>Stored answers</dt><dd>charge</dd>" in text
+    assert '<th scope="row" class="bw-wrap">charge</th>' in text
     assert "11700" not in text
     assert "hunter2" not in text
     assert "11700" in text_of(person(*VIEW, "view_job_sensitive").get(page(job)))

@@ -1,44 +1,127 @@
-"""What operators see of a job that waits, and how they send its event."""
+"""What operators see of a job that waits, and how they act on its steps."""
 
 from datetime import timedelta
+from io import StringIO
 
 import pytest
+from django.core.management import call_command
 from django.urls import reverse
+from django.utils import timezone
+from django.utils.html import strip_tags
 
 import backwave_django as backwave
-from backwave_django.models import OperatorAction
+from backwave_django.models import Job, OperatorAction
 from backwave_django.testing import Harness
 from tests.admin.conftest import VIEW, confirm, text_of, told
+from tests.factories import JobFactory
 from tests.pumps.attempting import body_of
+
+
+@backwave.job("steps.part")
+def part():
+    return None
 
 
 def order():
     ctx = backwave.current()
-    ctx.remember("reserve", int)
+    ctx.remember("reserve", lambda: "shelf 7")
     ctx.snooze("pause", 0)
-    ctx.gather("checks", [])
+    ctx.gather("checks", [part.s()])
     return ctx.wait_for("<b>approval", timeout=timedelta(days=3))
 
 
+def sleeper():
+    backwave.current().snooze("night", timedelta(days=1))
+
+
+def gatherer():
+    backwave.current().gather("parts", [part.options(delay=3600).s()] * 2)
+
+
 @pytest.fixture
-def waiting(db):
-    with Harness() as harness, body_of(order) as job:
-        handle = job.enqueue()
+def harness(db):
+    with Harness(raises=False) as harness:
+        yield harness
+
+
+@pytest.fixture
+def start(harness):
+    def start(body, **options):
+        with body_of(body) as job:
+            handle = job.options(**options).enqueue()
         harness.run_until_idle()
-        yield handle
+        return handle
+
+    return start
+
+
+@pytest.fixture
+def waiting(start):
+    return start(order)
 
 
 def url(handle, view="change"):
     return reverse(f"admin:backwave_job_{view}", args=[handle.id])
 
 
-def test_page_names_the_wait_and_the_finished_steps(person, waiting):
+def steps_on(client, handle):
+    rows = client.get(url(handle)).context["steps"]
+    return [(row.step.name, row.step.kind, row.step.status.split()[0], row.result) for row in rows]
+
+
+def listed(client, **query):
+    page = client.get(reverse("admin:backwave_job_changelist"), query, follow=True)
+    return {job.pk: strip_tags(job.badge)[2:] for job in page.context["cl"].page.rows}
+
+
+def test_page_shows_steps_instead_of_attempts(person, waiting):
     text = text_of(person().get(url(waiting)))
-    assert "waiting for the event “&lt;b&gt;approval”" in text
-    assert "does not shorten the wait" in text
-    assert "<dt>Stored answers</dt><dd>reserve</dd>" in text
-    assert "<dt>Finished waits</dt><dd>pause (slept), checks (gathered)</dd>" in text
-    assert "Send event" not in text
+    assert text.count("waiting for the event “&lt;b&gt;approval”") == 1
+    assert not any(each in text for each in ("snoozed", "0.0 s", "Send event", "shelf 7"))
+    assert steps_on(person(*VIEW, "view_job_sensitive"), waiting) == [
+        ("reserve", "call", "done", '"shelf 7"'),
+        ("pause", "sleep", "ended", ""),
+        ("checks", "gather", "1", ""),
+        ("<b>approval", "event", "waiting,", ""),
+    ]
+
+
+def test_command_lists_the_steps_without_their_results(waiting):
+    call_command("backwave_why", str(waiting.id), stdout=(out := StringIO()))
+    lines = out.getvalue().splitlines()
+    assert lines[0].endswith("waiting for an event, queue default")
+    assert [line.split("”")[0] for line in lines if line.startswith("  ")] == [
+        f"  step “{name}" for name in ("reserve", "pause", "checks", "<b>approval")
+    ]
+    assert "shelf 7" not in out.getvalue()
+
+
+def test_log_names_the_wait_and_its_end(start, harness, caplog):
+    caplog.set_level("INFO", "backwave.job")
+    start(order)
+    until = f"{harness.now + timedelta(days=3):%Y-%m-%d %H:%M:%S} UTC"
+    assert "is waiting for the jobs of 'checks':" in caplog.text
+    assert f"is waiting for the event '<b>approval' until {until}:" in caplog.text
+
+
+def test_list_says_what_jobs_wait_for_and_finds_them_by_name(person, start, waiting):
+    line = {"unique": "account=7", "if_duplicate": "wait"}
+    first, second, third = start(sleeper, **line), start(sleeper, **line), start(gatherer)
+    assert listed(person(), q=" night ") == {first.id: "sleeping"}
+    assert listed(person(), q="account=7") == {first.id: "sleeping", second.id: "in line"}
+    assert listed(person(), q="parts")[third.id] == "gathering"
+    assert listed(person(), q="<b>approval") == {waiting.id: "waiting for an event"}
+
+
+@pytest.mark.django_db
+def test_only_jobs_in_the_tab_of_retries_are_marked_as_retrying(person):
+    failed = {"run": 1, "spent": 1, "fingerprint": "f", "failed_at": timezone.now()}
+    late, due = (
+        JobFactory.create(due_at=timezone.now() + timedelta(hours=hours), **failed)
+        for hours in (1, -1)
+    )
+    assert listed(person(), timing="retrying") == {late.pk: "retrying"}
+    assert listed(person(), timing="due") == {due.pk: "scheduled"}
 
 
 def test_operator_sends_the_event_once(person, waiting):
@@ -46,9 +129,36 @@ def test_operator_sends_the_event_once(person, waiting):
     assert "Send event" in text_of(client.get(url(waiting)))
     name = client.get(action).context["form"].initial["name"]
     assert "Not valid JSON" in text_of(confirm(client, action, name=name, value="no"))
+    mistyped = text_of(confirm(client, action, name="aproval", value="1"))
+    assert "does not wait for “aproval” now" in mistyped
     answers = [told(confirm(client, action, name=name, value=f' "{word}" ')) for word in "ab"]
     assert answers[0] == ["Sent the event “<b>approval”."]
     assert "sent before" in answers[1][0]
     assert waiting.wait(60).output == "a"
     assert OperatorAction.objects.get(result="done").after == {"event": name}
-    assert "approval (event received)" in text_of(client.get(url(waiting)))
+    assert steps_on(client, waiting)[-1] == (name, "event", "received", "")
+
+
+def test_operator_ends_a_wait_and_requeues_from_it(person, waiting, harness):
+    client = person(*VIEW, "end_job_wait", "run_job_now", "requeue_job")
+    text = text_of(client.get(url(waiting)))
+    assert ("End wait" in text, "Run job now" in text) == (True, False)
+    ended = told(confirm(client, url(waiting, "end_wait"), name="<b>approval"))
+    assert ended == ["Ended the wait “<b>approval”. The job is due now."]
+    assert waiting.wait(timedelta(days=2)).state == "dead_lettered"
+    confirm(client, url(waiting, "requeue"), from_step="<b>approval")
+    harness.run_until_idle()
+    assert waiting.send("<b>approval", 5).result == "done"
+    assert waiting.wait(60).output == 5
+    assert list(OperatorAction.objects.order_by("pk").values_list("action", "after")) == [
+        ("end_wait", {"wait": "<b>approval"}),
+        ("requeue", {"state": "scheduled", "from_step": "<b>approval"}),
+    ]
+
+
+@pytest.mark.parametrize("with_parts", [True, False])
+def test_cancelling_offers_to_cancel_the_gathered_jobs(person, start, with_parts):
+    client, action = person(*VIEW, "cancel_job"), url(start(gatherer), "cancel")
+    assert "Also cancel 2 gathered jobs" in text_of(client.get(action))
+    confirm(client, action, **{"with_parts": "on"} if with_parts else {})
+    assert Job.objects.filter(state="cancelled").count() == (3 if with_parts else 1)

@@ -1,0 +1,84 @@
+"""The jobs of a gather: the calls that make them, and how they had ended when it returned."""
+
+from __future__ import annotations
+
+from dataclasses import fields
+from itertools import count, islice
+from sys import maxsize
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from msgspec import Struct
+
+from backwave_django.core.bounds import MAX_GATHERED
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.jobs.checkpoints import Checkpoint, Mark
+from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.jobs.payload.codec import decode, encode
+from backwave_django.jobs.ports import JobProgress, JobRecord
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from backwave_django.core.jobs.job import NewJob
+    from backwave_django.jobs.runtime.checkpoints import Checkpoints
+
+#: A character has up to four bytes, so a piece is no larger than an answer may be.
+_PIECE_CHARS: Final = 256 * 1024
+
+
+def new_jobs(calls: Iterable[Any]) -> list[NewJob]:
+    """Return the jobs of the calls that a job function gathers. Raises ``InvalidOption``."""
+    hint = "must be calls, such as (resize.s(pk) for pk in photo_ids)"
+    try:
+        found = iter(calls)
+    except TypeError:
+        raise InvalidOption("calls", type(calls).__name__, hint) from None
+    listed = list(islice(found, MAX_GATHERED + 1))
+    if len(listed) > MAX_GATHERED:
+        hint = f"must be at most {MAX_GATHERED:,}: give each job several items"
+        raise InvalidOption("calls", f"more than {MAX_GATHERED:,}", hint)
+    for call in listed:
+        if not hasattr(call, "new_step"):
+            raise InvalidOption("calls", type(call).__name__, hint)
+    return [call.new_step() for call in listed]
+
+
+class EndedParts(Struct, frozen=True):
+    """The marks with a copy of gathered jobs, which an operator may requeue or delete later."""
+
+    name: str
+    records: Sequence[JobRecord]
+
+    def __iter__(self) -> Iterator[Checkpoint]:
+        text = encode([_as_plain(each) for each in self.records], where=self.name, limit=maxsize)
+        for number, start in enumerate(range(0, len(text), _PIECE_CHARS), start=1):
+            yield Checkpoint(Mark.PARTS.key(self.name, number), text[start : start + _PIECE_CHARS])
+
+
+def read_ended_parts(checkpoints: Checkpoints, name: str) -> list[JobRecord] | None:
+    """Return the copy of a gather's jobs, or ``None`` if no step has followed the gather yet."""
+    pieces = []
+    for number in count(1):
+        if (piece := checkpoints.take(Mark.PARTS.key(name, number))) is None:
+            break
+        pieces.append(piece.value)
+    if not pieces:
+        return None
+    return [_as_record(each) for each in cast("list[dict[str, Any]]", decode("".join(pieces)))]
+
+
+def _as_plain(record: JobRecord) -> dict[str, Any]:
+    return {field.name: getattr(record, field.name) for field in fields(record)} | {
+        "state": record.state.value,
+        "cause": record.cause and record.cause.value,
+        "progress": record.progress and list(record.progress),
+    }
+
+
+def _as_record(plain: dict[str, Any]) -> JobRecord:
+    typed = {
+        "state": JobState(plain["state"]),
+        "cause": plain["cause"] and Cause(plain["cause"]),
+        "progress": plain["progress"] and JobProgress(*plain["progress"]),
+    }
+    return JobRecord(**plain | typed)

@@ -1,0 +1,72 @@
+"""What earlier attempts of a job have saved, read in few statements and with bounded memory."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from itertools import islice
+from typing import TYPE_CHECKING, Final, Protocol
+
+from backwave_django.core.jobs.checkpoints import INPUT_PREFIX, SavedValue
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+#: One statement reads at most this many values, and stops after this many characters.
+_MOST_VALUES: Final = 1_000
+_MOST_CHARS: Final = 4 * 1024 * 1024
+#: Values that were read ahead, but never asked for, are dropped beyond this size.
+_MOST_KEPT_CHARS: Final = 3 * _MOST_CHARS
+
+
+class Source(Protocol):
+    """Reads the checkpoints of one job."""
+
+    def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:
+        """Return the named checkpoints, or all of them without their values. Oldest first."""
+        ...
+
+
+class SavedValues:
+    """The checkpoints that a job had when its attempt first asked for one.
+
+    A replay asks for them in about the order in which they were saved. So each statement also
+    reads the values that follow, and each value is dropped once it was asked for.
+    """
+
+    def __init__(self, source: Source) -> None:
+        self._source = source
+        self._ahead: dict[str, SavedValue] = {}
+        self._unread: dict[str, SavedValue] = {}
+
+    @cached_property
+    def rows(self) -> dict[str, SavedValue]:
+        """All checkpoints by name, oldest first, without their values."""
+        found = {row.name: row for row in self._source.read()}
+        self._unread = {name: row for name, row in found.items() if row.size}
+        return found
+
+    def take(self, name: str) -> SavedValue | None:
+        """Return a checkpoint with its value, or ``None``."""
+        row = self.rows.get(name)
+        if row is None or not row.size:
+            return row
+        if name not in self._ahead:
+            self._read_from(row)
+        return self._ahead.pop(name, None)
+
+    def _read_from(self, first: SavedValue) -> None:
+        if sum(row.size for row in self._ahead.values()) > _MOST_KEPT_CHARS:
+            self._ahead.clear()
+        later = (
+            row
+            for row in self._unread.values()
+            if row.id > first.id and not row.name.startswith(INPUT_PREFIX)
+        )
+        names, size = [first.name], first.size
+        for row in islice(later, _MOST_VALUES):
+            if (size := size + row.size) > _MOST_CHARS:
+                break
+            names.append(row.name)
+        self._ahead |= {row.name: row for row in self._source.read(names)}
+        for name in names:
+            self._unread.pop(name, None)

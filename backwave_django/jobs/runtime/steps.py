@@ -1,0 +1,87 @@
+"""The steps of one attempt, and how they change the way in which its function has ended."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
+
+from asgiref.sync import sync_to_async
+
+from backwave_django.core.signals import Cancelled, CannotReplay, GiveUp, Suspended
+from backwave_django.jobs.runtime.calls import Calls
+from backwave_django.jobs.runtime.chunks import ChunkLoops
+from backwave_django.jobs.runtime.concurrency import Conductor
+from backwave_django.jobs.runtime.waits import Waits
+
+if TYPE_CHECKING:
+    from backwave_django.jobs.runtime.cancellation import Signals
+    from backwave_django.jobs.runtime.checkpoints import Checkpoints
+
+
+class Steps:
+    """The positions, remembered calls and waits of one attempt. Created at their first use."""
+
+    def __init__(self, checkpoints: Checkpoints, signals: Signals, *, wire_name: str) -> None:
+        self.checkpoints: Final = checkpoints
+        self.calls: Final = Calls(checkpoints)
+        self.loops: Final = ChunkLoops(checkpoints)
+        self._signals = signals
+        self._wire_name = wire_name
+        self._conductor: Conductor | None = None
+
+    @cached_property
+    def waits(self) -> Waits:
+        """The waits. Raises ``UsageError`` in a function that is called directly."""
+        return Waits(self.checkpoints, self.calls, wire_name=self._wire_name)
+
+    @property
+    def conductor(self) -> Conductor:
+        """The async steps on the running loop. A sync job may run one loop after another."""
+        if self._conductor is None or self._conductor.loop is not asyncio.get_running_loop():
+            self._conductor = Conductor(
+                self.checkpoints, self.calls, lambda: self.waits, self._signals
+            )
+        return self._conductor
+
+    def after_return(self) -> None:
+        """Raise if the function has returned although it must not succeed."""
+        ending = self.checkpoints.ending
+        if isinstance(ending, Suspended):
+            raise CannotReplay(
+                f"the function continued although it was still {ending}: do not put a wait into "
+                "except BaseException, and do not return in finally"
+            )
+        if ending is not None and not isinstance(ending, Cancelled):
+            raise ending
+        self.checkpoints.check_no_wait_is_skipped()
+
+    def after_error(self, error: BaseException) -> None:
+        """Raise what has really ended the attempt, if that is not ``error``."""
+        ending = self.checkpoints.ending
+        if ending is None or ending is error:
+            self._forget_exceptions(error)
+        elif isinstance(ending, GiveUp) or _is_only_cancellation(error):
+            raise ending from ending.__cause__
+
+    async def aafter_error(self, error: BaseException) -> None:
+        """``after_error`` on the event loop."""
+        if self._conductor is not None:
+            self._conductor.uncancel()
+        if self.checkpoints.ending is None and self.calls.has_raised:
+            await sync_to_async(self._forget_exceptions)(error)
+        else:
+            self.after_error(error)
+
+    def _forget_exceptions(self, error: BaseException) -> None:
+        if isinstance(error, Exception) and self.checkpoints.ending is None:
+            # If this fails, the next attempt raises the same exception, and tries this again.
+            with suppress(Exception, Cancelled):
+                self.calls.forget_exceptions(error)
+
+
+def _is_only_cancellation(error: BaseException) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_only_cancellation, error.exceptions))
+    return isinstance(error, asyncio.CancelledError | Suspended)

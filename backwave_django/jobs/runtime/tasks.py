@@ -1,0 +1,99 @@
+"""What the asyncio tasks of an attempt are doing: working, or waiting only for each other.
+
+asyncio has no public way to tell. Its tasks have had the attributes used here since Python 3.4.
+Whatever is not recognised counts as working, which costs time but no correctness.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sysconfig
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from django.apps import apps
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Set
+    from types import FrameType
+
+Task: TypeAlias = "asyncio.Task[Any]"
+
+_LIBRARY_PATHS: Final = tuple(sysconfig.get_paths()[key] for key in ("purelib", "platlib"))
+#: The modules of asyncio whose coroutines wait for other tasks, except for ``sleep``.
+_BETWEEN_TASKS: Final = frozenset(
+    {"asyncio.tasks", "asyncio.taskgroups", "asyncio.locks", "asyncio.queues"}
+)
+
+
+def blocker_of(task: Task) -> asyncio.Future[Any] | None:
+    """Return the future that a task is suspended on, or ``None`` if the task is ready to run."""
+    future: asyncio.Future[Any] | None = getattr(task, "_fut_waiter", None)
+    return None if future is None or future.done() else future
+
+
+def waits_for_tasks(task: Task, tasks: Set[Task]) -> bool:
+    """Return whether only the other ``tasks`` can make ``task`` continue."""
+    if (blocker := blocker_of(task)) is None:
+        return False
+    awaited = (
+        [blocker] if isinstance(blocker, asyncio.Task) else getattr(blocker, "_children", None)
+    )
+    if awaited is None:
+        frames = _frames_of(task)
+        inner = frames[-1] if frames else None
+        if inner is None or _module(inner) not in _BETWEEN_TASKS or inner.f_code.co_name == "sleep":
+            return False
+        # Libraries use events and queues to wait for their sockets.
+        callers = [frame for frame in frames if not _module(frame).startswith("asyncio.")]
+        if callers and _is_library(callers[-1]):
+            return False
+        awaited = inner.f_locals.get("fs", ())
+    return all(each in tasks or each.done() for each in awaited)
+
+
+def is_on_thread(task: Task) -> bool:
+    """Return whether a task awaits ``sync_to_async``, whose call cannot be cancelled."""
+    return any(_module(frame) == "asgiref.sync" for frame in _frames_of(task)[-1:])
+
+
+def is_awaited(task: Task) -> bool:
+    """Return whether anything waits for a task, beyond a set that drops it at its end."""
+    callbacks = getattr(task, "_callbacks", None) or ()
+    return any(getattr(callback, "__name__", "") != "discard" for callback, _context in callbacks)
+
+
+def next_timeout(tasks: Collection[Task]) -> float | None:
+    """Return the seconds until the first timeout that asyncio keeps for one of the tasks."""
+    loop, blockers = asyncio.get_running_loop(), {blocker_of(task) for task in tasks}
+    times = []
+    for timer in getattr(loop, "_scheduled", ()):
+        callback, arguments = timer._callback, timer._args  # noqa: SLF001 - asyncio has no API
+        owner = getattr(callback, "__self__", None)
+        if isinstance(owner, asyncio.Timeout):
+            is_ours = getattr(owner, "_task", None) in tasks
+        else:
+            is_timeout = getattr(callback, "__name__", "") == "_release_waiter"
+            is_ours = is_timeout and arguments[0] in blockers
+        if is_ours:
+            times.append(timer.when() - loop.time())
+    return min(times, default=None)
+
+
+def _frames_of(task: Task) -> list[FrameType]:
+    """Return the frames of a suspended task, the innermost last."""
+    frames: list[FrameType] = []
+    coroutine: Any = task.get_coro()
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        frames.append(frame)
+        coroutine = coroutine.cr_await
+    return frames
+
+
+def _module(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
+
+
+def _is_library(frame: FrameType) -> bool:
+    is_installed = frame.f_code.co_filename.startswith(_LIBRARY_PATHS)
+    package = _module(frame).partition(".")[0]
+    return is_installed and all(a.name.partition(".")[0] != package for a in apps.get_app_configs())

@@ -1,0 +1,209 @@
+"""Actions on the steps of a job: send an event, end a wait, forget steps, find gathered jobs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.bounds import MAX_BATCH
+from backwave_django.core.jobs.checkpoints import (
+    ALL_WAITS,
+    WAITING,
+    Wait,
+    WaitKind,
+    choose_wait,
+    encode_end,
+    encode_waits,
+    event_key,
+    keys_of_step,
+    read_end,
+)
+from backwave_django.core.jobs.states import JobState
+from backwave_django.store.checkpoints import read_checkpoints, read_waits
+from backwave_django.store.database.faults import database_errors, is_duplicate
+from backwave_django.store.database.statements import Statement
+from backwave_django.store.database.steps import delete_where
+from backwave_django.store.hints import announce
+from backwave_django.store.operators.audit import Audit
+from backwave_django.store.operators.jobs import Locked, answer_not_found, answer_refused, lock_jobs
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Sequence
+    from datetime import datetime
+    from uuid import UUID
+
+    from backwave_django.core.actions import Actor
+    from backwave_django.store.database.session import Session
+
+_MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(due)s WHERE id = %(job)s")
+_SAVE_EVENT: Final = Statement(
+    """
+INSERT INTO {checkpoint} (job_id, name, value, version, run, saves, saved_at)
+VALUES (%(job)s, %(name)s, %(value)s, 1, 0, 1, %(now)s)
+"""
+)
+_REWRITE: Final = Statement(
+    "UPDATE {checkpoint} SET value = %(value)s WHERE job_id = %(job)s AND name = %(name)s"
+)
+# Rows that no run has saved came from outside, such as events. Nobody would send them again.
+_FORGET_ALL: Final = delete_where("checkpoint", "job_id {any:jobs} AND run > 0")
+_FORGET_FROM: Final = delete_where(
+    "checkpoint", "job_id = %(job)s AND run > 0 AND (id + 0 >= %(first)s OR name {any:names})"
+)
+
+
+def send_event(
+    session: Session, job_id: UUID, name: str, value: str, *, actor: Actor | None, now: datetime
+) -> ActionAnswer:
+    """Save an event, and wake the job that waits for it; see ``Store.send_event``."""
+    with session.executor.transaction():
+        if session.database.take_write_lock is not None:
+            session.executor.execute(session.database.take_write_lock, {})
+        # A report of the job comes either before this lock, or after our commit.
+        job = lock_jobs(session, [job_id]).get(job_id)
+        if job is None:
+            answer = answer_not_found(job_id)
+        else:
+            result, detail = _deliver(session, job, name, value, now=now)
+            answer = ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
+        if actor is not None:
+            audit = Audit(session, actor, now)
+            audit.note("send_event", ("job", str(job_id)), {}, {"event": name}, answer.result)
+            audit.write()
+    return answer
+
+
+def _deliver(
+    session: Session, job: Locked, name: str, value: str, *, now: datetime
+) -> tuple[ActionResult, str]:
+    if job.state is JobState.SUCCEEDED:
+        return answer_refused(job.state, "sent an event")
+    conflict = ActionResult.CONFLICT, "the event was sent before, or the wait has timed out"
+    key = event_key(name)
+    for row in read_checkpoints(session, job_id=job.id, names=[key, WaitKind.EVENT.key(name)]):
+        # The time decides, because the job may be unable to run and save its timeout.
+        if row.name == key or ((until := read_end(row.value)) and until <= now):
+            return conflict
+    try:  # The timeout is saved without the job's lock, so the unique index decides.
+        with session.executor.transaction():
+            event = {"job": job.id, "name": key, "value": value, "now": now}
+            session.executor.execute(_SAVE_EVENT, event)
+    except database_errors() as error:
+        if not is_duplicate(error):
+            raise
+        return conflict
+    if any((wait.kind, wait.name) == (WaitKind.EVENT, name) for wait in _waits_of(session, job)):
+        _wake(session, job, now=now)
+    return ActionResult.DONE, ""
+
+
+def end_wait(
+    session: Session, job_id: UUID, name: str | None, *, actor: Actor, now: datetime
+) -> ActionAnswer:
+    """End a job's sleep, or time its wait for an event out; see ``Store.end_wait``."""
+    with session.executor.transaction():
+        job, after = lock_jobs(session, [job_id]).get(job_id), {}
+        if job is None:
+            answer = answer_not_found(job_id)
+        else:
+            waits = _waits_of(session, job)
+            result, detail, wait = ActionResult.DONE, "", choose_wait(waits, name)
+            if isinstance(wait, str):
+                result, detail = ActionResult.REFUSED, wait
+            elif _is_over(session, job, wait, now=now):
+                result, detail = ActionResult.CONFLICT, "the wait is over already"
+            else:
+                after = {"wait": wait.name}
+                _end(session, job, waits, wait, now=now)
+            answer = ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
+        audit = Audit(session, actor, now)
+        audit.note("end_wait", ("job", str(job_id)), {}, after, answer.result)
+        audit.write()
+    return answer
+
+
+def _is_over(session: Session, job: Locked, wait: Wait, *, now: datetime) -> bool:
+    if wait.until is not None and wait.until <= now:
+        return True
+    is_event = wait.kind is WaitKind.EVENT
+    return is_event and bool(read_checkpoints(session, job_id=job.id, names=[event_key(wait.name)]))
+
+
+def _end(
+    session: Session, job: Locked, waits: Sequence[Wait], wait: Wait, *, now: datetime
+) -> None:
+    values = encode_waits([replace(each, until=now) if each == wait else each for each in waits])
+    values[wait.kind.key(wait.name)] = encode_end(now)
+    rows = [{"job": job.id, "name": name, "value": value} for name, value in values.items()]
+    session.executor.execute_many(_REWRITE, rows)
+    _wake(session, job, now=now)
+
+
+def _waits_of(session: Session, job: Locked) -> Sequence[Wait]:
+    return read_waits(session, [job.id]).get(job.id, ()) if job.state is JobState.SCHEDULED else ()
+
+
+def _wake(session: Session, job: Locked, *, now: datetime) -> None:
+    session.executor.execute(_MAKE_DUE, {"job": job.id, "due": min(job.due_at, now)})
+    announce(session, [(job.queue, -job.priority)])
+
+
+def find_step(session: Session, job_id: UUID, name: str) -> int | None:
+    """Return the ID of the first checkpoint of a job's step, or ``None``."""
+    rows = read_checkpoints(session, job_id=job_id, names=keys_of_step(name))
+    return next((row.id for row in rows if row.run), None)
+
+
+def forget_from(session: Session, job_id: UUID, name: str) -> None:
+    """Delete a step of a job, and all that the job has saved since."""
+    names = [WAITING, ALL_WAITS, event_key(name)]
+    first = find_step(session, job_id, name)
+    session.executor.execute(_FORGET_FROM, {"job": job_id, "first": first, "names": names})
+
+
+def forget_all(session: Session, job_ids: Sequence[UUID]) -> None:
+    """Delete all that jobs have saved."""
+    if job_ids:
+        session.executor.execute(_FORGET_ALL, {"jobs": list(job_ids)})
+
+
+class _Part(NamedTuple):
+    """An unfinished job that ``gatherer`` waits for. Only a unique key can make it another's."""
+
+    id: UUID
+    gatherer: str
+    unique_key: str | None
+    workflow: str | None
+    others: int
+
+
+_PARTS: Final = Statement(
+    """
+SELECT p.id, c.wire_name AS gatherer, p.unique_key,
+  (SELECT w.name FROM {workflow} w WHERE w.id = p.workflow) AS workflow,
+  (SELECT count(*) FROM {dependency} e JOIN {job} o ON o.id = e.child_id
+    WHERE e.parent_id = p.id AND NOT e.child_id {any:jobs} AND o.state NOT IN {terminal}) AS others
+FROM {dependency} d JOIN {job} c ON c.id = d.child_id JOIN {job} p ON p.id = d.parent_id
+WHERE d.child_id {any:jobs} AND d.kind = 'gather' AND p.state NOT IN {terminal}
+""",
+    _Part,
+)
+
+
+def find_parts(session: Session, job_ids: Collection[UUID]) -> list[UUID]:
+    """Return the unfinished jobs that these jobs have enqueued by gathering, to any depth.
+
+    A job that held the unique key of a call is left out, and so is one that others need too.
+    """
+    found = dict.fromkeys(job_ids)
+    left = list(found)
+    while left:
+        batch, left = left[:MAX_BATCH], left[MAX_BATCH:]
+        for part in session.executor.fetch(_PARTS, {"jobs": batch}):
+            is_own = (part.workflow or "").startswith(f"{part.gatherer} ") and not part.others
+            if part.id not in found and (part.unique_key is None or is_own):
+                found[part.id] = None
+                left.append(part.id)
+    return list(found)[len(set(job_ids)) :]

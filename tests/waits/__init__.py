@@ -1,0 +1,1 @@
+"""Durable functions against the same functions run straight through. See ``__main__``."""
