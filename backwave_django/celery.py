@@ -242,13 +242,19 @@ class Task(_NotSupported):
 
     def delay_on_commit(self, *args: Any, **kwargs: Any) -> None:
         """Enqueue one job when the open transaction commits."""
-        transaction.on_commit(functools.partial(self.delay, *args, **kwargs))
+        if getattr(settings, "CELERY_TASK_ALWAYS_EAGER", False):
+            transaction.on_commit(functools.partial(self.delay, *args, **kwargs))
+        else:  # The job is made now, because the tenant may be another at the commit.
+            self._bound({}).on_commit(*args, **kwargs)
 
     def apply_async(self, args: Any = None, kwargs: Any = None, **options: Any) -> AsyncResult:
         """Enqueue one job with Celery's options. Raises ``InvalidOption`` for those jobs lack."""
         _refuse_unknown(options, CALL_OPTIONS)
         if getattr(settings, "CELERY_TASK_ALWAYS_EAGER", False):
             return self.apply(args, kwargs)
+        return AsyncResult(self._bound(options).enqueue(*(args or ()), **(kwargs or {})))
+
+    def _bound(self, options: Mapping[str, Any]) -> backwave.BoundOptions[..., Any]:
         delay, due_at = options.get("countdown"), options.get("eta")
         deadline = options.get("expires", self._options.get("expires"))
         if deadline is not None:
@@ -259,14 +265,13 @@ class Task(_NotSupported):
             due = due_at or now + as_delay(delay or 0, option="countdown")
             if deadline <= validate_instant("eta", due):  # Celery revokes such a task.
                 delay, due_at, deadline = None, None, now - timedelta(seconds=1)
-        bound = self.job.options(
+        return self.job.options(
             delay=delay,
             due_at=due_at,
             deadline=deadline,
             queue=options.get("queue"),
             priority=_priority(options.get("priority")),
         )
-        return AsyncResult(bound.enqueue(*(args or ()), **(kwargs or {})))
 
     def apply(self, args: Any = None, kwargs: Any = None) -> AsyncResult:
         """Run the task here and now, once. The result keeps what it returned or raised."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
+from django.apps import apps
 from django.conf import settings
 from django.db import connections
 from django.db.models import Model
@@ -20,6 +21,7 @@ from backwave_django.core.signals import GiveUp
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
+    from contextlib import AbstractContextManager
 
 __all__ = ["current_schema", "in_schema"]
 
@@ -55,6 +57,12 @@ def private_schema() -> str | None:
     return None if name == utils.get_public_schema_name() else name
 
 
+def in_public() -> AbstractContextManager[object]:
+    """Run a block in the public schema."""
+    manager: AbstractContextManager[object] = utils.schema_context(utils.get_public_schema_name())
+    return manager
+
+
 def identity(carried: Mapping[str, object]) -> dict[str, str]:
     """Return the tag that ``verify`` reads, for a job that carries the current schema."""
     schema = private_schema()
@@ -74,6 +82,31 @@ def verify(tags: Mapping[str, object]) -> None:
         raise GiveUp(f"the schema {schema!r} of this job's tenant no longer exists")
     if _KEY in tags and tags[_KEY] != _key(schema):
         raise GiveUp(f"the tenant that enqueued this job in schema {schema!r} no longer exists")
+
+
+def separate_content_types() -> None:
+    """Give each schema its own cache of content types, whose IDs differ between tenants.
+
+    django-tenants empties the one cache at each switch, but jobs of several tenants run at once.
+    """
+    if not apps.is_installed("django.contrib.contenttypes"):
+        return
+    model: Any = apps.get_model("contenttypes", "ContentType")
+    for manager in (model.objects, *model._meta.local_managers):  # noqa: SLF001 - documented
+        vars(manager)["_cache"] = _content_types
+
+
+class _BySchema(dict[object, Any]):
+    """A cache as ``ContentTypeManager`` uses it. Its keys are the aliases of databases."""
+
+    def __getitem__(self, alias: object) -> Any:
+        return super().__getitem__((alias, _connection().schema_name))
+
+    def setdefault(self, alias: object, default: Any = None) -> Any:
+        return super().setdefault((alias, _connection().schema_name), default)
+
+
+_content_types: Final = _BySchema()
 
 
 def _key(schema: str) -> str | None:

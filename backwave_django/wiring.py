@@ -90,11 +90,13 @@ def _wire_settings(*, setting: str = "BACKWAVE", **_: object) -> None:
 
         overrides = Overrides(get_config().job_options)
     registry.override(overrides)
-    carrier.read = None
+    carrier.read = carrier.read_tenant = None
     if _is_set("CARRY"):
-        from backwave_django.jobs.runtime.carried import read_values  # noqa: PLC0415
+        from backwave_django.jobs.runtime.carried import load_tenants, read_values  # noqa: PLC0415
 
         carrier.read = read_values
+        if tenants := load_tenants():
+            carrier.read_tenant = tenants.private_schema
     request_finished.disconnect(dispatch_uid="backwave.alerts")
     if _is_set("ALERTS") and get_config().alerts is not None:
         from backwave_django.alerting import after_request  # noqa: PLC0415

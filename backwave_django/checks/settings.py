@@ -121,9 +121,18 @@ def check_job_options(**_kwargs: object) -> list[checks.CheckMessage]:
 
 @checks.register(TAG)
 def check_tenants(**_kwargs: object) -> list[checks.CheckMessage]:
-    """Warn if the project has django-tenants, and its jobs would run without their tenant."""
+    """Report a project with django-tenants whose jobs would run without their tenant, or never."""
     if conf.problems() or not apps.is_installed("django_tenants"):
         return []
+    if _is_tenant_app():
+        return [
+            checks.Error(
+                "Backwave is among the apps of tenants, but pumps read only the public schema.",
+                hint="List it only in SHARED_APPS. Drop its tables from each tenant's schema: "
+                "their jobs have never run.",
+                id="backwave.E057",
+            )
+        ]
     carry = conf.get_config().carry
     words = repr(dict(carry)).lower()
     if "tenant" in words or "schema" in words:
@@ -145,6 +154,16 @@ def check_tenants(**_kwargs: object) -> list[checks.CheckMessage]:
             id="backwave.W021",
         )
     ]
+
+
+def _is_tenant_app() -> bool:
+    public = getattr(settings, "PUBLIC_SCHEMA_NAME", "public")
+    lists = [getattr(settings, "TENANT_APPS", ())]
+    if getattr(settings, "HAS_MULTI_TYPE_TENANTS", False):
+        types = getattr(settings, "TENANT_TYPES", {})
+        lists = [each["APPS"] for name, each in types.items() if name != public]
+    ours = {"backwave_django", "backwave_django.apps.BackwaveConfig"}
+    return any(ours.intersection(each) for each in lists)
 
 
 @checks.register(TAG)

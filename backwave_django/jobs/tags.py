@@ -30,9 +30,14 @@ causes: Final = ContextVar("backwave_causes", default="")
 
 
 class _Carrier:
-    """Holds the function that returns these tags for a new job, if the setting is in use."""
+    """Holds the functions that read what a new job carries, if the setting is in use."""
 
     read: Callable[[], dict[str, TagValue]] | None = None
+    read_tenant: Callable[[], str | None] | None = None
+
+    def tenant(self) -> str | None:
+        """Return the schema of the current tenant of django-tenants, unless it is public."""
+        return None if self.read_tenant is None else self.read_tenant()
 
 
 carrier: Final = _Carrier()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
 from functools import partial
 from typing import (
@@ -22,7 +23,7 @@ from msgspec.structs import replace
 
 from backwave_django import telemetry
 from backwave_django.core.bounds import MAX_STEP_CHARS, MAX_WORKFLOW_CHARS
-from backwave_django.core.errors import InvalidOption, WorkflowClosed
+from backwave_django.core.errors import InvalidOption, UsageError, WorkflowClosed
 from backwave_django.core.jobs.job import EdgeMode
 from backwave_django.core.jobs.workflows import NewWorkflow
 from backwave_django.jobs import ports
@@ -30,16 +31,18 @@ from backwave_django.jobs.enqueue.options import validate_after
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle
 from backwave_django.jobs.ids import new_id
+from backwave_django.jobs.tags import carrier, encode_tags
 from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.jobs.validators import check_key
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Mapping, Sequence
+    from collections.abc import Callable, Generator, Mapping, Sequence
     from types import TracebackType
     from uuid import UUID
 
     from backwave_django.core.jobs.job import NewJob
     from backwave_django.jobs.framework import Task
+    from backwave_django.jobs.tags import TagValue
 
     After: TypeAlias = "JobHandle | UUID | Sequence[JobHandle | UUID]"
     Part: TypeAlias = "Signature | Graph"
@@ -61,6 +64,33 @@ class Callee(Protocol[P, R_co]):
         ...
 
 
+class _ThreadValues:
+    """The carried values at the start of an ``async with``, as ``aenqueue`` would read them.
+
+    Steps are added on the event loop, which does not see the thread's values, such as the tenant.
+    """
+
+    def __init__(
+        self, on_loop: Mapping[str, TagValue], read: Callable[[], Mapping[str, TagValue]]
+    ) -> None:
+        self._on_loop, self._values, self._tenant = on_loop, read(), carrier.tenant()
+
+    def put_into(self, jobs: Iterable[NewJob]) -> list[NewJob]:
+        """Return the jobs with these values. One that the block has changed on the loop stays."""
+        if carrier.tenant() != self._tenant:
+            raise UsageError(
+                "the tenant changed inside `async with backwave.workflow(...)`: use a plain `with` "
+                "in synchronous code"
+            )
+        return [replace(job, tags=self._tags(json.loads(job.tags))) for job in jobs]
+
+    def _tags(self, own: dict[str, TagValue]) -> str:
+        names = {**self._on_loop, **self._values}
+        same = {name for name in names if own.get(name) == self._on_loop.get(name)}
+        kept = {name: value for name, value in own.items() if name not in same}
+        return encode_tags({**self._values, **kept})
+
+
 class Workflow:
     """A group of jobs that depend on each other. Add steps inside a ``with`` block.
 
@@ -75,6 +105,7 @@ class Workflow:
         self._handles: list[JobHandle] = []
         self._named: dict[str, JobHandle] = {}
         self._open: bool | None = None
+        self._thread: _ThreadValues | None = None
 
     def __repr__(self) -> str:
         return f"<workflow {self.name!r} {self.id}>"
@@ -93,9 +124,13 @@ class Workflow:
     ) -> None:
         self._open = False
         if kind is None and self._jobs:
+            if self._thread is not None:
+                self._jobs = self._thread.put_into(self._jobs)
             self._insert()
 
     async def __aenter__(self) -> Self:
+        if carrier.read is not None:
+            self._thread = await sync_to_async(_ThreadValues)(carrier.read(), carrier.read)
         return self.__enter__()
 
     async def __aexit__(

@@ -28,7 +28,7 @@ def test_each_kind_of_job_and_its_child_run_in_their_own_tenant_or_not_at_all(
     child_environ, recipe
 ):
     seen, log = told(child_environ, "running", RECIPE=recipe)
-    kinds, living = ("apart", "async", "atomic", "plain"), ("acme", "globex", "public")
+    kinds, living = ("apart", "async", "atomic", "flow", "plain"), ("acme", "globex", "public")
     assert seen["groups"] == {
         "rowless": [],
         "replaced": [],
@@ -43,6 +43,21 @@ def test_each_kind_of_job_and_its_child_run_in_their_own_tenant_or_not_at_all(
     assert ("backwave.W024" in log) == (recipe == "by hand")
     if recipe == "ours":
         assert seen["who"] == {name: ["Tenant", f"{name}.test"] for name in living}
+
+
+def test_call_keeps_its_tenant_on_the_way_to_the_enqueue_or_is_refused(child_environ):
+    seen, log = told(child_environ, "crossing")
+    assert seen == {"groups": ["commit", "view"], "content_type": 9001, "language": "fr"}, log
+
+
+@pytest.mark.parametrize("recipe", ["ours", "by key"])
+def test_search_finds_the_jobs_of_its_tenant_whatever_else_they_carry(child_environ, recipe):
+    assert told(child_environ, "searching", RECIPE=recipe)[0] == 1
+
+
+def test_check_refuses_tables_of_jobs_in_each_tenant(child_environ):
+    with pytest.raises(AssertionError, match=r"backwave\.E057"):
+        manage(child_environ, "check", IS_TENANT_APP="1")
 
 
 def test_superuser_of_a_tenant_reaches_no_route_and_no_panel(child_environ):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, Protocol
 
@@ -10,6 +11,7 @@ from backwave_django.core.jobs.job import IfDuplicate
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
+from backwave_django.jobs.tags import carrier
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -64,14 +66,32 @@ class Signature(Generic[R_co]):
     caller: Caller
     args: tuple[Any, ...] = field(repr=False)
     kwargs: Mapping[str, Any] = field(repr=False)
+    _tenant: str | None = field(
+        default_factory=carrier.tenant, init=False, repr=False, compare=False
+    )
 
     def enqueue(self) -> JobHandle[R_co]:
         """Make the call once; see ``BoundOptions.enqueue``."""
+        self._check_tenant()
         return self.caller.enqueue(*self.args, **self.kwargs)
 
     def new_job(self) -> NewJob:
         """Return a job of the call, which is not stored. Raises what ``enqueue`` raises."""
+        self._check_tenant()
         return self.caller.new_job(self.args, self.kwargs)
+
+    def _check_tenant(self) -> None:
+        """Refuse a tenant's call in the public schema, where its arguments name other rows."""
+        if self._tenant is None or carrier.tenant() is not None:
+            return
+        try:
+            asyncio.get_running_loop()  # The connections of an event loop have no tenant.
+        except RuntimeError:
+            hint = (
+                f"was made in the tenant {self._tenant!r}, but would run in the public schema: "
+                "enqueue it, or add it to a workflow, inside that tenant"
+            )
+            raise InvalidOption("call", self.wire_name, hint) from None
 
     def new_step(self) -> NewJob:
         """Return the job to insert as a step of a workflow. Raises ``InvalidOption``."""

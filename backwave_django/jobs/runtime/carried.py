@@ -54,11 +54,23 @@ def tenant_tags() -> dict[str, TagValue]:
     tenants = load_tenants()
     if tenants is None or (schema := tenants.private_schema()) is None:
         return {}
-    return {
-        name: value
-        for name, value in read_values().items()
-        if value == schema or not name.startswith(CARRIED)
-    }
+    values = read_values()
+    with tenants.in_public():
+        own = {
+            CARRIED + name: values[CARRIED + name]
+            for name, (read, _apply) in get_config().carry.items()
+            if CARRIED + name in values and not _reads(read, values[CARRIED + name])
+        }
+    # Without the schema's name, jobs may carry the tenant's key or domain.
+    named = {name: value for name, value in own.items() if value == schema}
+    return (named or own) | {name: values[name] for name in values if not name.startswith(CARRIED)}
+
+
+def _reads(path: str, value: TagValue) -> bool:
+    try:
+        return bool(import_string(path)() == value)
+    except Exception:  # It may need a tenant.
+        return False
 
 
 def load_tenants() -> ModuleType | None:
@@ -95,6 +107,7 @@ def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
                 stack.enter_context(import_string(apply)(values[name]))
         if tenants := load_tenants():
             tenants.verify(stored)
+            tenants.separate_content_types()
         yield
     finally:
         try:

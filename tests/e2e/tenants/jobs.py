@@ -1,13 +1,21 @@
 import asyncio
+import threading
 
 from django.contrib.auth.models import Group
+from django.contrib.contenttypes.models import ContentType
 from django.db import connection, transaction
+from django_tenants.utils import schema_context
 
 import backwave_django as backwave
+from backwave_django.celery import shared_task
 
 
 def current_schema():
     return connection.schema_name
+
+
+def current_key():
+    return connection.tenant.pk
 
 
 @backwave.job("tenants.child")
@@ -26,11 +34,45 @@ async def on_loop(name):
     await child.aenqueue(f"{name} child")
 
 
+async def flowing(name):
+    await Group.objects.acreate(name=name)
+    async with backwave.workflow("steps") as flow:
+        flow.add(child, f"{name} child")
+
+
+@shared_task
+def bridged(name):
+    child(name)
+
+
+@backwave.job("tenants.content_type")
+def content_type(schema):
+    """Look a content type up after another thread has done so in ``schema``."""
+
+    def other():
+        with schema_context(schema):
+            ContentType.objects.get_for_model(Group)
+            looked.set()
+            done.wait()
+        connection.close()
+
+    looked, done = threading.Event(), threading.Event()
+    thread = threading.Thread(target=other)
+    thread.start()
+    looked.wait(60)
+    try:
+        return ContentType.objects.get_for_model(Group).pk
+    finally:
+        done.set()
+        thread.join()
+
+
 KINDS = {
     "plain": backwave.job("tenants.plain")(parent),
     "atomic": backwave.job("tenants.atomic", atomic=True)(parent),
     "apart": backwave.job("tenants.apart", own_process=True)(parent),
     "async": backwave.job("tenants.async")(on_loop),
+    "flow": backwave.job("tenants.flow")(flowing),
 }
 
 

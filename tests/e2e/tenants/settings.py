@@ -39,8 +39,11 @@ TENANT_DOMAIN_MODEL = "tenants.Domain"
 TENANT_MODEL = "tenants.Tenant"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 BACKWAVE = {"GROUPS": {"default": {"POOL_SIZE": 3}}}
+if os.environ.get("IS_TENANT_APP"):
+    TENANT_APPS = [*TENANT_APPS, "backwave_django.apps.BackwaveConfig"]
 BACKWAVE["CARRY"] = {
     "none": {},
+    "by key": {"customer": ("tests.e2e.tenants.jobs.current_key", "contextlib.nullcontext")},
     "by hand": {
         "tenant": ("tests.e2e.tenants.jobs.current_schema", "django_tenants.utils.schema_context")
     },
@@ -48,3 +51,8 @@ BACKWAVE["CARRY"] = {
         "tenant": ("backwave_django.tenants.current_schema", "backwave_django.tenants.in_schema")
     },
 }[os.environ.get("RECIPE", "ours")]
+if BACKWAVE["CARRY"]:
+    BACKWAVE["CARRY"]["language"] = (
+        "django.utils.translation.get_language",
+        "django.utils.translation.override",
+    )

@@ -5,15 +5,18 @@ import re
 import subprocess
 import sys
 
+import pytest
+from asgiref.sync import async_to_sync, sync_to_async
 from django.contrib import admin
 from django.contrib.auth.models import Group, User
-from django.db import connection
+from django.db import connection, transaction
 from django.test import Client
+from django.utils import translation
 from django_tenants.utils import schema_context, tenant_context
 
 import backwave_django as backwave
 from backwave_django.models import Job
-from tests.e2e.tenants.jobs import KINDS, reset, who
+from tests.e2e.tenants.jobs import KINDS, bridged, child, content_type, reset, who
 from tests.e2e.tenants.models import Domain, Tenant
 
 LIVING = ("acme", "globex", "public")
@@ -77,6 +80,50 @@ def running(tenants):
         "lost": list(lost.order_by().values_list("state", "run").distinct()),
         "who": {name: asked[name].output for name in LIVING},
     }
+
+
+def crossing(tenants):
+    """Calls that are made in one place, and enqueued in another."""
+
+    async def view(*, then=None):
+        async with backwave.workflow("view") as flow:
+            with translation.override("fr"):
+                step = flow.add(child, "view")
+            if then:
+                await sync_to_async(lambda: connection.set_tenant(then))()
+        return step
+
+    for number, name in enumerate(("acme", "globex"), 9001):
+        execute(f"CREATE TABLE {name}.django_content_type (LIKE django_content_type)")
+        execute(
+            f"INSERT INTO {name}.django_content_type (id, app_label, model) "  # noqa: S608
+            f"VALUES ({number}, 'auth', 'group')"
+        )
+    with transaction.atomic():
+        connection.set_tenant(tenants["acme"])
+        call, asked = child.s("call"), content_type.enqueue("globex")
+        bridged.delay_on_commit("commit")
+        step = async_to_sync(view)()
+        with pytest.raises(backwave.UsageError, match="tenant changed"):
+            async_to_sync(view)(then=tenants["globex"])
+        connection.set_schema_to_public()
+    for enqueue in (call.enqueue, backwave.parallel(call).enqueue):
+        with pytest.raises(backwave.InvalidOption, match="made in the tenant 'acme'"):
+            enqueue()
+    drain()
+    with schema_context("acme"):
+        groups = sorted(Group.objects.values_list("name", flat=True))
+    language = Job.objects.get(pk=step.id).tags["backwave.carry.language"]
+    return {"groups": groups, "content_type": asked.output, "language": language}
+
+
+def searching(tenants):
+    for name in ("acme", "globex"):
+        with tenant_context(tenants[name]):
+            who.enqueue()
+    # The language has the name of the schema, as with a tenant for each country.
+    with tenant_context(tenants["acme"]), translation.override("acme"):
+        return len(backwave.find_jobs(type=who))
 
 
 def routes(key):
