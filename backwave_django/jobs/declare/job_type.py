@@ -366,6 +366,8 @@ class JobType(Generic[P, R]):
         positional = len(args) if is_seen else None
         try:
             call = parameters.bind(self.wire_name, args, kwargs)
+            if args and parameters.is_guess and parameters.is_shifted:
+                raise WrongArguments(self.wire_name, "a decorator shifts its arguments")  # noqa: TRY301 - as bind does
         except WrongArguments as error:
             if not parameters.is_guess or parameters.injected.keys() & kwargs.keys():
                 raise

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import zip_longest
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -35,21 +35,22 @@ class Call(NamedTuple):
     kwargs: dict[str, Any]
 
 
-def _signature_for_callers(function: Callable[..., Any]) -> tuple[list[Parameter], bool]:
-    """Return the parameters that callers of a function see, and whether these are a guess.
+def _signature_for_callers(function: Callable[..., Any]) -> tuple[list[Parameter], list[Any]]:
+    """Return the parameters that callers see, and the wrappers that make these a guess.
 
     A wrapper with ``*args`` or ``**kwargs`` probably passes them on, but it may add or keep some.
     """
-    is_guess = False
+    wrappers: list[Any] = []
     while hasattr(function, "__wrapped__") and not hasattr(function, "__signature__"):
         if type(function) is FunctionType:
             own = parameters_of(function, follow_wrapped=False)
             if not any(parameter.kind in STARRED for parameter in own):
-                return own, is_guess
+                return own, wrappers
         # Wrappers such as ``transaction.atomic`` are known to change nothing.
-        is_guess |= getattr(function, "__globals__", {}).get("__name__") != "contextlib"
+        if getattr(function, "__globals__", {}).get("__name__") != "contextlib":
+            wrappers.append(function)
         function = function.__wrapped__
-    return parameters_of(function), is_guess
+    return parameters_of(function), wrappers
 
 
 class Parameters:
@@ -60,7 +61,16 @@ class Parameters:
     """
 
     def __init__(self, function: Callable[..., Any], *, label: str, bound: bool = False) -> None:
-        listed, is_guess = _signature_for_callers(function)
+        listed, wrappers = _signature_for_callers(function)
+        is_guess = bool(wrappers)
+        self._wrappers = [each for each in wrappers if type(each) is FunctionType]
+        own = [parameters_of(each, follow_wrapped=False) for each in self._wrappers]
+        #: The names that the outermost wrapper gives to the first arguments.
+        self._leading = tuple(p.name for ps in own[:1] for p in ps if p.kind in _ORDERED)[bound:]
+        #: The keyword-only parameters of the wrappers, with their defaults.
+        self.of_wrappers: Final = {
+            p.name: p.default for ps in own[::-1] for p in ps if p.kind is Parameter.KEYWORD_ONLY
+        }
         if bound and listed and listed[0].kind in _ORDERED:
             listed = listed[1:]
         #: Whether a decorator may accept calls that do not fit ``signature``.
@@ -86,6 +96,15 @@ class Parameters:
         #: How many parameters come before the first that is filled in by name.
         self._places = next((n for n, p in enumerate(listed) if p.name in self.injected), None)
         self._plain = all(parameter.kind in _NAMED for parameter in passed)
+
+    @cached_property
+    def is_shifted(self) -> bool:
+        """Whether a decorator is known to pass arguments on at other positions."""
+        if not self._wrappers:
+            return False
+        from backwave_django.jobs.runtime.wrappers import shifts_arguments  # noqa: PLC0415 - Few need it.
+
+        return any(map(shifts_arguments, self._wrappers))
 
     def bind(self, wire_name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call:
         """Return the call, by names where there are any. Raises ``WrongArguments``."""
@@ -132,14 +151,24 @@ class Parameters:
 
     def values(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Arguments:
         """Return the arguments of a valid call with the defaults, by position and by name."""
+        if args and self.is_shifted:
+            return self._certain_values(args, kwargs)
         try:
             bound = self._bound(args, kwargs)
-        except TypeError:  # A decorator changes the call, so only keywords have certain names.
-            listed = () if args else self.signature.parameters.values()
-            defaults = {p.name: p.default for p in listed if p.default is not Parameter.empty}
-            return Arguments(args, (), {**defaults, **kwargs}, self)
+        except TypeError:
+            return self._certain_values(args, kwargs)
         bound.apply_defaults()
         return Arguments(bound.args, self.ordered, {**bound.kwargs, **bound.arguments}, self)
+
+    def _certain_values(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Arguments:
+        """Return the values of a call that a decorator changes, with the names that are certain."""
+        defaults = {
+            p.name: p.default
+            for p in self.signature.parameters.values()
+            if p.default is not Parameter.empty and (not args or p.kind is Parameter.KEYWORD_ONLY)
+        }
+        leading = dict(zip(self._leading, args, strict=False))
+        return Arguments(args, tuple(leading), {**defaults, **leading, **kwargs}, self)
 
     def for_function(
         self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
@@ -204,12 +233,13 @@ class Arguments(NamedTuple):
         """Return the value of a parameter. Raises ``InvalidDeclaration`` if that is unknown."""
         if name in self.parameters.injected:
             raise InvalidDeclaration(f"an option cannot use {name!r}: only an attempt fills it in")
-        if name not in self.named:
+        value = self.named.get(name, self.parameters.of_wrappers.get(name, Parameter.empty))
+        if value is Parameter.empty:
             raise InvalidDeclaration(
                 f"an option needs the argument {name!r}, but this call does not fit "
                 f"{self.parameters.shown}: pass it by name"
             )
-        return self.named[name]
+        return value
 
     def taken_by(self, function: Callable[..., Any]) -> Call:
         """Return the call of an option's function, such as ``by``. Raises ``InvalidDeclaration``.
@@ -220,6 +250,7 @@ class Arguments(NamedTuple):
         ordered, by_keyword, starred = _taken_by(function)
         names = [parameter.name for parameter in ordered]
         of_job = {*self.named, *self.parameters.signature.parameters, *self.parameters.injected}
+        of_job.update(self.parameters.of_wrappers)
         is_in_order = all(
             name not in of_job or self.order[place : place + 1] == (name,)
             for place, name in enumerate(names[: len(self.places)])
@@ -243,7 +274,8 @@ class Arguments(NamedTuple):
             rest = list(zip_longest(self.places, self.order))[len(args) if is_in_order else 0 :]
             args += [value for value, name in rest if name not in used]
             used.update(self.order)
-        kwargs = {name: self.named[name] for name in by_keyword if name in self.named}
+        known = self.named.keys() | self.parameters.of_wrappers.keys()
+        kwargs = {name: self.get(name) for name in by_keyword if name in known}
         if Parameter.VAR_KEYWORD in starred:
             listed = self.parameters.signature.parameters.values()
             used.update(parameter.name for parameter in listed if parameter.kind in STARRED)

@@ -172,3 +172,60 @@ def test_wrong_call_is_refused_where_the_signature_is_certain():
 def test_payload_under_a_known_decorator_stays_readable_for_each_release():
     backwave.job("names.atomic")(transaction.atomic(lambda order_id: None)).enqueue(1)
     assert Job.objects.get().payload == '{"args":[],"kwargs":{"order_id":1}}'
+
+
+def with_tenant(function):
+    @functools.wraps(function)
+    def wrapper(region, tenant_id, *args, plan="free", **kwargs):
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+def test_shifted_call_that_happens_to_fit_needs_names_too(settings):
+    settings.BACKWAVE = {"SECRET_KEYS": [Fernet.generate_key().decode()]}
+    shifted = [
+        (with_connection(lambda connection, order_id, express=False: order_id), ()),
+        (with_tenant(lambda order_id, a=0, b=0, express=False: order_id), ("eu", 7)),
+    ]
+    for number, (function, first) in enumerate(shifted):
+        keyed = backwave.job(f"names.keyed{number}", unique=lambda order_id: f"o{order_id}")
+        hidden = backwave.job(f"names.hidden{number}", secret="order_id")
+        for job in (keyed(function), hidden(function)):
+            with pytest.raises(backwave.BackwaveError, match="by name"):
+                job.enqueue(*first, 41, 1)
+        with Harness():
+            assert keyed(function).enqueue(*first, order_id=number).wait(1).output == number
+            plain = backwave.job(f"names.plain{number}")(function)
+            assert plain.enqueue(*first, 41, 1).wait(1).output == 41
+
+
+def test_options_get_the_arguments_that_a_wrapper_names():
+    job = backwave.job(
+        "names.tenant", share=lambda tenant_id: tenant_id, about=lambda plan: f"plan:{plan}"
+    )(with_tenant(lambda order_id: None))
+    job.enqueue("eu", 7, 1)
+    job.enqueue("eu", 8, 1, plan="pro")
+    assert set(Job.objects.values_list("share", "about")) == {("7", "plan:free"), ("8", "plan:pro")}
+
+
+def test_wrapper_that_keeps_the_positions_needs_no_names():
+    def named(function):
+        @functools.wraps(function)
+        def wrapper(first, *args, **kwargs):
+            print(first, "starts", *args)  # noqa: T201 - a call that is not the function's
+            return function(first, *args, **kwargs)
+
+        return wrapper
+
+    def unpacking(function):
+        @functools.wraps(function)
+        def wrapper(*args, **kwargs):
+            first, *args = args
+            return function(first, *args, **kwargs)
+
+        return wrapper
+
+    job = backwave.job("names.kept", unique=lambda order_id: f"o{order_id}")
+    job(named(unpacking(receipt))).enqueue(7, 1)
+    assert Job.objects.get().unique_key == "o1"
