@@ -1,11 +1,13 @@
-"""``on_commit`` callbacks inside a ``TestCase``, whose transaction never commits."""
+"""``on_commit`` callbacks and row locks inside a ``TestCase``, whose transaction never commits."""
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any
 
 from django.db import connections
+from django.db.transaction import TransactionManagementError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -68,6 +70,26 @@ class CommitHooks:
             for wrapper in self._wrappers
             for _savepoints, callback, _is_robust in wrapper.run_on_commit
         )
+
+
+@contextmanager
+def refusing_bare_locks(wrapper: BaseDatabaseWrapper) -> Iterator[None]:
+    """Refuse ``select_for_update`` outside a transaction, which that of the test would hide."""
+    for_update_sql = wrapper.ops.for_update_sql
+
+    def checked(*args: Any, **kwargs: Any) -> str:
+        if _is_only_in_test(wrapper):
+            raise TransactionManagementError(
+                "select_for_update cannot be used outside of a transaction, and a pump opens "
+                "none: put transaction.atomic() around it, or declare the job with atomic=True"
+            )
+        return for_update_sql(*args, **kwargs)
+
+    vars(wrapper.ops)["for_update_sql"] = checked
+    try:
+        yield
+    finally:
+        del vars(wrapper.ops)["for_update_sql"]
 
 
 def _register(on_commit: Callable[..., None], func: Any, robust: bool = False) -> None:  # noqa: FBT001, FBT002 - Django's signature

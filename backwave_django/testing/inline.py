@@ -30,6 +30,7 @@ from backwave_django.pumps.attempts.setup import load_middleware
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.retries import decide
+from backwave_django.testing.commit_hooks import refusing_bare_locks
 from backwave_django.testing.event_loop import CallingThread
 from backwave_django.testing.turns import harness_group
 
@@ -188,6 +189,7 @@ class InlineAttempts:
         with ExitStack() as stack:
             for savepoint in savepoints:
                 stack.enter_context(savepoint.wrapper.execute_wrapper(savepoint))
+                stack.enter_context(refusing_bare_locks(savepoint.wrapper))
             ended = copy_context().run(self._run_attempt, assignment)
         for savepoint in savepoints:
             if not savepoint.end() and savepoint.has_writes:

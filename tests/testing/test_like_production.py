@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from django.contrib.auth.models import Group
-from django.db import transaction
+from django.db import connection, transaction
 from django.utils import timezone, translation
 
 import backwave_django as backwave
@@ -41,6 +41,15 @@ def surroundings() -> list[str]:
 @backwave.job("production.broken_hook", retry=backwave.Retry(max_attempts=1))
 def broken_hook() -> None:
     transaction.on_commit(partial(int, "x"))
+
+
+def lock_groups() -> int:
+    return len(Group.objects.select_for_update())
+
+
+bare_lock = backwave.job("production.bare_lock")(lock_groups)
+lock_in_block = backwave.job("production.lock_in_block")(transaction.atomic(lock_groups))
+atomic_lock = backwave.job("production.atomic_lock", atomic=True)(lock_groups)
 
 
 def names():
@@ -106,3 +115,15 @@ def test_job_and_test_do_not_share_a_decimal_context():
         handle = change_precision.enqueue()
         harness.run_until_idle()
         assert (handle.refresh().output, decimal.getcontext().prec) == (28, 5)
+
+
+def test_row_lock_needs_a_transaction_of_the_job():
+    with Harness() as harness:
+        assert [job.enqueue().wait(1).output for job in (lock_in_block, atomic_lock)] == [0, 0]
+        handle = bare_lock.enqueue()
+        if connection.features.has_select_for_update:
+            with pytest.raises(transaction.TransactionManagementError, match="a pump opens none"):
+                harness.run_until_idle()
+        else:
+            assert handle.wait(1).output == 0
+        assert lock_groups() == 0, "the test itself may lock rows"
