@@ -162,7 +162,7 @@ def add_schedule(
     arguments are those of ``schedule``. Raises ``InvalidOption``.
     """
     checked = _validate_schedule(name, catch_up)
-    call = job if isinstance(job, Signature) else Signature(as_job(job).options(), (), {})
+    call = job if isinstance(job, Signature) else _without_arguments(job)
     call.check_schedulable()
     schedules.add(
         DeclaredSchedule(
@@ -174,6 +174,14 @@ def add_schedule(
             call=call,
         )
     )
+
+
+def _without_arguments(job: object) -> Signature:
+    found = as_job(job)
+    if not callable(getattr(found, "options", None)):
+        hint = "pass a job type, a task or one call, such as cleanup.s(30); a job can start a chain"
+        raise InvalidOption("job", job, hint)
+    return Signature(found.options(), (), {})
 
 
 def spec_for_user(

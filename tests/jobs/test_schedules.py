@@ -261,3 +261,9 @@ def test_f155_nothing_else_can_be_scheduled_by_people(wire_name):
 def test_f155_arguments_are_json_that_fits_the_signature(arguments, error):
     with pytest.raises(error):
         person(arguments=arguments)
+
+
+@pytest.mark.parametrize("job", ["reports.nightly", backwave.chain(), print])
+def test_schedule_of_something_else_than_one_job_is_refused(job):
+    with pytest.raises(InvalidOption, match="a task or one call"):
+        backwave.add_schedule("other", "0 2 * * *", job=job)

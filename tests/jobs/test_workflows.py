@@ -227,3 +227,15 @@ def test_f137_a_join_starts_once_after_the_last_success(harness):
     harness.advance(seconds=10)
     assert RAN == ["quick", "slow", "third", "slow", "slow", "join"]
     assert (join.refresh().state, join.record.run) == ("succeeded", 1)
+
+
+def test_call_keeps_its_arguments_when_the_caller_reuses_a_list():
+    batch, calls = [], []
+    for number in (1, 2):
+        batch[:] = [number]
+        calls.append(work.s(batch))
+    backwave.parallel(calls).enqueue()
+    assert sorted(Job.objects.values_list("payload", flat=True)) == [
+        '{"args":[],"kwargs":{"name":[1]}}',
+        '{"args":[],"kwargs":{"name":[2]}}',
+    ]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
+from copy import deepcopy
 from functools import cache, lru_cache
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Unpack
@@ -139,6 +141,9 @@ class BoundOptions(Generic[P, R]):
 
     def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R]:
         """Return a call to enqueue later, in a workflow or by a schedule."""
+        # The caller may reuse a list. The enqueue refuses values that cannot be copied.
+        with suppress(Exception):
+            args, kwargs = deepcopy((args, kwargs))
         return Signature(self, args, kwargs)
 
     def takes(self, parameter: str) -> bool:
