@@ -193,6 +193,10 @@ class Workflow:
             raise InvalidOption(
                 "after", after, f"{call} has a parameter with this name; {_STEP_HINT}"
             )
+        if "after_mode" in kwargs and not call.caller.takes("after_mode"):
+            # A decorator or ``**kwargs`` would accept it as an argument.
+            hint = 'needs a call: flow.add(alarm.s(42), after=ok, after_mode="on_any")'
+            raise InvalidOption("after_mode", kwargs["after_mode"], hint)
         return self._add(call, after=after)
 
     def _add(

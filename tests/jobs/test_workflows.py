@@ -239,3 +239,15 @@ def test_call_keeps_its_arguments_when_the_caller_reuses_a_list():
         '{"args":[],"kwargs":{"name":[1]}}',
         '{"args":[],"kwargs":{"name":[2]}}',
     ]
+
+
+@backwave.job("flow.any_keywords")
+def any_keywords(**_given):
+    pass
+
+
+def test_after_mode_is_never_taken_for_an_argument():
+    with backwave.workflow("checkout") as flow:
+        first = flow.add(work, "first")
+        with pytest.raises(backwave.InvalidOption, match="needs a call"):
+            flow.add(any_keywords, after=first, after_mode="on_any")
