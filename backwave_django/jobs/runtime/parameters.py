@@ -236,7 +236,7 @@ class Arguments(NamedTuple):
         value = self.named.get(name, self.parameters.of_wrappers.get(name, Parameter.empty))
         if value is Parameter.empty:
             raise InvalidDeclaration(
-                f"an option needs the argument {name!r}, but this call does not fit "
+                f"an option needs the argument {name!r}, but a decorator changes this call of "
                 f"{self.parameters.shown}: pass it by name"
             )
         return value
