@@ -63,7 +63,7 @@ exit codes:
   1    wrong usage or configuration, or no database at the start
   3    pumps halted five times in ten minutes
   4    shut down, but some jobs were still running at SHUTDOWN_TIMEOUT, or a pump had halted
-  5    a child process died during the shutdown, or five times in a minute
+  5    a child process died during the shutdown, or five times in a minute or at its start
   130  ended by a second SIGINT
   143  ended by a second SIGTERM
 

@@ -56,10 +56,13 @@ class ProcessSlot(Struct, eq=False):
     restarts: Restarts = field(
         default_factory=lambda: Restarts(maximum=MAX_DEATHS, window_seconds=WINDOW_SECONDS)
     )
+    #: Children in a row that died while they loaded the project, which can take long.
+    failed_starts: int = 0
 
-    def died(self, *, at: float) -> bool:
-        """Note a death; return whether there were too many within a minute."""
-        wait = self.restarts.wait_after(at=at)
+    def died(self, *, at: float, had_started: bool = True) -> bool:
+        """Note a death; return whether there were too many within a minute, or at the start."""
+        self.failed_starts = 0 if had_started else self.failed_starts + 1
+        wait = self.restarts.wait_after(at=at) if self.failed_starts < MAX_DEATHS else None
         self.start_at = None if wait is None else at + wait
         return wait is None
 
@@ -147,7 +150,7 @@ class Supervisor:
             slot.child = Child(ended=self._over)
         except OSError:
             logger.exception("could not start process %d", slot.number)
-            self._note_death(slot)
+            self._note_death(slot, had_started=False)
             return
         logger.info("started process %d with pid %d", slot.number, slot.child.pid)
         if self._ends_when_idle:
@@ -190,9 +193,10 @@ class Supervisor:
             self._codes.append(HALTED)
             self._drain()
             return
-        self._note_death(slot)
+        self._note_death(slot, had_started=child.has_reported)
 
     def _on_child_stopped(self, slot: ProcessSlot, child: Child) -> None:
+        slot.failed_starts = 0
         if not child.is_done:
             logger.info("process %d (pid %d) has stopped, replacing it", slot.number, child.pid)
             slot.start_at = self._clock.mark()
@@ -203,9 +207,10 @@ class Supervisor:
             for other in self._running_children():
                 other.end_when_idle()
 
-    def _note_death(self, slot: ProcessSlot) -> None:
-        if slot.died(at=self._clock.mark()):
-            logger.error("process %d died %d times in a minute", slot.number, MAX_DEATHS)
+    def _note_death(self, slot: ProcessSlot, *, had_started: bool) -> None:
+        if slot.died(at=self._clock.mark(), had_started=had_started):
+            when = "in a minute" if slot.failed_starts < MAX_DEATHS else "while it started"
+            logger.error("process %d died %d times %s", slot.number, MAX_DEATHS, when)
             self._codes.append(DYING)
             self._drain()
 

@@ -20,6 +20,13 @@ def test_deaths_of_more_than_a_minute_ago_are_forgotten():
     assert not any(place.died(at=at) for at in range(0, 1_000, 20))
 
 
+def test_children_that_cannot_start_end_the_command_however_slowly_they_fail():
+    place = ProcessSlot(1)
+    starts = [*[False] * (MAX_DEATHS - 1), True, *[False] * MAX_DEATHS]
+    ends = [place.died(at=100.0 * n, had_started=each) for n, each in enumerate(starts)]
+    assert ends == [*[False] * (len(starts) - 1), True]
+
+
 def test_a_process_is_gone_once_it_has_ended_even_before_it_is_reaped():
     assert not is_gone(os.getppid())
     child = subprocess.Popen(["true"])  # noqa: S607 - found on PATH
