@@ -26,6 +26,8 @@ spec:
           startupProbe:
             httpGet: {path: /livez, port: probes}
             failureThreshold: 30
+            # Jobs that compute can delay an answer by more than the default of 1 s.
+            timeoutSeconds: 10
           livenessProbe:
             httpGet: {path: /livez, port: probes}
             timeoutSeconds: 10

@@ -57,6 +57,13 @@ def test_probes_ask_for_paths_that_there_are():
     assert all(path in there for path in asked)
 
 
+def test_each_probe_waits_for_a_busy_process():
+    deployment, _ = yaml.safe_load_all((FILES / "kubernetes.yaml").read_text())
+    (container,) = deployment["spec"]["template"]["spec"]["containers"]
+    for kind in ("startup", "liveness", "readiness"):
+        assert container[f"{kind}Probe"]["timeoutSeconds"] >= 10
+
+
 def test_pods_are_scaled_by_their_slots():
     _, scaled = yaml.safe_load_all((FILES / "kubernetes.yaml").read_text())
     (trigger,) = scaled["spec"]["triggers"]
