@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from django.contrib.auth.decorators import login_not_required
+from django.db import connections, transaction
 from django.db.utils import Error as DatabaseError
 from django.http import HttpResponse
 from django.utils.crypto import constant_time_compare
@@ -27,6 +29,17 @@ _PLAIN: Final = "text/plain; charset=utf-8"
 _NO_ANSWER: Final = (DatabaseError, StoreError, StatementTimeout)
 
 
+def _without_transactions(
+    view: Callable[[HttpRequest], HttpResponse],
+) -> Callable[[HttpRequest], HttpResponse]:
+    """Exempt a view from ``ATOMIC_REQUESTS``, which fails in an outage before the view runs."""
+    for alias in connections:
+        view = transaction.non_atomic_requests(using=alias)(view)
+    return view
+
+
+@_without_transactions
+@login_not_required  # Monitors take the redirect to a login page for a success.
 @require_safe
 @never_cache
 def health(request: HttpRequest) -> HttpResponse:  # noqa: ARG001 - a view has one
@@ -47,7 +60,7 @@ def health(request: HttpRequest) -> HttpResponse:  # noqa: ARG001 - a view has o
 def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
     """Return a view of the metrics for requests with ``Authorization: Bearer TOKEN``.
 
-    ``None`` allows every request, for sites that only your monitoring can reach. Raises
+    ``None`` asks for no token, for sites that only your monitoring can reach. Raises
     ``ConfigurationError`` for an empty token.
     """
     token = token and trim(token)
@@ -57,6 +70,7 @@ def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
             "Set one, or pass token=None if only your monitoring can reach the view.",
         )
 
+    @_without_transactions
     @require_safe
     @never_cache
     def view(request: HttpRequest) -> HttpResponse:
@@ -71,4 +85,4 @@ def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
         except _NO_ANSWER:
             return HttpResponse("no answer from the database\n", status=503, content_type=_PLAIN)
 
-    return view
+    return view if token is None else login_not_required(view)

@@ -117,6 +117,18 @@ class Fault(Scene):
         self.due()
         return Finding("unclaimed", self.name)
 
+    def queue_with_an_unused_limit_stands_still(self):
+        self.settings["LIMITS"][self.name] = self.rng.choice([5, {"RATE": "10/minute"}])
+        return self.rng.choice(
+            [self.idle_pumps_take_nothing, self.queue_starves_behind_short_jobs]
+        )()
+
+    def key_with_an_unused_limit_stands_still(self):
+        f.LimitFactory(key=self.name, limit=1)
+        self.pumps()
+        self.due(limit_key=self.name)
+        return Finding("unclaimed", self.name)
+
     def jobs_wait_longer_than_allowed(self):
         allowed = self.rng.uniform(1, 100) * MINUTE
         self.settings["MAX_WAIT"][self.name] = allowed
@@ -199,6 +211,21 @@ class Harmless(Scene):
         pump = self.pump(pool_size=2)
         if self.rng.random() < 0.5:
             self.run(pump, MINUTE)
+        else:
+            f.AttemptCountFactory(queue=self.name)
+        self.due()
+
+    def another_queue_uses_the_key(self):
+        first = f"{self.name}-first"
+        f.LimitFactory(key=self.name, limit=1)
+        self.pump(queues=[first, self.name])
+        f.AttemptCountFactory(queue=first)
+        self.due(MINUTE, queue=first, limit_key=self.name)
+        self.due(limit_key=self.name)
+
+    def slow_rate_has_just_got_a_token(self):
+        self.settings["LIMITS"][self.name] = {"RATE": "1/day"}
+        self.pumps()
         self.due()
 
     def key_is_held_back(self):

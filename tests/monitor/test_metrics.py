@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 from django.core.management import call_command
+from django.db import OperationalError, connection
 from django.test import RequestFactory
+from django.urls import path
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from backwave_django import monitor, views
@@ -25,6 +27,13 @@ pytestmark = pytest.mark.django_db
 
 ODD = 'odd"\\\nname'
 GROUPS = {"web": {"QUEUES": ["default", "mail"]}, "bulk": {"QUEUES": ["imports"]}}
+
+urlpatterns = [
+    path("health", views.health),
+    path("metrics", views.metrics(token="s3cret")),  # noqa: S106 - of the test
+    path("open", views.metrics(token=None)),
+]
+TOKEN = {"Authorization": "Bearer s3cret"}
 
 
 @pytest.fixture
@@ -105,6 +114,42 @@ def test_an_autoscaler_reads_how_many_slots_a_group_could_use(clock, settings):
     assert sample("backwave_queue_open", queue="imports") == 0
     assert sample("backwave_queue_jobs", queue="imports", state="due") == 2
     assert sample("backwave_jobs", state="scheduled") == 11
+
+
+def test_jobs_that_the_limit_of_their_key_holds_back_want_no_slots(clock):
+    LimitFactory.create(key="tenant:*", limit=3)
+    running = JobFactory.create(state="leased", run=1, limit_key="tenant:1")
+    LeaseFactory.create(
+        job=running,
+        limit_key="tenant:1",
+        pump_id=PumpFactory.create(seen_at=clock).pk,
+        expires_at=clock + timedelta(hours=1),
+    )
+    for key, jobs in (("tenant:1", 9), ("tenant:2", 9), ("tenant:3", 1), ("free", 4), (None, 5)):
+        JobFactory.create_batch(jobs, limit_key=key)
+    assert sample("backwave_slots_wanted", group="default") == 3 + 3 + 1 + 4 + 5
+
+
+@pytest.mark.urls(__name__)
+def test_monitors_need_no_login(client, settings):
+    required = "django.contrib.auth.middleware.LoginRequiredMiddleware"
+    settings.MIDDLEWARE = [*settings.MIDDLEWARE, required]
+    JobFactory.create()
+    assert client.get("/health").status_code == 503
+    assert client.get("/metrics").status_code == 401
+    assert client.get("/metrics", headers=TOKEN).status_code == 200
+    assert client.get("/open").status_code == 302
+
+
+@pytest.mark.urls(__name__)
+@pytest.mark.parametrize("url", ["/health", "/metrics"])
+def test_an_outage_is_named_despite_atomic_requests(url, client, monkeypatch):
+    def refuse(*_args):
+        raise OperationalError("connection refused")
+
+    monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", value=True)
+    with connection.execute_wrapper(refuse):
+        assert "database" in client.get(url, headers=TOKEN).content.decode()
 
 
 def test_the_fleet_is_counted_by_group(clock):

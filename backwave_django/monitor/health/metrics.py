@@ -17,6 +17,7 @@ from backwave_django.models import AttemptCount, Pump
 from backwave_django.monitor.database import database_clock, statement_timeout
 from backwave_django.monitor.health.alerts import alerts, read_alert_inputs
 from backwave_django.monitor.health.openmetrics import Metric, MetricSample, histogram, written
+from backwave_django.monitor.health.standstill import Movement
 from backwave_django.monitor.pumps import ENDED, GroupHealth, group_health
 from backwave_django.monitor.stats.counts import job_counts, type_counts
 
@@ -55,7 +56,7 @@ def metrics_text() -> str:
             *_jobs(queues, clock),
             _types(),
             *_pump_metrics(pumps),
-            _slots_wanted_metric(queues),
+            _slots_wanted_metric(queues, Movement(queues, pumps, clock=clock)),
             *_attempts(),
         ]
     return written(found)
@@ -71,24 +72,23 @@ def _health(found: Sequence[Alert]) -> Iterator[Metric]:
     yield Metric("backwave_alerts", "gauge", "Alerts. Severe ones fail the health check.", samples)
 
 
-def slots_wanted(queues: Iterable[QueueView]) -> dict[str, int]:
+def slots_wanted(queues: Sequence[QueueView], movement: Movement) -> dict[str, int]:
     """Return for each group how many slots its queues could use now.
 
     These are the running jobs and the due ones, as far as pauses, windows and limits let them run.
     Groups that share a queue both want its slots.
     """
-    wanted = {queue.name: _wanted(queue) for queue in queues}
+    waiting = [queue for queue in queues if queue.groups and queue.counts.due and _is_open(queue)]
+    due = dict(movement.startable(waiting))
+    wanted = {queue.name: _wanted(queue, due.get(queue.name, 0)) for queue in queues}
     return {
         group.name: sum(wanted.get(queue, 0) for queue in group.queues)
         for group in get_config().groups.values()
     }
 
 
-def _wanted(queue: QueueView) -> int:
-    running, due = queue.counts.running.number, queue.counts.due.number
-    if not _is_open(queue):
-        return running
-    limit = queue.cap.number
+def _wanted(queue: QueueView, due: int) -> int:
+    running, limit = queue.counts.running.number, queue.cap.number
     return running + due if limit is None else max(running, min(running + due, limit))
 
 
@@ -96,9 +96,10 @@ def _is_open(queue: QueueView) -> bool:
     return not queue.paused and queue.opens_at is None
 
 
-def _slots_wanted_metric(queues: Iterable[QueueView]) -> Metric:
+def _slots_wanted_metric(queues: Sequence[QueueView], movement: Movement) -> Metric:
     samples = [
-        MetricSample({"group": name}, number) for name, number in slots_wanted(queues).items()
+        MetricSample({"group": name}, number)
+        for name, number in slots_wanted(queues, movement).items()
     ]
     meaning = "Slots that the group could use now, for running and for due jobs."
     return Metric("backwave_slots_wanted", "gauge", meaning, samples)

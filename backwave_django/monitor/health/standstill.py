@@ -20,6 +20,7 @@ from backwave_django.core.durations import stored_duration
 from backwave_django.core.jobs.attempt_counts import ALL_TIME, PERIOD
 from backwave_django.core.jobs.outcomes import OutcomeKind
 from backwave_django.core.limits.keys import UNLIMITED, own_key
+from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window, stored_window
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import AttemptCount, Checkpoint, Lease, OperatorAction
@@ -98,6 +99,7 @@ class _Lane(NamedTuple):
     wire_name: str
     due_at: datetime
     created_at: datetime
+    jobs: int
 
 
 @cache
@@ -106,7 +108,7 @@ def _lanes_of(queues: int) -> Statement[_Lane]:
     # Each order is that of an index, which keeps the planner from scanning the table.
     parts = (
         "SELECT * FROM (SELECT queue, limit_key, min(wire_name) AS wire_name,"  # noqa: S608 - constants
-        " min(due_at) AS due_at, min(created_at) AS created_at FROM"
+        " min(due_at) AS due_at, min(created_at) AS created_at, count(*) AS jobs FROM"
         f" (SELECT queue, limit_key, wire_name, due_at, created_at FROM {{job}}{{index:{index}}}"
         f" WHERE state = 'scheduled' AND limit_key IS {null} AND queue = %(queue{number})s"
         f" AND due_at <= %(now)s ORDER BY {order}priority, due_at LIMIT {CAP}) AS due"
@@ -164,22 +166,32 @@ class Movement:
 
     def standstills(self) -> Iterator[Standstill]:
         """Yield the queues that have pumps, and whose jobs wait too long."""
-        views = {view.name: view for view in self._queues if self._is_suspect(view)}
+        for view, lanes in self._lanes([*filter(self._is_suspect, self._queues)]):
+            if standstill := self._behind_hung(view, lanes) or self._behind_others(view, lanes):
+                yield standstill
+
+    def startable(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
+        """Yield how many due jobs of each queue the concurrency limits of their keys let start."""
+        for view, lanes in self._lanes(views):
+            unseen = max(view.counts.due.number - sum(lane.jobs for lane, _limit in lanes), 0)
+            yield view.name, unseen + sum(_fitting(lane.jobs, limit) for lane, limit in lanes)
+
+    def _lanes(
+        self, views: Sequence[QueueView]
+    ) -> Iterator[tuple[QueueView, Sequence[tuple[_Lane, LimitView | None]]]]:
+        """Yield each queue with its lanes, and each of those with the limit of its key."""
         if not views:
             return
-        names = {f"queue{number}": name for number, name in enumerate(views)}
+        names = {f"queue{number}": view.name for number, view in enumerate(views)}
         found = default_store().executor.fetch(_lanes_of(len(views)), {"now": self._clock, **names})
         types = {key: lane.wire_name for lane in found if (key := own_key(lane.limit_key))}
         limits: Mapping[str, LimitView] = {}
         if types:
             running = Counter(job.limit_key or "" for job in self.running)
             limits = limit_views(list(types), clock=self._clock, job_types=types, running=running)
-        for name, view in views.items():
-            lanes = [
-                (lane, limits.get(lane.limit_key or "")) for lane in found if lane.queue == name
-            ]
-            if standstill := self._behind_hung(view, lanes) or self._behind_others(view, lanes):
-                yield standstill
+        for view in views:
+            own = (lane for lane in found if lane.queue == view.name)
+            yield view, [(lane, limits.get(lane.limit_key or "")) for lane in own]
 
     def _is_suspect(self, view: QueueView) -> bool:
         oldest = view.counts.oldest_due
@@ -217,12 +229,23 @@ class Movement:
         pumps = {each.pump.pk: each.pump.pool_size for each in view.pumps}
         holders = [job for job in self.running if job.pump_id in pumps]
         is_full = len(holders) >= sum(pumps.values())
-        free = (lane for lane, limit in lanes if _may_start(view.limit, limit, is_full=is_full))
-        waited, allowed = max(map(self._waited, free), default=timedelta(0)), max_wait_of(view.name)
+        allowed = max_wait_of(view.name)
+        patience = max(allowed or PATIENCE, PATIENCE)
+        is_still = not self._has_moved(view, within=patience)
+        free = (
+            lane
+            for lane, limit in lanes
+            if _may_start(
+                view.limit,
+                limit,
+                is_full=is_full,
+                is_unused=is_still and (limit is None or limit.key not in self._busy_keys),
+            )
+        )
+        waited = max(map(self._waited, free), default=timedelta(0))
         if waited <= (allowed or PATIENCE) or self._was_held(view, within=allowed or PATIENCE):
             return None
-        patience = max(allowed or PATIENCE, PATIENCE)
-        if waited <= patience or self._has_moved(view, within=patience):
+        if waited <= patience or not is_still:
             return Standstill(view, Cause.BACKLOG, waited, holders)
         if is_full or self._has_rivals(view):
             return Standstill(view, Cause.STARVED, waited, holders)
@@ -276,6 +299,13 @@ class Movement:
         return timeout is None or self._clock - job.acquired_at > timeout + PERIOD
 
     @cached_property
+    def _busy_keys(self) -> frozenset[str | None]:
+        """The limit keys of due jobs in queues that move."""
+        due = (view for view in self._queues if view.counts.due and view.pumps)
+        moving = self._lanes([view for view in due if self._has_moved(view, within=PATIENCE)])
+        return frozenset(lane.limit_key for _view, lanes in moving for lane, _limit in lanes)
+
+    @cached_property
     def _timeouts(self) -> Mapping[str, timedelta]:
         return registry.timeouts()
 
@@ -319,13 +349,27 @@ def _is_reached(limit: LimitView | None, running: int) -> bool:
     return limit is not None and limit.cap.number is not None and running >= limit.cap.number
 
 
-def _may_start(*limits: LimitView | None, is_full: bool) -> bool:
+def _fitting(jobs: int, limit: LimitView | None) -> int:
+    """Return how many of so many jobs a concurrency limit has room for."""
+    if limit is None or limit.cap.number is None:
+        return jobs
+    return min(jobs, max(limit.cap.number - limit.running, 0))
+
+
+def _is_slow(limit: LimitView) -> bool:
+    return isinstance(limit.cap.rate, Rate) and limit.cap.rate.interval >= PATIENCE
+
+
+def _may_start(*limits: LimitView | None, is_full: bool, is_unused: bool) -> bool:
     """Return whether no limit explains why jobs wait.
 
-    Between two jobs, a limit has room for a moment. So it counts as long as slots are free.
+    Between two jobs, a limit has room for a moment. So it counts as long as slots are free,
+    unless no job has used it for longer than its rate can explain.
     """
     return all(
-        is_full and limit.next_start is None and not _is_reached(limit, limit.running)
+        (is_full or (is_unused and not _is_slow(limit)))
+        and limit.next_start is None
+        and not _is_reached(limit, limit.running)
         for limit in limits
         if limit is not None and limit.cap != UNLIMITED
     )
