@@ -129,6 +129,12 @@ class Fault(Scene):
         self.due(limit_key=self.name)
         return Finding("unclaimed", self.name)
 
+    def limit_of_other_jobs_has_changed(self):
+        f.OperatorActionFactory(at=self.now, target_kind="limit_key", target="other:*")
+        self.pumps()
+        self.due(limit_key=self.rng.choice([None, self.name]))
+        return Finding("unclaimed", self.name)
+
     def jobs_wait_longer_than_allowed(self):
         allowed = self.rng.uniform(1, 100) * MINUTE
         self.settings["MAX_WAIT"][self.name] = allowed
@@ -204,6 +210,12 @@ class Harmless(Scene):
             f.OperatorActionFactory(at=self.now, target_kind="queue", target=self.name)
         self.pumps()
         self.due()
+
+    def limit_of_the_key_was_just_lifted(self):
+        target = self.rng.choice([f"{self.name}:7", f"{self.name}:*"])
+        f.OperatorActionFactory(at=self.now, target_kind="limit_key", target=target)
+        self.pumps()
+        self.due(limit_key=f"{self.name}:7")
 
     def limit_is_reached(self):
         self.settings["MAX_WAIT"][self.name] = MINUTE

@@ -19,7 +19,7 @@ from backwave_django.conf.queues import ANY_QUEUE
 from backwave_django.core.durations import stored_duration
 from backwave_django.core.jobs.attempt_counts import ALL_TIME, PERIOD
 from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.limits.keys import UNLIMITED, own_key
+from backwave_django.core.limits.keys import UNLIMITED, is_pattern, own_key
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window, stored_window
 from backwave_django.jobs.declare.registry import registry
@@ -235,7 +235,8 @@ class Movement:
         free = (
             lane
             for lane, limit in lanes
-            if _may_start(
+            if not self._was_key_changed(lane, within=allowed or PATIENCE)
+            and _may_start(
                 view.limit,
                 limit,
                 is_full=is_full,
@@ -274,8 +275,16 @@ class Movement:
         window = stored_window(view.window) if view.window else None
         if isinstance(window, Window) and (window.next_change(since) or self._clock) < self._clock:
             return True
-        changes = (self._changes.get(view.name), self._changes.get(None))
-        return any(at is not None and at > since for at in changes)
+        return self._changes.get(("queue", view.name), since) > since
+
+    def _was_key_changed(self, lane: _Lane, *, within: timedelta) -> bool:
+        """Return whether an operator has changed the limit of a lane's key recently."""
+        key, since = lane.limit_key, self._clock - within
+        return key is not None and any(
+            key.startswith(target[:-1]) if is_pattern(target) else key == target
+            for (kind, target), at in self._changes.items()
+            if kind == "limit_key" and at > since
+        )
 
     def _has_moved(self, view: QueueView, *, within: timedelta) -> bool:
         """Return whether a queue has run a job lately, or has not had pumps for that long."""
@@ -336,13 +345,13 @@ class Movement:
         return dict(rows.values_list("queue").annotate(last=Max("period")))
 
     @cached_property
-    def _changes(self) -> Mapping[str | None, datetime]:
-        """When operators last changed each queue. ``None`` stands for any limit key."""
+    def _changes(self) -> Mapping[tuple[str, str], datetime]:
+        """When operators last changed each queue and each limit key, by kind and name."""
         rows = OperatorAction.objects.using(self._alias).filter(
             at__gte=self._since, target_kind__in=("queue", "limit_key")
         )
-        found = rows.values_list("target_kind", "target").annotate(last=Max("at")).order_by("last")
-        return {target if kind == "queue" else None: at for kind, target, at in found}
+        found = rows.values_list("target_kind", "target").annotate(last=Max("at")).order_by()
+        return {(kind, target): at for kind, target, at in found}
 
 
 def _is_reached(limit: LimitView | None, running: int) -> bool:
