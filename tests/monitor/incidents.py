@@ -160,7 +160,8 @@ class Fault(Scene):
         return Finding("dying", self.type)
 
     def last_pump_is_gone(self):
-        self.pump(seen_at=self.now - self.rng.uniform(2, 600) * MINUTE)
+        seen_at = self.now - self.rng.uniform(2, 600) * MINUTE
+        self.pump(started_at=seen_at - self.long, seen_at=seen_at)
         return Finding("gone", self.name)
 
     def no_pump_follows_a_deploy(self):
