@@ -35,5 +35,5 @@ def test_reason_of_giving_up_is_kept_as_it_was_given():
 
 
 def test_wait_is_not_caught_as_an_exception():
-    signal = signals.Suspended(MINUTE)
+    signal = signals.Suspended(MINUTE, "sleeping")
     assert (signal.delay, isinstance(signal, Exception)) == (MINUTE, False)

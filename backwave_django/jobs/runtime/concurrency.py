@@ -172,8 +172,6 @@ class Conductor:
 
     async def _store(self, call: Callable[..., T], *args: object) -> T:
         """Make a call to the database. A cancellation waits for it, so that no answer is lost."""
-        if self._has_cancelled:
-            raise asyncio.CancelledError
         inner = asyncio.ensure_future(sync_to_async(call)(*args))
         self._storing.add(inner)
         cancelled = None

@@ -151,19 +151,18 @@ def states() -> Counter[str]:
     return Counter(Job.objects.values_list("state", flat=True))
 
 
-def threads_of_pumps() -> list[str]:
-    names = [thread.name for thread in threading.enumerate()]
-    return [name for name in names if name.startswith("backwave-")]
+def threads_of_pumps() -> list[threading.Thread]:
+    return [thread for thread in threading.enumerate() if thread.name.startswith("backwave-")]
 
 
 def test_hundreds_of_jobs_wait_at_the_same_time_on_a_few_threads():
     MEETING.append(asyncio.Barrier(400))
-    handles = meet.enqueue_many([()] * 400)
+    handles, of_other_tests = meet.enqueue_many([()] * 400), set(threads_of_pumps())
     with RunningNode(stop=DRAIN, POOL_SIZE=400) as running:
         assert running.join() == 0
     assert states() == {"succeeded": 400}
     assert (handles[0].refresh().output or 99) < 20
-    assert until(lambda: threads_of_pumps() == [])
+    assert until(lambda: set(threads_of_pumps()) <= of_other_tests)
 
 
 def test_cancelled_job_ends_where_it_waits_and_cleans_up():
