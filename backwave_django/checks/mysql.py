@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from django.apps import apps
 from django.core import checks
 
+from backwave_django.store.database.mysql import isolation_problem
 from backwave_django.store.databases import DATABASES
 
 if TYPE_CHECKING:
@@ -56,6 +57,9 @@ def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
         engine, row_format, packet, has_log, log_format, has_safe_updates = cursor.fetchone()
         cursor.execute(_TABLES)
         tables = cursor.fetchall()
+    is_known = DATABASES["mysql"].problem(connection) is not None
+    if not is_known and (problem := isolation_problem(connection)):
+        yield checks.Error(problem.problem, hint=problem.hint, id="backwave.E062")
     wrong = {
         "default_storage_engine = InnoDB": engine != "InnoDB",
         "innodb_default_row_format = dynamic": row_format.lower() != "dynamic",

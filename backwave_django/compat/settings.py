@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,6 +14,14 @@ from backwave_django.core.settings.validators import flag, one_of, optional, ref
 if TYPE_CHECKING:
     from backwave_django.core.settings.validators import Reader
 
+
+def _read_url(value: object, where: str) -> str:
+    url = text(maximum=10_000)(value, where)
+    if re.match(r"(?!postgres(ql)?://)[\w+.-]+://", url):
+        raise InvalidOption(where, "***", "must begin with postgresql://")
+    return url
+
+
 #: Each key with its reader, the field of ``Config`` that keeps its purpose, and what to do instead.
 _KEYS: Final[dict[str, tuple[Reader[Any], str, str]]] = {
     "POOLER": (
@@ -20,7 +29,7 @@ _KEYS: Final[dict[str, tuple[Reader[Any], str, str]]] = {
         "pooler",
         'set "DISABLE_SERVER_SIDE_CURSORS": True in DATABASES',
     ),
-    "DIRECT_URL": (optional(text(maximum=10_000)), "direct_url", 'set BACKWAVE["DIRECT_DATABASE"]'),
+    "DIRECT_URL": (optional(_read_url), "direct_url", 'set BACKWAVE["DIRECT_DATABASE"]'),
     "HISTORY": (
         one_of("off", "outcomes", "detail"),
         "history",

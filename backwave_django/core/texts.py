@@ -81,3 +81,9 @@ def object_in(value: object) -> dict[str, Any]:
 def names_in(value: object) -> list[str]:
     """Return the texts in ``value`` if it is a JSON list, otherwise none."""
     return [each for each in value if isinstance(each, str)] if isinstance(value, list) else []
+
+
+def without_passwords(text: str) -> str:
+    """Return a driver's message without the passwords of the URLs and options that it quotes."""
+    text = re.sub(r"(://[^\s:/@]*:)\S*@", r"\1***@", text)
+    return re.sub(r"(?i)(password\s*=\s*)('[^']*'|[^\s&\"]+)", r"\1***", text)

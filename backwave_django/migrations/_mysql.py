@@ -81,6 +81,8 @@ def drop_locks(_apps, editor):
 
 def fit_unmigrated(connection: Any) -> None:
     """Fit the tables that Django has made from today's models, if this database has them."""
-    if connection.vendor == "mysql" and "backwave_job" in connection.introspection.table_names():
+    tables = connection.introspection.table_names() if connection.vendor == "mysql" else ()
+    # The table of locks comes last, and each flush of a test asks again.
+    if "backwave_job" in tables and "backwave_lock" not in tables:
         with connection.schema_editor() as editor:
             fit(global_apps, editor)

@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Final
 
 from django.db import connections
-from django.db.models import F
+from django.db.models import BinaryField, F, Func, Value
 from django.utils import timezone
 from msgspec import Struct
 
@@ -45,7 +45,7 @@ WHERE NOT backwave_celeryvalue.is_final
     stepwise=in_turn(
         _INSERT + "'', {false}, NULL) {or_nothing:name}",
         "SELECT name FROM backwave_celeryvalue WHERE name = %(name)s AND NOT is_final",
-        "UPDATE backwave_celeryvalue SET value = _binary %(value)s, is_final = %(is_final)s,"
+        "UPDATE backwave_celeryvalue SET value = UNHEX(%(hex)s), is_final = %(is_final)s,"
         " expires_at = %(expires_at)s WHERE name = %(name)s",
     ),
 )
@@ -71,7 +71,13 @@ def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None
     """Store a value. Return false, and change nothing, if the name has a final value."""
     expires_at = None if keep_for is None else timezone.now() + keep_for
     row = {"name": name, "value": value, "is_final": is_final, "expires_at": expires_at}
-    return bool(DjangoExecutor(get_config().database).execute(_WRITE, row))
+    executor = DjangoExecutor(get_config().database)
+    return bool(executor.execute(_WRITE, row | {"hex": _in_hex(value)}))
+
+
+def _in_hex(value: bytes) -> str | None:
+    """Return bytes for MySQL, whose driver and Django may both mark them, which is an error."""
+    return value.hex() if load_database(get_config().database).is_stepwise else None
 
 
 def mark(name: str) -> bool:
@@ -121,7 +127,13 @@ def add_part(name: str, part: Part) -> list[bytes] | None:
     chord, parts = _lock_chord(name), _parts(name)
     if chord.is_done:
         return None
-    fields = {"value": part.value, "has_failed": part.has_failed}
+    digits = _in_hex(part.value)
+    value = (
+        part.value
+        if digits is None
+        else Func(Value(digits), function="UNHEX", output_field=BinaryField())
+    )
+    fields = {"value": value, "has_failed": part.has_failed}
     had_failed = parts.filter(task=part.task).values_list("has_failed", flat=True).first()
     if had_failed is None:
         parts.create(chord_id=name, task=part.task, position=part.position, **fields)

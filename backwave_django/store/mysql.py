@@ -17,8 +17,13 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from django.db import connections
 
-from backwave_django.core.bounds import ENQUEUE_CHUNK
-from backwave_django.store.database.mysql import LIMIT_WAITS, one_at_a_time, whole_seconds
+from backwave_django.core.bounds import ENQUEUE_CHUNK, MAX_BATCH
+from backwave_django.store.database.mysql import (
+    LIMIT_WAITS,
+    isolation_problem,
+    one_at_a_time,
+    whole_seconds,
+)
 from backwave_django.store.database.statements import Id, Statement
 from backwave_django.store.database.steps import in_turn, lock_found
 from backwave_django.store.report import portable
@@ -74,6 +79,15 @@ def _hash(key: str) -> int:
     return int.from_bytes(blake2b(key.encode(), digest_size=8).digest()) >> 1
 
 
+def _in_batches(
+    executor: Executor, statement: Statement[Any], name: str, values: Collection[Any]
+) -> list[Any]:
+    """Return the rows for a list of any length. For a long one, the server would scan the index."""
+    ordered = sorted(values)
+    batches = (ordered[at : at + MAX_BATCH] for at in range(0, len(ordered), MAX_BATCH))
+    return [row for batch in batches for row in executor.fetch(statement, {name: batch})]
+
+
 def lock_keys(executor: Executor, keys: Collection[str]) -> None:
     """Lock keys in their order until the transaction ends, waiting for other transactions."""
     ids = [_hash(key) | 1 for key in sorted(keys)]
@@ -94,15 +108,22 @@ def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> se
     """
 
     def holders() -> dict[str, UUID | None]:
-        rows = executor.fetch(_HELD, {"keys": list(keys)}) if keys else ()
+        rows = _in_batches(executor, _HELD, "keys", keys)
         return {key: job_id if started or not run else None for key, job_id, run in rows}
 
+    # From a snapshot, the holders would never seem to change, and the caller would try forever.
+    if (
+        keys
+        and executor.guards_statements
+        and (problem := isolation_problem(connections[executor.using]))
+    ):
+        raise problem
     now, unsettled = holders(), keys
     locked: set[str] = set()
     while unsettled:
         before = now
         if jobs := [job_id for key in unsettled if (job_id := before.get(key))]:
-            executor.fetch(_LOCK_JOBS, {"jobs": jobs})
+            _in_batches(executor, _LOCK_JOBS, "jobs", jobs)
         free = {key for key in unsettled if key not in before} - locked
         lock_keys(executor, free)
         locked |= free
@@ -131,8 +152,8 @@ def insert(
     The caller has locked the keys, or the jobs that have passed them on.
     """
     if keyed and (keys := {row["unique_live"] for row in rows} - {None}):
-        held = {key for key, *_ in session.executor.fetch(_HELD, {"keys": list(keys)})}
-        held |= {key for (key,) in session.executor.fetch(_HELD_NOW, {"keys": list(keys - held)})}
+        held = {key for key, *_ in _in_batches(session.executor, _HELD, "keys", keys)}
+        held |= {key for (key,) in _in_batches(session.executor, _HELD_NOW, "keys", keys - held)}
         rows = [row for row in rows if row["unique_live"] not in held]
     # The driver joins rows into statements of a safe size, if all their values are parameters.
     complete = [{**row, "share": row["share"] or "", **_COUNTERS} for row in rows]

@@ -143,13 +143,13 @@ class DjangoExecutor:
 @contextmanager
 def _watched_cursor(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
     """Tell Django if a fault may have ended the caller's transaction, so that no rest commits."""
-    from backwave_django.store.database.faults import is_transient  # noqa: PLC0415 - see above
+    from backwave_django.store.database.faults import is_outage  # noqa: PLC0415 - see above
 
     try:
         with wrapper.cursor() as cursor:
             yield cursor
     except DatabaseError as error:
-        if wrapper.in_atomic_block and is_transient(error):
+        if wrapper.in_atomic_block and is_outage(error):
             wrapper.set_rollback(True)
         raise
 

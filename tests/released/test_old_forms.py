@@ -5,6 +5,7 @@ import logging
 from datetime import timedelta
 from types import SimpleNamespace
 
+import psycopg
 import pytest
 from django.core import checks
 from django.core.management import call_command
@@ -19,6 +20,7 @@ from backwave_django.jobs.declare import discovery
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Lease, Limit, Outcome, Schedule
+from backwave_django.pumps.node import listeners
 from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.node.notifications import _listener
 from backwave_django.pumps.plans import plan_node
@@ -261,3 +263,12 @@ def test_preflight_names_limits_that_gain_a_rate():
             assert "limit of rated:* has no rate" in output_of("backwave_preflight")
         finally:
             recorder.record_applied("backwave", "0011_one_kind_of_limit")
+
+
+@pytest.mark.parametrize("password", ["hunter%zz2", "hunter2@x", "hunter2/x"])
+def test_wrong_direct_url_does_not_show_its_password(password):
+    url = f"postgresql://shop:{password}@%2Fnowhere/shop?wrong=1"
+    with pytest.raises(psycopg.OperationalError, match="DIRECT_URL") as caught:
+        listeners._connect("default", url=url)
+    (problem,) = conf.read({"DIRECT_URL": url.replace("://", "+psycopg://")})[1]
+    assert "hunter" not in f"{caught.value} {problem}"

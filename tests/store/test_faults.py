@@ -211,3 +211,31 @@ def test_missing_table_is_broken(open_store: OpenStore) -> None:
     finally:
         with connection.schema_editor() as editor:
             editor.execute("ALTER TABLE backwave_elsewhere RENAME TO backwave_settlequeue")
+
+
+@pytest.mark.parametrize(
+    "state", ["XX000", "57P04", "28P01", "3D000", "58030", "55000", "P0001", "ZZ999"]
+)
+def test_state_that_is_not_a_known_fault_is_an_outage(state):
+    assert isinstance(translate_error(wrapped(postgres_error(state))), StoreUnavailable)
+
+
+@pytest.mark.parametrize("state", ["42P01", "42601", "42501", "23505", "22001", "25P02", "26000"])
+def test_fault_of_a_statement_is_no_outage(state):
+    assert isinstance(translate_error(wrapped(postgres_error(state))), StoreBroken)
+
+
+def test_sqlite_that_cannot_write_for_now_has_an_outage():
+    error = sqlite_fault("CREATE TABLE t (a)", "PRAGMA query_only = 1", "INSERT INTO t VALUES (1)")
+    assert isinstance(translate_error(error), StoreUnavailable)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'database "postgres://shop:hunter2@db/shop" does not exist',
+        "no option in password=hunter2 x",
+    ],
+)
+def test_password_in_the_drivers_words_is_hidden(text):
+    assert "hunter2" not in str(translate_error(psycopg.OperationalError(text)))

@@ -25,5 +25,10 @@ def find_unapplied(connection: BaseDatabaseWrapper) -> list[str]:
     if package is None:
         return []  # the project makes the tables in its own way
     applied = MigrationRecorder(connection).applied_migrations()
+    is_made_from_models = connection.settings_dict["TEST"].get("MIGRATE") is False
+    if is_made_from_models and not any(app == _APP for app, _name in applied):
+        tables = connection.introspection.table_names()
+        if "backwave_job" in tables:
+            return []
     names = (module.name for module in iter_modules(import_module(package).__path__))
     return sorted(name for name in names if name[0].isdigit() and (_APP, name) not in applied)

@@ -6,15 +6,16 @@ everywhere.
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from dataclasses import dataclass
 from datetime import UTC, timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from django.db.models import BooleanField, OuterRef, Q, Subquery, TextField
+from django.db.models import BooleanField, Func, OuterRef, Q, Subquery, TextField, Value
 from django.db.models.expressions import RawSQL
 from django.db.models.fields.json import KeyTextTransform
-from django.db.models.functions import Cast, Collate
+from django.db.models.functions import Cast, Coalesce, Collate
 from django.db.models.lookups import In, IsNull
 
 from backwave_django.conf import get_config
@@ -133,7 +134,19 @@ def _tag(text: str) -> Q:
     here = connection()
     key = KeyTextTransform(name, "tags")
     key.key_name = _Name(name)
-    found = Cast(key, TextField())
+    found: Func = Cast(key, TextField())
+    if getattr(here, "mysql_is_mariadb", False):
+        # MariaDB compares names as they are spelt. Django escapes letters, and we mostly do not.
+        if name.startswith("-"):
+            raise InvalidOption("tag", text, "MariaDB cannot find a name that begins with a hyphen")
+        path = Value(f"$.{json.dumps(name, ensure_ascii=False)}")
+        spelt = Func(
+            "tags",
+            path,
+            template="JSON_UNQUOTE(JSON_EXTRACT(%(expressions)s))",
+            output_field=TextField(),
+        )
+        found = Cast(Coalesce(found, Cast(spelt, TextField())), TextField())
     collation = load_database(here.alias).exact_collation(here)
     exact = Collate(found, collation) if collation else found
     # JSON writes these in lower case, and Python does not.

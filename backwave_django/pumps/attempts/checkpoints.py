@@ -11,7 +11,7 @@ from django.utils.asyncio import async_unsafe
 
 from backwave_django.core.errors import InsideTransaction, StoreError, StoreUnavailable
 from backwave_django.core.jobs.checkpoints import MARK_PREFIXES
-from backwave_django.store.database.faults import is_transient
+from backwave_django.store.database.faults import is_outage
 from backwave_django.store.opening import project_transaction
 
 if TYPE_CHECKING:
@@ -77,8 +77,8 @@ class LeasedCheckpoints:
     def reconnect(self, error: Exception, *, tries: int) -> bool:
         """Drop a connection that has failed, and pause. Return whether to try again."""
         wrapper = connections[self._store.executor.using]
-        is_outage = isinstance(error, StoreUnavailable) or is_transient(error)
-        if not is_outage or wrapper.in_atomic_block or tries > _MOST_TRIES:
+        may_pass = isinstance(error, StoreUnavailable) or is_outage(error)
+        if not may_pass or wrapper.in_atomic_block or tries > _MOST_TRIES:
             return False
         with suppress(DatabaseError):
             wrapper.close()

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from django.db import connections
 
+from backwave_django.core.texts import without_passwords
 from backwave_django.jobs.ids import new_id
 from backwave_django.logs import SafeLogger
 from backwave_django.store.database.faults import database_errors
@@ -82,9 +83,8 @@ class PostgresListener:
                         self._listen(connection, tell)
                 except database_errors() as error:
                     if not lost:
-                        logger.warning(
-                            "lost the connection for wake-up notifications, reconnecting: %s", error
-                        )
+                        text = "lost the connection for wake-up notifications, reconnecting: %s"
+                        logger.warning(text, without_passwords(str(error)))
                     lost = True
                     self._closed.wait(backoff)
                     backoff = min(backoff * 2, MAX_BACKOFF_SECONDS)
@@ -201,6 +201,13 @@ def _connect(
     name = {"application_name": f"backwave:{purpose}:{os.getpid()}"}
     if url is not None:
         parameters: dict[str, Any] = {**PostgreSQL.timeouts, **_FAST_KEEPALIVES, **name}
-        return psycopg.connect(url, autocommit=True, **parameters)
+        try:
+            return psycopg.connect(url, autocommit=True, **parameters)
+        except (psycopg.Error, ValueError) as error:
+            # The driver quotes the pieces of a wrong URL, and any piece may be part of a password.
+            raise psycopg.OperationalError(
+                f'could not connect to BACKWAVE["DIRECT_URL"] ({type(error).__name__}); '
+                'to see why, set BACKWAVE["DIRECT_DATABASE"] instead'
+            ) from None
     options = connections[using].settings_dict["OPTIONS"]
     return connect(using, {**PostgreSQL.timeouts, **options, **_FAST_KEEPALIVES, **name})

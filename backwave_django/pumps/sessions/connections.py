@@ -139,14 +139,28 @@ this_thread: Final = _Thread()
 #: The current connections of the attempts on other threads.
 _lent: Final[WeakKeyDictionary[threading.Thread, list[BorrowedConnection]]] = WeakKeyDictionary()
 _give_back_lock: Final = threading.Lock()
+_INTERRUPT_SECONDS: Final = 1.0
 
 
 def interrupt_statements(thread: threading.Thread, *, still_runs: Callable[[], bool]) -> None:
-    """Interrupt the statements of the attempt on ``thread``, on databases that can do that."""
+    """Interrupt the statements of the attempt on ``thread``, on databases that can do that.
+
+    This is repeated until the attempt ends, because a later statement would lock out all pumps.
+    """
     loans = tuple(_lent.get(thread, ()))
-    if still_runs():  # otherwise they may be those of the next attempt
-        for loan in loans:
-            loan.interrupt()
+    if not still_runs():  # They may be those of the next attempt.
+        return
+    for loan in loans:
+        loan.interrupt()
+    if any(
+        each["ENGINE"].endswith(("sqlite3", "spatialite")) for each in connections.settings.values()
+    ):
+        again = threading.Timer(
+            _INTERRUPT_SECONDS, interrupt_statements, [thread], {"still_runs": still_runs}
+        )
+        again.daemon = True
+        with suppress(RuntimeError):  # The system has no thread left.
+            again.start()
 
 
 def _end_session(wrapper: BaseDatabaseWrapper) -> None:

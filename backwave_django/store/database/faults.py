@@ -1,4 +1,9 @@
-"""Database errors, classified as transient or not by class and SQLSTATE, never by message."""
+"""Database errors, classified by class and SQLSTATE, never by message.
+
+Servers, proxies and clusters have errors without number, and a pump must outlast them all. So an
+error is an outage unless it is known to be a fault of our statements or of the tables. A job's own
+transaction is repeated for free only after errors that are known to be transient.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +16,7 @@ from django.db import Error as DjangoError
 from django.db import InterfaceError, OperationalError
 
 from backwave_django.core.errors import StoreBroken, StoreError, StoreUnavailable
+from backwave_django.core.texts import without_passwords
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,6 +41,17 @@ _TRANSIENT_STATES: Final = frozenset(
         "57P05",  # idle session timeout
     }
 )
+#: A statement is wrong, or does not fit the tables, their rows or the state of its session.
+_FAULT_CLASSES: Final = frozenset(
+    {"0B", "0F", "21", "22", "23", "24", "25", "26", "2B", "2D", "34", "3B", "3F", "42", "44", "54"}
+)
+_SQLITE_FAULTS: Final = frozenset(
+    {
+        *(sqlite3.SQLITE_ERROR, sqlite3.SQLITE_INTERNAL, sqlite3.SQLITE_MISUSE),
+        *(sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_RANGE),
+        *(sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB),
+    }
+)
 #: The database read the statement and refuses a value in it.
 _DATA_CLASSES: Final = frozenset({"22", "54"})
 #: Primary codes (the low byte of an extended code): busy, locked, interrupted, full, protocol.
@@ -56,7 +73,7 @@ _MYSQL_TRANSIENT: Final = frozenset(
         *(1042, 1043, 1044, 1045, 1049, 1129, 1130),  # connection refused
         *(1047, 1053, 1152, *range(1154, 1162), 1317, 1927, 4031),  # session ended
         *(1020, 1180, 1205, 1213, 3101),  # lock not available in time, deadlock, conflict
-        *(1290, 1836),  # read-only: a failover left us on a replica
+        *(1290, 1792, 1836),  # read-only: a failover left us on a replica
         1412,  # a table was altered
         *(1969, 3024),  # statement timeout
     }
@@ -64,6 +81,16 @@ _MYSQL_TRANSIENT: Final = frozenset(
 #: The last one is any failed check of MariaDB, which also tests JSON that way.
 _MYSQL_DATA: Final = frozenset({1264, 1292, 1300, 1366, 1406, 3140, 3141, 3157, 4025})
 _MYSQL_UNMIGRATED: Final = frozenset({1054, 1146, 1176})
+#: Faults that the driver raises as ``OperationalError``, like any number that it does not know.
+_MYSQL_FAULTS: Final = frozenset(
+    {
+        *_MYSQL_DATA,
+        *_MYSQL_UNMIGRATED,
+        *(1052, 1093, 1136, 1241, 1242, 1305, 1582, 1630),  # a wrong statement
+        *(1267, 1270, 1271, 1364, 1690, 3819),  # collations, defaults, ranges and checks
+        *(1142, 1143, 1175, 1665),  # privileges and settings
+    }
+)
 _MYSQL_DUPLICATE, _MYSQL_DEADLOCK, MYSQL_NO_SAVEPOINT = 1062, 1213, 1305
 
 #: States that have one cause in all likelihood, and what to do about it.
@@ -121,7 +148,7 @@ def sqlstate(error: BaseException) -> str | None:
 
 
 def is_transient(error: BaseException) -> bool:
-    """Return whether a retry may fix ``error``."""
+    """Return whether ``error`` is known to pass with time."""
     origin = _origin(error)
     if isinstance(origin, sqlite3.Error):
         code: int | None = getattr(origin, "sqlite_errorcode", None)
@@ -134,6 +161,21 @@ def is_transient(error: BaseException) -> bool:
     # Without a SQLSTATE it was the driver that noticed: the connection is gone or never came.
     lost = _psycopg("OperationalError", "InterfaceError")
     return isinstance(origin, (OperationalError, InterfaceError, *lost))
+
+
+def is_outage(error: BaseException) -> bool:
+    """Return whether ``error`` may pass with time, because it is not known to be a fault."""
+    origin = _origin(error)
+    if is_transient(origin):
+        return True
+    if isinstance(origin, sqlite3.Error):
+        code: int | None = getattr(origin, "sqlite_errorcode", None)
+        return code is not None and code & 0xFF not in _SQLITE_FAULTS
+    if (number := _number(origin)) is not None:
+        is_open = type(origin).__name__ in {"OperationalError", "InternalError"}
+        return is_open and number not in _MYSQL_FAULTS
+    state = sqlstate(origin)
+    return state is not None and state[:2] not in _FAULT_CLASSES
 
 
 def is_refused_data(error: BaseException) -> bool:
@@ -162,14 +204,14 @@ def is_deadlock(error: BaseException) -> bool:
 
 def translate_error(error: Exception) -> StoreError:
     """Return the store error that ``error`` means."""
-    kind = StoreUnavailable if is_transient(error) else StoreBroken
+    kind = StoreUnavailable if is_outage(error) else StoreBroken
     state = sqlstate(error)
     number = error_number(error)
     text = str(error if number is None else _origin(error))
     if state and state[:2] in {"22", "23"}:
         # After its first line, PostgreSQL quotes the refused row, which has a job's arguments.
         text = text.partition("\n")[0]
-    words = " ".join(text.split()) or type(_origin(error)).__name__
+    words = without_passwords(" ".join(text.split())) or type(_origin(error)).__name__
     if state:
         words += f" [{state}]{_ADVICE.get(state, '')}"
     elif number in _MYSQL_UNMIGRATED or any(each in words for each in _SQLITE_UNMIGRATED):

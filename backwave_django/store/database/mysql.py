@@ -10,13 +10,16 @@ from zlib import crc32
 
 from django.db import transaction
 
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.signals import GiveUp
 from backwave_django.store.database.connecting import connect_as_django
 from backwave_django.store.database.executor import OwnConnection
 from backwave_django.store.database.faults import (
     MYSQL_NO_SAVEPOINT,
     database_errors,
     error_number,
-    is_transient,
+    is_deadlock,
+    is_outage,
 )
 from backwave_django.store.database.values import TextValues
 
@@ -92,6 +95,21 @@ def one_at_a_time(connection: Any, row: int) -> Iterator[None]:
     finally:
         with suppress(raw.Error):
             raw.query(f"DO RELEASE_LOCK({name})")
+
+
+def isolation_problem(connection: Any) -> ConfigurationError | None:
+    """Return the error for a session that is not at READ COMMITTED, whatever has changed it."""
+    is_old = connection.mysql_is_mariadb and connection.mysql_version < (11, 1)
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT @@tx_isolation" if is_old else "SELECT @@transaction_isolation")
+        (level,) = cursor.fetchone()
+    if level == "READ-COMMITTED":
+        return None
+    return ConfigurationError(
+        f'The sessions of DATABASES["{connection.alias}"] are at {level}, not at READ COMMITTED.',
+        "Remove what sets that level: an option, an init_command or a receiver of "
+        'connection_created. Or set BACKWAVE["DATABASE"] to another alias.',
+    )
 
 
 def whole_seconds(seconds: float) -> int:
@@ -173,7 +191,7 @@ class MySQLPump(OwnConnection):
         try:
             return call(self._cursor)
         except database_errors() as error:
-            if self._inside and is_transient(error):
+            if self._inside and is_outage(error):
                 self._fault = error
             raise
 
@@ -204,6 +222,8 @@ class MySQLPump(OwnConnection):
                 " lock_wait_timeout = %s, wait_timeout = %s",
                 [self._max_wait, self._max_wait, _IDLE_SECONDS],
             )
+            # A receiver of connection_created may have set another level.
+            cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
         except BaseException:
             cursor.connection.close()
             raise
@@ -223,6 +243,19 @@ SET wait_timeout = CAST(COALESCE(@backwave_idle, @@wait_timeout) AS UNSIGNED),
 """
 
 
+_ROLLED_BACK: Final = (
+    "the database ended the job's transaction early: do not catch a deadlock in it"
+)
+_COMMITTED: Final = (
+    "the database ended the job's transaction early, and may have committed its writes: do not "
+    "change or truncate tables inside it"
+)
+
+
+class PartlyCommitted(transaction.TransactionManagementError, GiveUp):
+    """A statement has committed a job's transaction early. A retry would repeat its writes."""
+
+
 @contextmanager
 def job_transaction(connection: Any, *, durable: bool) -> Iterator[None]:
     """A transaction that raises if the server has ended it early, and begun another one.
@@ -238,18 +271,48 @@ def job_transaction(connection: Any, *, durable: bool) -> Iterator[None]:
     try:
         with transaction.atomic(using=connection.alias, durable=durable):
             connection.on_commit(end_limits)
-            start = connection.savepoint()
-            yield
-            try:
-                # This also raises if Django would roll back silently.
-                connection.savepoint_commit(start)
-            except database_errors() as error:
-                if error_number(error.__cause__ or error) != MYSQL_NO_SAVEPOINT:
-                    raise
-                raise transaction.TransactionManagementError(
-                    "the database ended the job's transaction early: do not catch a deadlock or "
-                    "change tables inside it"
-                ) from None
+            with _unbroken(connection):
+                yield
     except BaseException:
         end_limits()
         raise
+
+
+@contextmanager
+def _unbroken(connection: Any) -> Iterator[None]:
+    """Raise after the block, even after one that fails, if its transaction has ended inside it."""
+    deadlocks: list[Exception] = []
+
+    def watch(execute: Callable[..., Any], *arguments: Any) -> Any:
+        try:
+            return execute(*arguments)
+        except database_errors() as error:
+            deadlocks.extend([error] if is_deadlock(error) else [])
+            raise
+
+    start = connection.savepoint()
+    try:
+        with connection.execute_wrapper(watch):
+            yield
+    except BaseException as error:
+        if not deadlocks and _has_lost(connection, start):
+            raise PartlyCommitted(_COMMITTED) from error
+        raise
+    if _has_lost(connection, start):
+        raise (
+            transaction.TransactionManagementError(_ROLLED_BACK)
+            if deadlocks
+            else PartlyCommitted(_COMMITTED)
+        )
+    connection.validate_no_broken_transaction()  # Otherwise Django would roll back silently.
+
+
+def _has_lost(connection: Any, savepoint: str) -> bool:
+    """Return whether a savepoint is gone although the session is not."""
+    if connection.connection is None:
+        return False
+    try:
+        connection.connection.query(f"RELEASE SAVEPOINT `{savepoint}`")
+    except connection.Database.Error as error:
+        return bool(error.args[0] == MYSQL_NO_SAVEPOINT)
+    return False

@@ -33,12 +33,12 @@ class _Failing(NamedTuple):
     acknowledged_at: datetime | None
 
 
+# The limit keeps PostgreSQL 14 from reading all jobs in the order of their types, for the join.
 _FAILING: Final = Statement(
     """
 SELECT j.id, j.wire_name, j.spent, f.fingerprint, f.last_at, f.acknowledged_at
-FROM {job} j LEFT JOIN {failure} f
-  ON f.wire_name = j.wire_name AND f.fingerprint {any:fingerprints}
-WHERE j.id {any:jobs}
+FROM (SELECT id, wire_name, spent FROM {job} WHERE id {any:jobs} LIMIT 2147483647) j
+LEFT JOIN {failure} f ON f.wire_name = j.wire_name AND f.fingerprint {any:fingerprints}
 """,
     _Failing,
 )

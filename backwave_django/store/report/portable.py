@@ -67,7 +67,7 @@ UPDATE {job} SET state = %(state)s, cause = %(cause)s, spent = spent + %(spends)
     WHEN %(kind)s = 'crashed' THEN crashed + 1 ELSE crashed END,
   due_at = COALESCE(%(next_due)s, due_at), terminal_at = %(terminal_at)s,
   unique_live = CASE WHEN %(terminal_at)s IS NULL THEN unique_live ELSE NULL END,
-  output = CASE WHEN %(state)s = 'succeeded' THEN %(output)s ELSE COALESCE(%(output)s, output) END,
+  output = COALESCE(%(output)s, CASE WHEN %(state)s <> 'succeeded' THEN output END),
   progress = %(progress)s, tags = {json:tags}, unroutable_since = %(unroutable_since)s,
   fingerprint = CASE WHEN %(kind)s IN {failing} THEN COALESCE(NULLIF(%(fingerprint)s, ''), %(kind)s)
     WHEN %(kind)s = 'released' THEN fingerprint END,

@@ -18,7 +18,10 @@ SELECT count(*) FROM n
 
 
 @backwave.job("interrupting.locks", timeout=0.3, retry=backwave.Retry(max_attempts=1))
-def locks() -> None:
+def locks(*, is_late) -> None:
+    if is_late:
+        BEGUN.set()
+        until(lambda: backwave.current().cancelled)
     with transaction.atomic():
         Group.objects.create(name="never committed")
         connection.connection.create_function("begun", 0, BEGUN.set)
@@ -26,8 +29,9 @@ def locks() -> None:
 
 
 @pytest.mark.usefixtures("_timeout_once_begun")
-def test_timeout_interrupts_a_query_that_holds_the_write_lock():
-    handle, after = locks.enqueue(), note.enqueue(1)
+@pytest.mark.parametrize("is_late", [False, True])
+def test_timeout_interrupts_a_query_that_holds_the_write_lock(is_late):
+    handle, after = locks.enqueue(is_late=is_late), note.enqueue(1)
     with RunningNode(POOL_SIZE=1, LEASE_DURATION=3, HEARTBEAT_INTERVAL=0.2):
         until(lambda: after.refresh().state == "succeeded")
     assert handle.refresh().cause == "timed_out"
