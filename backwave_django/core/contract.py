@@ -301,7 +301,8 @@ class Store(Protocol):
 
         They continue from their checkpoints, unless ``from_beginning``: only events stay then.
         ``from_step`` deletes that step and all later checkpoints but events, and is ``refused`` for
-        a job without that step. The edges of ``ctx.gather()`` are settled.
+        a job without that step, or whose position has moved on since. The edges of ``ctx.gather()``
+        are settled.
 
         Without a deadline, and waiting again for unfinished parents; parents that are named are
         requeued before their children. ``refused`` with an ``on_success`` parent that has failed or

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
-from backwave_django.core.jobs.checkpoints import describe_start, no_such_step
+from backwave_django.core.jobs.checkpoints import describe_start
 from backwave_django.core.jobs.dependencies import initial_state_of, is_dead, is_over, parents_first
 from backwave_django.core.jobs.job import EdgeMode
 from backwave_django.core.jobs.states import CANCELLABLE, REQUEUEABLE, TERMINAL, Cause, JobState
@@ -18,11 +18,11 @@ from tests.memory.lines import close_gaps, places_of
 from tests.memory.rows import ActionRow
 from tests.memory.sweeps import forget, has_live_child
 from tests.memory.waits import (
+    check_step,
     edges_into,
     end_gathers,
     end_wait,
     forget_steps,
-    place_of_step,
     send_event,
 )
 from tests.values import replace
@@ -230,8 +230,8 @@ class Desk:
         return ActionResult.REQUESTED, "it is running, and was asked to stop"
 
     def _requeue(self, job: JobRow, step: str | None = None) -> tuple[ActionResult, str]:
-        if step is not None and place_of_step(self._tables, job.id, step) is None:
-            return ActionResult.REFUSED, no_such_step(step)
+        if step is not None and (why_not := check_step(self._tables, job.id, step)):
+            return ActionResult.REFUSED, why_not
         if job.state not in REQUEUEABLE:
             return _refused(job, "requeued")
         edges = edges_into(self._tables, job.id)

@@ -14,10 +14,12 @@ from backwave_django.core.jobs.checkpoints import (
     is_only_gathering,
     keys_of_step,
     read_end,
+    why_not_from_step,
 )
 from backwave_django.core.jobs.dependencies import circle_error, is_over
 from backwave_django.core.jobs.job import EdgeMode
 from backwave_django.core.jobs.states import JobState
+from tests.memory.checkpoints import read_checkpoints
 from tests.memory.rows import CheckpointRow, EdgeRow
 from tests.values import replace
 
@@ -77,6 +79,11 @@ def end_wait(tables, job, name, *, now):
             saved[key] = saved[key]._replace(checkpoint=saved[key].checkpoint._replace(value=value))
     job.due_at = min(job.due_at, now)
     return ActionResult.DONE, "", {"wait": wait.name}
+
+
+def check_step(tables, job_id, name):
+    """Return why a job cannot be requeued from a step, or ``None``."""
+    return why_not_from_step(name, read_checkpoints(tables, job_id=job_id, names=None))
 
 
 def place_of_step(tables, job_id, name):

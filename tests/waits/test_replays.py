@@ -2,15 +2,18 @@
 
 from contextlib import suppress
 from datetime import timedelta
+from itertools import islice
 from operator import attrgetter
 
 import pytest
+from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
 from django.core.exceptions import ValidationError
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 import backwave_django as backwave
+from backwave_django.core.signals import Released
 from backwave_django.jobs.runtime import saved
 from backwave_django.models import Job
 from tests.pumps.attempting import body_of
@@ -230,6 +233,33 @@ def test_retry_of_a_later_call_does_not_repeat_a_handled_failure(start):
     assert calls == ["flaky charge", "refund", "flaky mail", "flaky mail"]
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_failed_call_is_not_made_again_after_an_interrupted_refund(start, is_async):
+    calls = []
+
+    def call(name):
+        calls.append(name)
+        if calls == ["ship"]:
+            raise ConnectionError
+        if calls == ["ship", "refund"]:  # Like a kill, this leaves no chance to save anything.
+            raise Released("interrupted")
+
+    def body():
+        try:
+            ctx().remember("ship", call, "ship")
+        except ConnectionError:
+            ctx().remember("refund", call, "refund")
+
+    async def abody():
+        try:
+            await ctx().aremember("ship", sync_to_async(call), "ship")
+        except ConnectionError:
+            await ctx().aremember("refund", sync_to_async(call), "refund")
+
+    assert start(abody if is_async else body).wait(DAY).state == "succeeded"
+    assert calls == ["ship", "refund", "refund"]
+
+
 def test_no_step_starts_while_a_wait_ends_the_attempt(start):
     step = failing_once(calls := [])
 
@@ -292,6 +322,75 @@ def test_requeue_from_a_step_keeps_the_earlier_ones(start):
     assert handle.requeue(from_step="pack", actor="ada").result == "done"
     assert handle.wait(DAY).state == "succeeded"
     assert calls == ["charge", "pack", "flaky ship", "pack", "flaky ship"]
+
+
+def test_requeue_from_a_step_that_the_position_has_passed_is_refused(start):
+    seen = []
+
+    def body():
+        for page in range(ctx().position or 0, 3):
+            ctx().remember(f"page {page}", seen.append, page)
+            ctx().snooze(f"pause {page}", 5)
+            with ctx().checkpoint(page + 1):
+                pass
+        ctx().remember("report", seen.append, "report")
+        raise ValueError
+
+    handle = start(body).wait(DAY)
+    assert "start from the beginning" in handle.requeue(from_step="page 1", actor="ada").detail
+    for step in ("report", "page 0"):
+        assert handle.requeue(from_step=step, actor="ada").result == "done"
+        handle.wait(DAY)
+    assert seen == [0, 1, 2, "report", "report", 0, 1, 2, "report"]
+
+
+@pytest.mark.parametrize("slices_calls", [False, True])
+def test_batches_from_one_iterator_continue_after_a_wait(start, slices_calls):
+    def body():
+        items = iter([False, False, True, False, True])
+        calls, states = (part.s(fails=each) for each in items), []
+        for number in range(3):
+            batch = (
+                islice(calls, 2) if slices_calls else (part.s(fails=x) for x in islice(items, 2))
+            )
+            states += [each.state != "succeeded" for each in ctx().gather(f"batch {number}", batch)]
+        return states
+
+    assert start(body).wait(DAY).output == [False, False, True, False, True]
+
+
+def test_each_retry_makes_all_tries_of_a_call_that_always_fails(start):
+    tries = []
+
+    def fail(name):
+        tries.append(name)
+        raise ConnectionError
+
+    def body():
+        for _ in range(2):
+            with suppress(ConnectionError):
+                return ctx().remember("first", fail, "first")
+        return ctx().remember("fallback", fail, "fallback")
+
+    assert start(body, attempts=3).wait(DAY).state == "dead_lettered"
+    assert tries == ["first", "first", "fallback"] * 3
+
+
+def test_plain_function_in_aremember_is_called_once(start):
+    mails = []
+
+    async def body():
+        await ctx().aremember("mail", mails.append, "hello")
+        await ctx().asnooze("night", DAY)
+
+    assert (start(body, attempts=3).wait(2 * DAY).state, mails) == ("succeeded", ["hello"])
+
+
+def test_async_function_in_remember_is_named(start):
+    async def mail():
+        pass
+
+    assert "await ctx.aremember" in last_error(start(lambda: ctx().remember("mail", mail)))
 
 
 def test_cancelling_with_parts_spares_the_jobs_of_others(start):

@@ -142,9 +142,17 @@ def describe_start(*, from_beginning: bool, from_step: str | None) -> dict[str, 
     return {} if from_step is None else {"from_step": from_step}
 
 
-def no_such_step(name: str) -> str:
-    """Return why a job cannot be requeued from a step."""
-    return f"the job has saved no step {name!r}"
+def why_not_from_step(name: str, saved: Sequence[SavedValue]) -> str | None:
+    """Return why a job cannot be requeued from a step, given its checkpoints, oldest first."""
+    step = next((row for row in saved if row.run and row.name in keys_of_step(name)), None)
+    if step is None:
+        return f"the job has saved no step {name!r}"
+    # A position is overwritten, so the one from before the step is gone.
+    for row in saved:
+        is_later = (row.run, row.saved_at) > (step.run, step.saved_at)
+        if row.name == POSITION and row.id < step.id and is_later:
+            return f"the job's position has moved on since {name!r}: start from the beginning"
+    return None
 
 
 def read_end(text: str) -> datetime | None:

@@ -3,7 +3,8 @@
 A function that has caught an exception and taken another step must meet the same exception in a
 replay. Otherwise a declined charge is refunded, and then made after all. But a retry is there to
 repeat calls that have failed. So an attempt that fails forgets exceptions: the one that it fails
-with, and those that no wait has followed, unless the failing call began after them.
+with, those that no saved step has followed, and those that no wait has followed, unless the failing
+call began after them.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import contextmanager
 from contextvars import ContextVar
+from inspect import iscoroutine
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final
 
@@ -87,7 +89,11 @@ class Calls:
             self._tries[name] += 1
             if raised.value != FORGOTTEN:
                 return Call(name, raised, len(self._raised))
-        return Call(name, checkpoints.take(name), len(self._raised))
+        saved = checkpoints.take(name)
+        if saved is None:
+            # This call may undo the work of a failed one, and the process may die in it.
+            checkpoints.keep_raised()
+        return Call(name, saved, len(self._raised))
 
     def replay(self, call: Call) -> Any:
         """Return the saved answer, or raise the saved exception."""
@@ -129,6 +135,12 @@ class Calls:
 
     def keep(self, name: str, answer: object) -> None:
         """Store the answer of a call, so that no later attempt makes the call."""
+        if iscoroutine(answer):
+            answer.close()
+            raise self._checkpoints.refuse(
+                f"the call of {name!r} returned a coroutine, which nothing has awaited: "
+                "use `await ctx.aremember(...)`"
+            )
         try:
             text = encode(answer, where=f"answer of {name!r}", limit=MAX_OUTPUT_BYTES)
         except (PayloadTooLarge, UnserializableValue) as error:
@@ -152,6 +164,7 @@ class Calls:
         first = min((self._raised[key].call_place for key in fatal), default=0)
         recent = list(self._raised.items())[max(first, self._before_wait) :]
         keys = fatal | {key for key, raised in recent if not raised.is_before_wait}
+        keys |= self._checkpoints.unfollowed
         rows = self._checkpoints.store.read(sorted(keys)) if keys else ()
         if rows:
             with self._checkpoints.saving(with_marks=False):
@@ -162,7 +175,7 @@ class Calls:
     def _mark(self, call: Call, error: Exception) -> None:
         self._tries[call.name] += 1
         key = Mark.RAISED.key(call.name, self._tries[call.name])
-        self._checkpoints.mark([Checkpoint(key, encode_exception(error))])
+        self._checkpoints.mark_raised(Checkpoint(key, encode_exception(error)))
         self._note(call, key, error, is_before_wait=False)
 
     def _note(self, call: Call, key: str, error: Exception, *, is_before_wait: bool) -> None:

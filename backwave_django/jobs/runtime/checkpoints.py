@@ -106,6 +106,8 @@ class Checkpoints:
         self.ending: BaseException | None = None
         #: Whether a loop of ``chunks`` is running, and whether one was left before its end.
         self.in_loop = self.has_left_loop = False
+        #: The keys of the exceptions that no saved step or checkpoint has followed yet.
+        self.unfollowed: Final[set[str]] = set()
         self._signals = signals
         self._count = SetbackCount(setbacks or Setbacks())
         self._version = version
@@ -115,6 +117,7 @@ class Checkpoints:
         self._positions: dict[str, Checkpoint] = {}
         self._marks: list[Iterable[Checkpoint]] = []
         self._unsaved_marks: list[Iterable[Checkpoint]] = []
+        self._raised: Checkpoint | None = None
         #: The waits that the job's own position may skip.
         self._at_risk: set[str] = set()
         self._unused = False
@@ -230,10 +233,24 @@ class Checkpoints:
         """Save ``marks`` with the next step or checkpoint. They may be read more than once."""
         self._marks.append(marks)
 
+    def mark_raised(self, exception: Checkpoint) -> None:
+        """Mark the exception of a call, which must be saved before another call is made."""
+        self.mark([exception])
+        self.unfollowed.add(exception.name)
+        self._raised = exception
+
+    def keep_raised(self) -> None:
+        """Save the marks now if an exception is among them. This is no progress."""
+        raised, unfollowed = self._raised, set(self.unfollowed)
+        if raised is not None and [raised] in self._marks:
+            self._commit(raised.name, self._save_marks)
+            self.unfollowed.update(unfollowed)
+
     @contextmanager
     def saving(self, *, with_marks: bool = True) -> Iterator[None]:
         """Open the transaction for calls of ``save``. The first call saves the marks too."""
         count, marks = self._count, self._marks[:] if with_marks else []
+        followed = set(self.unfollowed) if with_marks else set()
         try:
             with self.store.transaction():
                 # Saving locks the lease, so it must wait for the end of a job's own block.
@@ -243,6 +260,7 @@ class Checkpoints:
             self._count = count
             raise
         del self._marks[: len(marks)]
+        self.unfollowed.difference_update(followed)
 
     def save(self, checkpoint: Checkpoint, *, differs: bool) -> None:
         """Save a value inside ``saving``. ``differs`` means that the job has made progress."""
@@ -252,26 +270,32 @@ class Checkpoints:
 
     def try_save(self, checkpoint: Checkpoint, *, differs: bool) -> bool:
         """Like ``save``, but return false if the value was not saved."""
-        marks, self._unsaved_marks = self._unsaved_marks, []
-        for mark in chain.from_iterable(marks):
-            self.save(mark, differs=False)
+        self._save_marks()
         count = self._count.after(checkpoint.name, differs=differs)
         written = checkpoint._replace(version=self._version)
         is_saved = self.store.save(written, setbacks=count.correction(self._count))
         self._count = count if is_saved else self._count
         return is_saved
 
+    def _save_marks(self) -> None:
+        marks, self._unsaved_marks = self._unsaved_marks, []
+        for mark in chain.from_iterable(marks):
+            self.save(mark, differs=False)
+
     def keep(self, answer: Checkpoint) -> None:
         """Save a new value that only this process has, even across a lost connection."""
+        self._commit(answer.name, lambda: self.save(answer, differs=True))
+
+    def _commit(self, name: str, save: Callable[[], None]) -> None:
         tries, marks = 0, len(self._marks)
         while True:
             try:
-                if tries and self.store.read([answer.name]):  # Only the commit's answer was lost.
+                if tries and self.store.read([name]):  # Only the commit's answer was lost.
                     del self._marks[:marks]
                     return
                 marks = len(self._marks)
                 with self.saving():
-                    self.save(answer, differs=True)
+                    save()
             except Exception as error:
                 tries += 1
                 if not self.store.reconnect(error, tries=tries):

@@ -16,9 +16,10 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import contextmanager, suppress
+from inspect import isawaitable
 from math import inf
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from asgiref.sync import sync_to_async
 from msgspec import Struct
@@ -144,7 +145,9 @@ class Conductor:
         began_at = perf_counter()
         try:
             with self._calls.calling(call):
-                answer = await make()
+                made: object = make()
+                # A plain function has had its effect by now, which a retry must not repeat.
+                answer = cast("T", await made if isawaitable(made) else made)
         except asyncio.CancelledError:
             if not (self._signals.stopping or self._signals.cancel_reason):
                 self._calls.cancelled(call, began_at=began_at)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import fields
+from inspect import getgeneratorlocals, isgenerator
 from itertools import count, islice
 from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -41,6 +43,13 @@ def new_jobs(calls: Iterable[Any]) -> list[NewJob]:
         if not hasattr(call, "new_step"):
             raise InvalidOption("calls", type(call).__name__, hint)
     return [call.new_step() for call in listed]
+
+
+def skip_batch(calls: Iterable[Any]) -> None:
+    """Use up the ``islice`` of a replayed gather. Otherwise the next batch would get its items."""
+    for source in getgeneratorlocals(calls).values() if isgenerator(calls) else [calls]:
+        if isinstance(source, islice):
+            deque(source, maxlen=0)
 
 
 class EndedParts(Struct, frozen=True):

@@ -35,7 +35,7 @@ from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.runtime.calls import running_call
-from backwave_django.jobs.runtime.parts import EndedParts, new_jobs, read_ended_parts
+from backwave_django.jobs.runtime.parts import EndedParts, new_jobs, read_ended_parts, skip_batch
 from backwave_django.jobs.validators import check_wait_name, validate_instant
 
 if TYPE_CHECKING:
@@ -148,6 +148,7 @@ class Waits:
         wait = Wait(WaitKind.GATHER, name)
         if saved is None:
             return Begun(wait, parts=_read_parts(self._start(name, new_jobs(calls))))
+        skip_batch(calls)
         if (fixed := read_ended_parts(self._checkpoints, name)) is not None:
             return Begun(wait, parts=fixed, is_fixed=True)
         ids = [UUID(each) for each in cast("list[str]", decode(saved.value))]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct, field
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
-from backwave_django.core.jobs.checkpoints import describe_start, no_such_step
+from backwave_django.core.jobs.checkpoints import describe_start
 from backwave_django.core.jobs.dependencies import (
     due_after_release,
     initial_state_of,
@@ -30,7 +30,7 @@ from backwave_django.store.operators.jobs import (
     answers_to,
     lock_jobs,
 )
-from backwave_django.store.operators.steps import find_step, forget_all, forget_from
+from backwave_django.store.operators.steps import check_step, forget_all, forget_from
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -331,8 +331,8 @@ def _requeue_one(
         return answer_not_found(job_id)
     before = {"state": str(requeuer.states[job_id])}
     step = more.get("from_step")
-    if isinstance(step, str) and find_step(requeuer.session, job_id, step) is None:
-        result, detail = ActionResult.REFUSED, no_such_step(step)
+    if isinstance(step, str) and (why_not := check_step(requeuer.session, job_id, step)):
+        result, detail = ActionResult.REFUSED, why_not
     else:
         result, detail = requeuer.requeue(job_id, keeps_due=root is not None)
     state = requeuer.states[job_id]

@@ -10,6 +10,7 @@ from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.jobs.checkpoints import (
     ALL_WAITS,
+    POSITION,
     WAITING,
     Wait,
     WaitKind,
@@ -19,6 +20,7 @@ from backwave_django.core.jobs.checkpoints import (
     event_key,
     keys_of_step,
     read_end,
+    why_not_from_step,
 )
 from backwave_django.core.jobs.states import JobState
 from backwave_django.store.checkpoints import read_checkpoints, read_waits
@@ -150,16 +152,17 @@ def _wake(session: Session, job: Locked, *, now: datetime) -> None:
     announce(session, [(job.queue, -job.priority)])
 
 
-def find_step(session: Session, job_id: UUID, name: str) -> int | None:
-    """Return the ID of the first checkpoint of a job's step, or ``None``."""
-    rows = read_checkpoints(session, job_id=job_id, names=keys_of_step(name))
-    return next((row.id for row in rows if row.run), None)
+def check_step(session: Session, job_id: UUID, name: str) -> str | None:
+    """Return why a job cannot be requeued from a step, or ``None``."""
+    rows = read_checkpoints(session, job_id=job_id, names=[POSITION, *keys_of_step(name)])
+    return why_not_from_step(name, rows)
 
 
 def forget_from(session: Session, job_id: UUID, name: str) -> None:
     """Delete a step of a job, and all that the job has saved since."""
     names = [WAITING, ALL_WAITS, event_key(name)]
-    first = find_step(session, job_id, name)
+    rows = read_checkpoints(session, job_id=job_id, names=keys_of_step(name))
+    first = next((row.id for row in rows if row.run), None)
     session.executor.execute(_FORGET_FROM, {"job": job_id, "first": first, "names": names})
 
 
