@@ -1,9 +1,12 @@
 """What the pages show of a bad day, and what that costs."""
 
+from datetime import timedelta
+
 import pytest
 from django.core.management import call_command
 from django.core.serializers import serialize
 from django.db import connection
+from django.utils import timezone
 
 from backwave_django.jobs.observers import MARK
 from backwave_django.models import Checkpoint, Job, OperatorAction, Outcome
@@ -45,7 +48,9 @@ def test_limits_and_more_waiting_jobs_keep_pages_to_their_number_of_queries(admi
 
 def test_list_says_that_a_job_is_being_retried_and_what_it_raised(admin_client):
     f.FailureGroupFactory.create(fingerprint="ab", error_class="smtplib.SMTPException")
-    f.JobFactory.create(fingerprint="ab", run=1, spent=1)
+    f.JobFactory.create(
+        fingerprint="ab", run=1, spent=1, due_at=timezone.now() + timedelta(hours=1)
+    )
     text = text_of(admin_client.get(pages.url("job_changelist")))
     assert "retrying</span>" in text
     assert ">SMTPException<" in text

@@ -239,4 +239,10 @@ DRIVER = (
         "kind=OutcomeKind.UNROUTABLE",
         "kind=OutcomeKind.FAILED",
     ),
+    Mutation(
+        "a pump that runs until it is idle stops while it holds jobs",
+        "driver.driver:Driver._next",
+        " and self._held.empty():\n        return self._exit()",
+        ":\n        return self._exit()",
+    ),
 )

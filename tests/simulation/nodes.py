@@ -10,6 +10,7 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
+from backwave_django.core.groups import StopRule
 from backwave_django.core.jobs.job import LeasedJob
 from backwave_django.core.jobs.leases import PumpInfo
 from backwave_django.core.jobs.retries import Retry, RetryTable
@@ -116,6 +117,9 @@ class Node:
             self._inbox.append(e.JobTypesMeasured(threads))
         if crashed and self.plan.tells_of_the_dead:
             self._inbox.append(e.DeadPumpsFound(pumps=(before,)))
+        leases = world.store.tables.leases.values()
+        if self._runs_until_idle() and any(one.expires_at <= self.now() for one in leases):
+            self._inbox.append(e.LostJobsFound())
         self.turn()
 
     def crash(self) -> None:
@@ -207,7 +211,13 @@ class Node:
             on_loop=frozenset(self.world.plan.on_loop),
             job_versions=dict.fromkeys(group.knows, 1),
             news_interval=timedelta(seconds=self.world.plan.heartbeat / 2),
+            stop=StopRule(when_idle=self._runs_until_idle()),
         )
+
+    def _runs_until_idle(self) -> bool:
+        """Tell whether this node is ``runpumps --drain``, which is started again and again."""
+        plan = self.world.plan
+        return plan.seed % 7 == 6 and self.number == 0 and plan.level != "permanent"
 
     # The clock
 

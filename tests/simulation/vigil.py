@@ -258,6 +258,7 @@ class Vigil:
         if command.unrecorded:
             world.reached("outcomes unrecorded at exit")
         if node.drained_at is None:
+            self._ended_idle(node, command)
             return
         took = world.time - node.drained_at
         longest = node.group.shutdown + EXIT_GRACE.total_seconds() + 2 * world.max_wait + 0.1
@@ -277,6 +278,15 @@ class Vigil:
                 and (lease.acquired_at <= latest or self._watch.clock_stepped_at < 0)
             ]
             self._require("drain-leaves-nothing", not left, f"{node} left {len(left)} leases")
+
+    def _ended_idle(self, node: "Node", command: c.Exit) -> None:
+        """A pump that stops by its own rule has recorded each job that it was given."""
+        world = self._world
+        world.reached("pump stopped when idle")
+        leases = [one for one in world.store.tables.leases.values() if one.pump_id == node.pump_id]
+        # A claim whose answer was lost may still arrive. Its pump never knew of those jobs.
+        left = len(leases) if self._calm_since(node.born_at, node) else 0
+        self._require("idle-records-all", not (left or command.unrecorded), f"{node} left {left}")
 
     def _calm_since(self, time: float, node: "Node") -> bool:
         world = self._world

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
+from contextvars import Context
 from functools import partial
 from queue import Empty
 from typing import TYPE_CHECKING, Final
@@ -279,9 +280,9 @@ class Workers:
 
     def _start(self) -> bool:
         self._started += 1
-        thread = threading.Thread(
-            target=self._work, name=f"{self._name}-{self._started}", daemon=True
-        )
+        # On free-threaded Python, a thread would inherit the variables of whoever started the pump.
+        work, name = partial(Context().run, self._work), f"{self._name}-{self._started}"
+        thread = threading.Thread(target=work, name=name, daemon=True)
         try:
             thread.start()
         except RuntimeError:

@@ -8,6 +8,7 @@ from django.views.debug import ExceptionReporter
 from django.views.decorators.debug import sensitive_variables
 
 import backwave_django as backwave
+from backwave_django.jobs.declare.registry import registry
 from tests.tasks.conftest import run  # noqa: F401 - a fixture
 from tests.tasks.framework import task
 
@@ -39,9 +40,9 @@ def marked_task(token):
     fail(token)
 
 
+#: These are declared in their test, because the checks of all others would ask for keys.
+WITH_SECRETS = {"secret": fail, "both": marked}
 JOBS = {
-    "secret": backwave.job("variables.secret", secret=["token"], retry=ONCE)(fail),
-    "both": backwave.job("variables.both", secret=["token"], retry=ONCE)(marked),
     "marked": backwave.job("variables.marked", retry=ONCE)(marked),
     "atomic": backwave.job("variables.atomic", atomic=True, retry=ONCE)(marked),
     "async": backwave.job("variables.async", retry=ONCE)(on_loop),
@@ -70,9 +71,11 @@ def reports(settings):
         logger.removeHandler(handler)
 
 
-@pytest.mark.parametrize("kind", JOBS)
-def test_report_has_the_lines_of_the_failure_but_not_the_token(kind, reports, run):  # noqa: F811
-    JOBS[kind].enqueue(TOKEN)
+@pytest.mark.parametrize("kind", [*WITH_SECRETS, *JOBS])
+def test_report_has_the_lines_of_the_failure_but_not_the_token(kind, reports, run, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(registry, "_by_name", dict(registry._by_name))
+    declare = backwave.job(f"variables.{kind}", secret=["token"], retry=ONCE)
+    (JOBS.get(kind) or declare(WITH_SECRETS[kind])).enqueue(TOKEN)
     run()
     assert reports
     assert [report.count(TOKEN) for report in reports] == [0] * len(reports)
