@@ -63,6 +63,7 @@ class Parameters:
     def __init__(self, function: Callable[..., Any], *, label: str, bound: bool = False) -> None:
         listed, wrappers = _signature_for_callers(function)
         is_guess = bool(wrappers)
+        self._function, self._is_bound = function, bound
         self._wrappers = [each for each in wrappers if type(each) is FunctionType]
         own = [parameters_of(each, follow_wrapped=False) for each in self._wrappers]
         #: The names that the outermost wrapper gives to the first arguments.
@@ -105,6 +106,18 @@ class Parameters:
         from backwave_django.jobs.runtime.wrappers import shifts_arguments  # noqa: PLC0415 - Few need it.
 
         return any(map(shifts_arguments, self._wrappers))
+
+    @cached_property
+    def unseen(self) -> dict[str, tuple[int, Any]]:
+        """The other names that decorators have for arguments, with their positions and defaults."""
+        listed = self.signature.parameters.values()
+        has_more = any(p.kind is Parameter.VAR_POSITIONAL for p in listed)
+        if hasattr(self._function, "__signature__") or not (self._wrappers or has_more):
+            return {}
+        from backwave_django.jobs.runtime.wrappers import unseen_parameters  # noqa: PLC0415 - as above
+
+        found = [(n - self._is_bound, p) for n, p in unseen_parameters(self._function)]
+        return {p.name: (place, p.default) for place, p in reversed(found) if place >= 0}
 
     def bind(self, wire_name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call:
         """Return the call, by names where there are any. Raises ``WrongArguments``."""
@@ -178,7 +191,8 @@ class Parameters:
 
     def check_function(self, function: Callable[..., Any]) -> None:
         """Raise ``InvalidDeclaration`` if an option's function can be called with no job."""
-        if not (self._takes_keywords or self.is_guess):  # Otherwise, each call has its own names.
+        # Otherwise, each call has its own names.
+        if not (self._takes_keywords or self.is_guess or self.unseen):
             names = dict.fromkeys(self.signature.parameters)
             Arguments(self.ordered, self.ordered, names, self).taken_by(function)
 
@@ -233,7 +247,10 @@ class Arguments(NamedTuple):
         """Return the value of a parameter. Raises ``InvalidDeclaration`` if that is unknown."""
         if name in self.parameters.injected:
             raise InvalidDeclaration(f"an option cannot use {name!r}: only an attempt fills it in")
-        value = self.named.get(name, self.parameters.of_wrappers.get(name, Parameter.empty))
+        place, default = self.parameters.unseen.get(name, (len(self.places), Parameter.empty))
+        if name not in self.named and place < len(self.places):
+            return self.places[place]
+        value = self.named.get(name, self.parameters.of_wrappers.get(name, default))
         if value is Parameter.empty:
             raise InvalidDeclaration(
                 f"an option needs the argument {name!r}, but a decorator changes this call of "
@@ -250,12 +267,17 @@ class Arguments(NamedTuple):
         ordered, by_keyword, starred = _taken_by(function)
         names = [parameter.name for parameter in ordered]
         of_job = {*self.named, *self.parameters.signature.parameters, *self.parameters.injected}
-        of_job.update(self.parameters.of_wrappers)
+        unseen = {name: place for name, (place, _) in self.parameters.unseen.items()}
+        of_job.update(self.parameters.of_wrappers, unseen)
         is_in_order = all(
-            name not in of_job or self.order[place : place + 1] == (name,)
+            name not in of_job
+            or self.order[place : place + 1] == (name,)
+            or unseen.get(name) == place
             for place, name in enumerate(names[: len(self.places)])
         )
         args, used = [], {*names, *by_keyword}
+        taken = {unseen[name] for name in used & unseen.keys()}
+        used.update(name for place, name in enumerate(self.order) if place in taken)
         for place, parameter in enumerate(ordered):
             if parameter.name in of_job:
                 args.append(self.get(parameter.name))
@@ -271,10 +293,11 @@ class Arguments(NamedTuple):
                     "position: use only the names of the job"
                 )
         if Parameter.VAR_POSITIONAL in starred:
-            rest = list(zip_longest(self.places, self.order))[len(args) if is_in_order else 0 :]
-            args += [value for value, name in rest if name not in used]
+            taken.update(range(len(args)) if is_in_order else ())
+            rest = enumerate(zip_longest(self.places, self.order))
+            args += [value for place, (value, name) in rest if not (name in used or place in taken)]
             used.update(self.order)
-        known = self.named.keys() | self.parameters.of_wrappers.keys()
+        known = self.named.keys() | self.parameters.of_wrappers.keys() | unseen.keys()
         kwargs = {name: self.get(name) for name in by_keyword if name in known}
         if Parameter.VAR_KEYWORD in starred:
             listed = self.parameters.signature.parameters.values()

@@ -4,10 +4,21 @@ from __future__ import annotations
 
 import ast
 import inspect
-from typing import TYPE_CHECKING
+import sys
+from types import FunctionType
+from typing import TYPE_CHECKING, NamedTuple
+
+from backwave_django.jobs.runtime.injection import parameters_of
 
 if TYPE_CHECKING:
-    from types import FunctionType
+    from collections.abc import Iterator
+
+
+class _Forward(NamedTuple):
+    """A call in which a wrapper passes its ``*args`` to ``function``, starting at ``place``."""
+
+    function: object
+    place: int
 
 
 def shifts_arguments(wrapper: FunctionType) -> bool:
@@ -15,29 +26,57 @@ def shifts_arguments(wrapper: FunctionType) -> bool:
 
     ``function(connection, *args)`` does. So does ``function(*args)`` in ``wrapper(tenant, *args)``.
     """
+    wrapped, own = vars(wrapper)["__wrapped__"], wrapper.__code__.co_argcount
+    return any(each.function is wrapped and each.place != own for each in _forwards(wrapper))
+
+
+def unseen_parameters(function: object) -> Iterator[tuple[int, inspect.Parameter]]:
+    """Yield the parameters that a signature lacks, with their positions in a call.
+
+    These are those of wrappers, and of a function below a wrapper without ``functools.wraps``.
+    A keyword-only parameter gets a position that no call reaches.
+    """
+    offset, first, is_hidden, seen = 0, 0, False, set()
+    while type(function) is FunctionType and function not in seen:
+        seen.add(function)
+        own, wrapped = function.__code__.co_argcount, vars(function).get("__wrapped__")
+        if wrapped is not None or is_hidden:
+            listed = parameters_of(function, follow_wrapped=False)
+            yield from ((n, each) for n, each in enumerate(listed[:own], offset) if n >= first)
+            yield from ((sys.maxsize, each) for each in listed if each.kind is each.KEYWORD_ONLY)
+        if not function.__code__.co_flags & inspect.CO_VARARGS:
+            return
+        calls = [each for each in _forwards(function) if wrapped in (None, each.function)]
+        if any(each != calls[0] for each in calls):
+            return
+        is_hidden |= wrapped is None
+        function, place = calls[0] if calls else (wrapped, own)
+        if place != own:
+            first, offset = max(first, own + offset), own + offset - place
+
+
+def _forwards(wrapper: FunctionType) -> list[_Forward]:
     code = wrapper.__code__
     try:
         source = inspect.getsource(code)
         tree = ast.parse(f"if True:\n{source}" if source[:1].isspace() else source)
         variables = inspect.getclosurevars(wrapper).nonlocals
     except (OSError, SyntaxError, ValueError):
-        return False
-    wrapped = vars(wrapper)["__wrapped__"]
+        return []
     starred = inspect.getargs(code).varargs
     nodes = list(ast.walk(tree))
     if any(
         isinstance(node, ast.Name) and node.id == starred and isinstance(node.ctx, ast.Store)
         for node in nodes
     ):
-        return False  # The wrapper gives that name another value.
-    return any(
-        isinstance(argument, ast.Starred)
-        and _name(argument.value) == starred
-        and place != code.co_argcount
+        return []  # The wrapper gives that name another value.
+    return [
+        _Forward(variables[_name(node.func)], place)
         for node in nodes
-        if isinstance(node, ast.Call) and variables.get(_name(node.func)) is wrapped
+        if isinstance(node, ast.Call) and _name(node.func) in variables
         for place, argument in enumerate(node.args)
-    )
+        if isinstance(argument, ast.Starred) and _name(argument.value) == starred
+    ]
 
 
 def _name(node: ast.AST) -> str:

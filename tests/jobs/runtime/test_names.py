@@ -229,3 +229,61 @@ def test_wrapper_that_keeps_the_positions_needs_no_names():
     job = backwave.job("names.kept", unique=lambda order_id: f"o{order_id}")
     job(named(unpacking(receipt))).enqueue(7, 1)
     assert Job.objects.get().unique_key == "o1"
+
+
+def by_ids(function):
+    @functools.wraps(function)
+    def wrapper(customer_pk, order_pk, *args, **kwargs):
+        return function(customer_pk, order_pk, *args, **kwargs)
+
+    return wrapper
+
+
+def in_tenant(function):
+    @functools.wraps(function)
+    def wrapper(region, tenant, *args, **kwargs):
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+def passing_on(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+def without_wraps(function):
+    return lambda *args, **kwargs: function(*args, **kwargs)  # noqa: PLW0108
+
+
+def adding_without_wraps(function):
+    def wrapper(*args):
+        return function("connection", *args)
+
+    return wrapper
+
+
+@pytest.mark.parametrize(
+    ("body", "key", "args", "expected"),
+    [
+        (by_ids(receipt), lambda order_pk: order_pk, "co", "o"),
+        (by_ids(receipt), lambda order_pk, *rest: order_pk + rest[0], "co", "oc"),
+        (by_ids(receipt), lambda pk, order_pk: pk + order_pk, "co", "co"),
+        (passing_on(by_ids(receipt)), lambda *, order_pk: order_pk, "co", "o"),
+        (passing_on(in_tenant(receipt)), lambda tenant: tenant, "rtco", "t"),
+        (in_tenant(by_ids(receipt)), lambda order_pk, tenant: order_pk + tenant, "rtco", "ot"),
+        (without_wraps(receipt), lambda order_id, copies: f"{order_id}{copies}", "co", "o2"),
+        (without_wraps(receipt), lambda gift: gift, "co", "card"),
+        (without_wraps(receipt), lambda pk: pk, "co", "c"),
+        (passing_on(without_wraps(receipt)), lambda order_id: order_id, "co", "o"),
+        (without_wraps(passing_on(receipt)), lambda order_id: order_id, "co", "o"),
+        (adding_without_wraps(receipt), lambda order_id: order_id, "on", "o"),
+        (adding_without_wraps(receipt), lambda copies: copies, "on", "n"),
+    ],
+)
+def test_names_that_the_signature_lacks_get_their_arguments(body, key, args, expected):
+    backwave.job("names.unseen", unique=key)(body).enqueue(*args)
+    assert Job.objects.get().unique_key == expected
