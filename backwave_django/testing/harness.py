@@ -26,7 +26,7 @@ from backwave_django.testing.clock import VirtualClock
 from backwave_django.testing.commit_hooks import CommitHooks
 from backwave_django.testing.inline import InlineAttempts
 from backwave_django.testing.schedules import HarnessStore
-from backwave_django.testing.turns import Round, Run
+from backwave_django.testing.turns import Round, Run, groups_for
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -153,7 +153,7 @@ class Harness:
         due time. Schedules, deadlines, windows, rate limits and expired leases take effect at their
         own times too.
         """
-        step = delta if delta is not None else timedelta(**spans)
+        step = timedelta(**spans) + (delta or timedelta(0))
         if step < timedelta(0):
             raise ValueError(f"advance({step}): time only moves forward")
         return self._advance(step, lambda: False)
@@ -173,9 +173,10 @@ class Harness:
         wire_name = None if job is None else _wire_name(job)
         return list_waiting_jobs(wire_name, using=self._using)
 
-    def fail_next(self, job: Any, error: BaseException | None = None) -> None:
+    def fail_next(self, job: Any, error: BaseException | type[BaseException] | None = None) -> None:
         """Let the next attempt of ``job`` (a job type or wire name) fail with ``error``."""
         self._check_open()
+        error = error() if isinstance(error, type) else error
         self._attempts.fail_next(_wire_name(job), error or RuntimeError("planned by the test"))
 
     def stop_next(self, job: Any, *, after: int = 1) -> None:
@@ -205,7 +206,6 @@ class Harness:
             raise error
 
     def _round(self, run: Run) -> int:
-        queues = queues_in_use(using=self._using)
         if self._is_running:
             raise RuntimeError(
                 "a job waits for another job, but a harness runs one job at a time; "
@@ -217,13 +217,21 @@ class Harness:
             self._store.restart_later_schedules()
         self._is_running = True
         try:
-            return Round(
-                store=self._store,
-                clock=self._clock,
-                queues=queues,
-                run=run,
-                progress=self._attempts.progress,
-            ).run()
+            done = 0
+            while True:
+                before, groups = done, groups_for(queues_in_use(using=self._using))
+                for group in groups:
+                    done = Round(
+                        store=self._store,
+                        clock=self._clock,
+                        group=group,
+                        attempts=done,
+                        run=run,
+                        progress=self._attempts.progress,
+                    ).run()
+                # A job of one group may have enqueued a job for another.
+                if done == before or len(groups) == 1 or run is _die:
+                    return done
         finally:
             self._is_running = False
 

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
     from backwave_django.conf import GroupSettings
     from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.jobs.retries import Retry
     from backwave_django.pumps.reporting.progress import ProgressBoard
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock
@@ -45,6 +46,17 @@ def harness_group() -> GroupSettings:
     return groups.get("default") or next(iter(groups.values()))
 
 
+def groups_for(queues: tuple[str, ...]) -> list[GroupSettings]:
+    """Return the settings of one pump for each ``RETRY`` of the groups that serve these queues."""
+    usual = harness_group()
+    groups = (usual, *get_config().groups.values())
+    by_retry: dict[Retry, list[str]] = {}
+    for queue in queues:
+        group = next((group for group in groups if queue in group.queues), usual)
+        by_retry.setdefault(group.retry, []).append(queue)
+    return [replace(usual, retry=retry, queues=tuple(own)) for retry, own in by_retry.items()]
+
+
 class Round:
     """A pump that starts, runs jobs until none is due at this virtual time, and stops.
 
@@ -57,11 +69,11 @@ class Round:
         *,
         store: DatabaseStore,
         clock: VirtualClock,
-        queues: tuple[str, ...],
+        group: GroupSettings,
+        attempts: int,
         run: Run,
         progress: ProgressBoard,
     ) -> None:
-        group = replace(harness_group(), queues=queues)
         info = _info(group, clock=clock)
         config = driver_config(group, pump_id=info.id, stop=StopRule())
         # The driver does not run beside a job function here, so it cannot interrupt one.
@@ -82,11 +94,11 @@ class Round:
         self._run = run
         self._pump_id = info.id
         self._pending: deque[_Step] = deque()
-        self._attempts = 0
+        self._attempts = attempts
         self._dead = False
 
     def run(self) -> int:
-        """Run all due jobs, and return the number of attempts."""
+        """Run all due jobs, and return the number of attempts, added to ``attempts``."""
         self._client.register()
         # The driver would wait until its peers have had the time to renew; here there are none.
         while self._store.expire_leases(limit=SWEEP_BATCH, now=self._clock.now()).full:

@@ -2,6 +2,7 @@
 
 import asyncio
 import decimal
+from datetime import timedelta
 from functools import partial
 
 import pytest
@@ -127,3 +128,50 @@ def test_row_lock_needs_a_transaction_of_the_job():
         else:
             assert handle.wait(1).output == 0
         assert lock_groups() == 0, "the test itself may lock rows"
+
+
+@backwave.job("production.fail")
+def fail(*queues: str) -> None:
+    if queues:
+        fail.options(queue=queues[0]).enqueue(*queues[1:])
+    else:
+        raise ValueError("declined")
+
+
+@pytest.fixture
+def two_groups(settings):
+    settings.BACKWAVE = {
+        "GROUPS": {
+            "default": {"RETRY": {"MAX_ATTEMPTS": 3}},
+            "billing": {"QUEUES": ["billing"], "RETRY": {"MAX_ATTEMPTS": 1}},
+        }
+    }
+
+
+@pytest.mark.usefixtures("two_groups")
+@pytest.mark.parametrize(("queue", "attempts"), [("default", 3), ("billing", 1), ("unserved", 3)])
+def test_a_job_is_retried_as_the_group_of_its_queue_says(queue, attempts):
+    with Harness(raises=False, schedules=False) as harness:
+        fail.options(queue=queue).enqueue()
+        assert harness.advance(days=1) == attempts
+
+
+@pytest.mark.usefixtures("two_groups")
+def test_jobs_of_two_groups_enqueue_each_other():
+    with Harness(raises=False, schedules=False) as harness:
+        fail.enqueue("billing", "default", "billing", "default", "billing")
+        assert harness.run_until_idle() == 6
+
+
+def test_a_planned_failure_may_be_a_class():
+    with Harness(raises=False, schedules=False) as harness:
+        harness.fail_next(add, ConnectionError)
+        add.enqueue("ada")
+        assert harness.advance(days=1) == 2
+
+
+def test_a_duration_and_keywords_add_up():
+    with Harness(schedules=False) as harness:
+        start = harness.now
+        harness.advance(timedelta(days=1), hours=2)
+        assert harness.now - start == timedelta(hours=26)
