@@ -8,7 +8,10 @@ Name them in the settings::
 
 from __future__ import annotations
 
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
+from contextvars import ContextVar
+from copy import copy
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 from django.apps import apps
@@ -20,13 +23,15 @@ from django_tenants import utils
 from backwave_django.core.signals import GiveUp
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
     from contextlib import AbstractContextManager
 
 __all__ = ["current_schema", "in_schema"]
 
 #: The tag with the tenant's primary key. A new tenant may get the schema name of a deleted one.
-_KEY: Final = "backwave.tenant_id"
+KEY: Final = "backwave.tenant_id"
+#: During a commit callback: the connection's tenant at its start, and the one that registered it.
+_callback: Final[ContextVar[tuple[Any, Any] | None]] = ContextVar("backwave_callback", default=None)
 
 
 def current_schema() -> str | None:
@@ -57,6 +62,81 @@ def private_schema() -> str | None:
     return None if name == utils.get_public_schema_name() else name
 
 
+def public_schema() -> str:
+    """Return the name of the public schema."""
+    return str(utils.get_public_schema_name())
+
+
+def enqueuing_schema() -> str | None:
+    """Return ``private_schema()`` for a job that is enqueued now."""
+    with as_registered():
+        return private_schema()
+
+
+def as_registered() -> AbstractContextManager[object]:
+    """Run a block in the tenant that registered the running commit callback, if there is one.
+
+    A tenant that the callback itself has entered stays.
+    """
+    found = _callback.get()
+    if found is None or found[0] is not _connection().tenant:
+        return nullcontext()
+    manager: AbstractContextManager[object] = utils.tenant_context(found[1])
+    return manager
+
+
+class _Savepoints(set[str]):
+    """The savepoints that Django keeps with a commit callback, and the tenant at that time."""
+
+    tenant: Any
+
+
+@cache
+def follow_commit_callbacks() -> None:
+    """Note the tenant of each ``on_commit``, because the transaction may end in another."""
+    wrapper: Any = type(_connection())
+    register, run_all = wrapper.on_commit, wrapper.run_and_clear_commit_hooks
+
+    def on_commit(self: Any, *args: Any, **kwargs: Any) -> None:
+        register(self, *args, **kwargs)
+        if self.in_atomic_block:
+            savepoints, *rest = self.run_on_commit[-1]
+            noted = _Savepoints(savepoints)
+            noted.tenant = _connection().tenant
+            self.run_on_commit[-1] = (noted, *rest)
+
+    def run_and_clear_commit_hooks(self: Any) -> None:
+        self.run_on_commit = [
+            (noted, _following(call, getattr(noted, "tenant", None)), *rest)
+            for noted, call, *rest in self.run_on_commit
+        ]
+        run_all(self)
+
+    if hasattr(wrapper, "set_tenant"):
+        wrapper.on_commit = on_commit
+        wrapper.run_and_clear_commit_hooks = run_and_clear_commit_hooks
+
+
+def _following(call: Callable[[], object], tenant: Any) -> Callable[[], object]:
+    connection = _connection()
+    if tenant is None or tenant.schema_name == connection.schema_name:
+        return call
+
+    def callback() -> None:
+        real = connection.tenant
+        # Only a copy shows whether the callback enters this same tenant on purpose.
+        mark = connection.tenant = copy(real)
+        token = _callback.set((mark, tenant))
+        try:
+            call()
+        finally:
+            _callback.reset(token)
+            if connection.tenant is mark:
+                connection.tenant = real
+
+    return callback
+
+
 def in_public() -> AbstractContextManager[object]:
     """Run a block in the public schema."""
     manager: AbstractContextManager[object] = utils.schema_context(utils.get_public_schema_name())
@@ -67,7 +147,7 @@ def identity(carried: Mapping[str, object]) -> dict[str, str]:
     """Return the tag that ``verify`` reads, for a job that carries the current schema."""
     schema = private_schema()
     key = _key(schema) if schema is not None and schema in carried.values() else None
-    return {} if key is None else {_KEY: key}
+    return {} if key is None else {KEY: key}
 
 
 def verify(tags: Mapping[str, object]) -> None:
@@ -80,7 +160,7 @@ def verify(tags: Mapping[str, object]) -> None:
         return
     if not utils.schema_exists(schema, utils.get_tenant_database_alias()):
         raise GiveUp(f"the schema {schema!r} of this job's tenant no longer exists")
-    if _KEY in tags and tags[_KEY] != _key(schema):
+    if KEY in tags and tags[KEY] != _key(schema):
         raise GiveUp(f"the tenant that enqueued this job in schema {schema!r} no longer exists")
 
 

@@ -90,13 +90,17 @@ def _wire_settings(*, setting: str = "BACKWAVE", **_: object) -> None:
 
         overrides = Overrides(get_config().job_options)
     registry.override(overrides)
-    carrier.read = carrier.read_tenant = None
+    carrier.read = carrier.read_tenant = carrier.guard = None
     if _is_set("CARRY"):
-        from backwave_django.jobs.runtime.carried import load_tenants, read_values  # noqa: PLC0415
+        from backwave_django.jobs.runtime import carried  # noqa: PLC0415
 
-        carrier.read = read_values
-        if tenants := load_tenants():
-            carrier.read_tenant = tenants.private_schema
+        carrier.read = carried.read_values
+        if tenants := carried.load_tenants():
+            from backwave_django.store.enqueue.tenant_keys import insert_apart  # noqa: PLC0415
+
+            carrier.read, carrier.read_tenant = carried.read_in_tenant, tenants.enqueuing_schema
+            carrier.guard = insert_apart
+            tenants.follow_commit_callbacks()
     request_finished.disconnect(dispatch_uid="backwave.alerts")
     if _is_set("ALERTS") and get_config().alerts is not None:
         from backwave_django.alerting import after_request  # noqa: PLC0415

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
+from functools import partial
 from typing import Final, TypeAlias
 
 from backwave_django.core.bounds import MAX_TAGS_BYTES
 from backwave_django.core.errors import InvalidOption, PayloadTooLarge
+from backwave_django.core.jobs.job import Enqueued, NewJob
 from backwave_django.core.texts import object_in
 from backwave_django.jobs.payload.codec import encode
 
 TagValue: TypeAlias = str | int | float | bool
+Insert: TypeAlias = Callable[[Sequence[NewJob]], tuple[Enqueued, ...]]
 
 NO_TAGS: Final = "{}"
 #: The beginning of the tags that hold the values of ``BACKWAVE["CARRY"]``.
@@ -34,6 +37,11 @@ class _Carrier:
 
     read: Callable[[], dict[str, TagValue]] | None = None
     read_tenant: Callable[[], str | None] | None = None
+    guard: Callable[[Insert, Sequence[NewJob]], tuple[Enqueued, ...]] | None = None
+
+    def guarded(self, insert: Insert) -> Insert:
+        """Return ``insert`` so that it refuses the unique key of another tenant's job."""
+        return insert if self.guard is None else partial(self.guard, insert)
 
     def tenant(self) -> str | None:
         """Return the schema of the current tenant of django-tenants, unless it is public."""

@@ -225,7 +225,8 @@ class Workflow:
         steps = {name: handle.id for name, handle in self._named.items()}
         new = NewWorkflow(id=self.id, name=self.name, steps=steps)
         try:
-            answers = telemetry.send(self._jobs, partial(intake.start_workflow, new))
+            start = carrier.guarded(partial(intake.start_workflow, new))
+            answers = telemetry.send(self._jobs, start)
         except SynchronousOnlyOperation:
             raise SynchronousOnlyOperation(
                 f"inserting {self!r} from async code would block the event loop; use "

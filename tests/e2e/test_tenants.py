@@ -50,6 +50,20 @@ def test_call_keeps_its_tenant_on_the_way_to_the_enqueue_or_is_refused(child_env
     assert seen == {"groups": ["commit", "view"], "content_type": 9001, "language": "fr"}, log
 
 
+def test_unique_key_of_another_tenant_is_refused_and_costs_no_job(child_environ):
+    seen, log = told(child_environ, "colliding")
+    assert seen == {"acme": ["first"], "globex": ["own"], "public": []}, log
+
+
+def test_callback_and_call_keep_the_tenant_in_which_they_were_made(child_environ):
+    seen, log = told(child_environ, "committing")
+    assert seen == {
+        "acme": ["call from globex", "call from public", "from globex", "from public"],
+        "globex": ["constant", "entered"],
+        "public": [],
+    }, log
+
+
 @pytest.mark.parametrize("recipe", ["ours", "by key"])
 def test_search_finds_the_jobs_of_its_tenant_whatever_else_they_carry(child_environ, recipe):
     assert told(child_environ, "searching", RECIPE=recipe)[0] == 1

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from backwave_django.jobs.enqueue.options import UniqueRule
     from backwave_django.jobs.enqueue.shares import Share
     from backwave_django.jobs.runtime.parameters import Parameters
-    from backwave_django.jobs.tags import TagValue
+    from backwave_django.jobs.tags import Insert, TagValue
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -291,7 +291,8 @@ class BoundOptions(Generic[P, R]):
 
 def _insert(jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     try:
-        return telemetry.send(jobs, ports.get_ports().intake.enqueue)
+        insert: Insert = ports.get_ports().intake.enqueue
+        return telemetry.send(jobs, insert if carrier.guard is None else carrier.guarded(insert))
     except SynchronousOnlyOperation:
         raise SynchronousOnlyOperation(
             f"enqueueing {jobs[0].wire_name!r} from async code would block the event loop; "

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, field
+from inspect import currentframe
 from typing import TYPE_CHECKING, Any, Generic, Protocol
 
 from backwave_django.core.errors import InvalidOption
@@ -59,6 +61,17 @@ class Caller(Protocol):
         """Insert the job of a call."""
 
 
+def _owner() -> str | None:
+    """Return the tenant of a new call. A module has none, though a tenant's request imports it."""
+    tenant = carrier.tenant()
+    frame = None if tenant is None else currentframe()
+    while frame is not None:
+        if frame.f_globals.get("__name__") == "importlib._bootstrap":
+            return None
+        frame = frame.f_back
+    return tenant
+
+
 @dataclass(frozen=True, slots=True)
 class Signature(Generic[R_co]):
     """One call: ``cleanup.s(30)``. It does not change, and may be enqueued any number of times."""
@@ -66,9 +79,7 @@ class Signature(Generic[R_co]):
     caller: Caller
     args: tuple[Any, ...] = field(repr=False)
     kwargs: Mapping[str, Any] = field(repr=False)
-    _tenant: str | None = field(
-        default_factory=carrier.tenant, init=False, repr=False, compare=False
-    )
+    _tenant: str | None = field(default_factory=_owner, init=False, repr=False, compare=False)
 
     def enqueue(self) -> JobHandle[R_co]:
         """Make the call once; see ``BoundOptions.enqueue``."""
@@ -81,17 +92,19 @@ class Signature(Generic[R_co]):
         return self.caller.new_job(self.args, self.kwargs)
 
     def _check_tenant(self) -> None:
-        """Refuse a tenant's call in the public schema, where its arguments name other rows."""
-        if self._tenant is None or carrier.tenant() is not None:
+        """Refuse a tenant's call in another schema, where its arguments name other rows."""
+        if self._tenant is None or (here := carrier.tenant()) == self._tenant:
             return
-        try:
-            asyncio.get_running_loop()  # The connections of an event loop have no tenant.
-        except RuntimeError:
-            hint = (
-                f"was made in the tenant {self._tenant!r}, but would run in the public schema: "
-                "enqueue it, or add it to a workflow, inside that tenant"
-            )
-            raise InvalidOption("call", self.wire_name, hint) from None
+        if here is None:
+            with suppress(RuntimeError):
+                asyncio.get_running_loop()  # The connections of an event loop have no tenant.
+                return
+        where = "the public schema" if here is None else repr(here)
+        hint = (
+            f"was made in the tenant {self._tenant!r}, but would run in {where}: "
+            "enqueue it, or add it to a workflow, inside the tenant in which you make it"
+        )
+        raise InvalidOption("call", self.wire_name, hint)
 
     def new_step(self) -> NewJob:
         """Return the job to insert as a step of a workflow. Raises ``InvalidOption``."""

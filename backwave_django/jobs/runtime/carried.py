@@ -49,6 +49,14 @@ def read_values() -> dict[str, TagValue]:
     return found
 
 
+def read_in_tenant() -> dict[str, TagValue]:
+    """``read_values`` for a new job in a project with django-tenants."""
+    tenants = load_tenants()
+    assert tenants is not None, "see wiring"
+    with tenants.as_registered():
+        return read_values()
+
+
 def tenant_tags() -> dict[str, TagValue]:
     """Return the tags that mark the jobs of the current tenant. The public schema has none."""
     tenants = load_tenants()

@@ -36,6 +36,7 @@ from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.runtime.calls import running_call
 from backwave_django.jobs.runtime.parts import EndedParts, new_jobs, read_ended_parts, skip_batch
+from backwave_django.jobs.tags import carrier
 from backwave_django.jobs.validators import check_wait_name, validate_instant
 
 if TYPE_CHECKING:
@@ -220,7 +221,7 @@ class Waits:
     def _start(self, name: str, jobs: Sequence[NewJob]) -> list[UUID]:
         """Enqueue the jobs of a gather, together with the checkpoint that names them."""
         flow = NewWorkflow(id=new_id(), name=workflow_name(self._wire_name, name), steps={})
-        start = partial(ports.get_ports().intake.start_workflow, flow)
+        start = carrier.guarded(partial(ports.get_ports().intake.start_workflow, flow))
         with self._checkpoints.saving():
             members = [replace(job, workflow=flow.id) for job in jobs]
             ids = [answer.id for answer in telemetry.send(members, start)] if jobs else []

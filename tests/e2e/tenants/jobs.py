@@ -84,3 +84,8 @@ def who():
 @backwave.job("tenants.reset")
 def reset(link):
     raise backwave.GiveUp(link)
+
+
+@backwave.job("tenants.debounced", unique="index", debounce=3600)
+def debounced(name):
+    child(name)

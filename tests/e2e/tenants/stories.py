@@ -4,6 +4,8 @@ import json
 import re
 import subprocess
 import sys
+from functools import partial
+from importlib import import_module
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
@@ -16,7 +18,7 @@ from django_tenants.utils import schema_context, tenant_context
 
 import backwave_django as backwave
 from backwave_django.models import Job
-from tests.e2e.tenants.jobs import KINDS, bridged, child, content_type, reset, who
+from tests.e2e.tenants.jobs import KINDS, bridged, child, content_type, debounced, reset, who
 from tests.e2e.tenants.models import Domain, Tenant
 
 LIVING = ("acme", "globex", "public")
@@ -115,6 +117,68 @@ def crossing(tenants):
         groups = sorted(Group.objects.values_list("name", flat=True))
     language = Job.objects.get(pk=step.id).tags["backwave.carry.language"]
     return {"groups": groups, "content_type": asked.output, "language": language}
+
+
+def colliding(tenants):
+    """Two tenants use the same unique key."""
+    plain, replacing = (
+        child.options(unique="receipt:1", if_duplicate=each) for each in ("reject", "replace")
+    )
+    with tenant_context(tenants["acme"]):
+        replacing.enqueue("replaced")
+        first = replacing.enqueue("first")
+        waiting = debounced.enqueue_many([("one",), ("two",)])[0]
+        assert debounced.enqueue("three").id == waiting.id
+        assert plain.enqueue("again").id == first.id
+    with tenant_context(tenants["globex"]):
+        for enqueue in (
+            plain.s("plain").enqueue,
+            replacing.s("replacing").enqueue,
+            debounced.s("four").enqueue,
+            backwave.parallel(child.s("beside"), plain.s("step")).enqueue,
+        ):
+            with pytest.raises(backwave.InvalidOption, match="another tenant's job"):
+                enqueue()
+        child.options(unique="globex:receipt:1").enqueue("own")
+    assert waiting.history().arguments == {"name": "three"}
+    assert plain.enqueue("public").id == first.id
+    drain()
+    return groups_of("acme", "globex", "public")
+
+
+def committing(tenants):
+    """A transaction ends in another tenant than the one that has registered its callbacks."""
+    acme, globex = tenants["acme"], tenants["globex"]
+
+    def enter():
+        with tenant_context(globex):
+            child.enqueue("entered")
+
+    for outer in (tenants["public"], globex):
+        with tenant_context(outer):
+            with transaction.atomic(), tenant_context(acme):
+                transaction.on_commit(partial(child.enqueue, f"from {outer.schema_name}"))
+                transaction.on_commit(child.s(f"call from {outer.schema_name}").enqueue)
+                if outer is globex:
+                    transaction.on_commit(enter)
+            assert connection.tenant is outer
+    with tenant_context(acme):
+        call = child.s("call")
+        constant = import_module("tests.e2e.tenants.constants").CALL
+    with tenant_context(globex):
+        constant.enqueue()
+        with pytest.raises(backwave.InvalidOption, match="would run in 'globex'"):
+            call.enqueue()
+    drain()
+    return groups_of("acme", "globex", "public")
+
+
+def groups_of(*schemas):
+    found = {}
+    for name in schemas:
+        with schema_context(name):
+            found[name] = sorted(Group.objects.values_list("name", flat=True))
+    return found
 
 
 def searching(tenants):

@@ -1,0 +1,87 @@
+"""Refuses an enqueue whose unique key would cost one tenant of django-tenants its job.
+
+Keys are stored as given, so that those of existing jobs keep out their duplicates.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Any
+
+from django.db import transaction
+from django.db.models import OuterRef, Subquery
+
+from backwave_django import tenants
+from backwave_django.conf import get_config
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.jobs.job import IfDuplicate
+from backwave_django.core.jobs.states import Cause
+from backwave_django.jobs.runtime.carried import tenant_tags
+from backwave_django.jobs.tags import CARRIED
+from backwave_django.models import Job
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from uuid import UUID
+
+    from django.db.models import QuerySet
+
+    from backwave_django.core.jobs.job import Enqueued, NewJob
+    from backwave_django.jobs.tags import Insert
+
+
+def insert_apart(insert: Insert, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
+    """Return ``insert(jobs)``, or raise ``InvalidOption`` and write nothing.
+
+    The check follows the write, because only that waits for other transactions with the same key.
+    """
+    if not any(job.unique_key is not None and CARRIED in job.tags for job in jobs):
+        return insert(jobs)
+    rows = Job.objects.using(get_config().database)
+    # Debouncing overwrites the tags of the waiting job, so those are read before.
+    debounced = [job.unique_key for job in jobs if job.debounce is not None]
+    known = dict(rows.filter(unique_live__in=debounced).values_list("pk", "tags"))
+    may_undo = len(jobs) > 1 or debounced or jobs[0].if_duplicate is IfDuplicate.REPLACE
+    while True:
+        with transaction.atomic(using=rows.db) if may_undo else nullcontext():
+            answers = insert(jobs)
+            met = _met(rows, list(zip(jobs, answers, strict=True)))
+            unknown = rows.filter(pk__in={other for _job, other in met} - known.keys())
+            if all(job.debounce is None or other in known for job, other in met):
+                _check_tenants(met, known | dict(unknown.values_list("pk", "tags")))
+                return answers
+            transaction.set_rollback(True, using=rows.db)  # The waiting job came just now.
+        known |= dict(unknown.values_list("pk", "tags"))
+
+
+def _met(
+    rows: QuerySet[Job], pairs: Sequence[tuple[NewJob, Enqueued]]
+) -> list[tuple[NewJob, UUID]]:
+    """Return the new jobs that an earlier job answered for or was replaced by, with its ID."""
+    own = {job.id for job, _answer in pairs}
+    met = [(job, answer.id) for job, answer in pairs if answer.id not in own]
+    new = {job.id: job for job, answer in pairs if answer.created}
+    if replacing := [key for key, job in new.items() if job.if_duplicate is IfDuplicate.REPLACE]:
+        earlier = rows.filter(unique_key=OuterRef("unique_key")).exclude(pk__in=replacing)
+        last = Subquery(earlier.order_by("-pk").values("pk")[:1])
+        before = dict(rows.filter(pk__in=replacing).values_list(last, "pk"))
+        replaced = rows.filter(pk__in=before, cause=Cause.SUPERSEDED).values_list("pk", flat=True)
+        met += [(new[before[each]], each) for each in replaced]
+    return met
+
+
+def _check_tenants(met: Sequence[tuple[NewJob, UUID]], stored: Mapping[UUID, Any]) -> None:
+    """Raise if a new job and the stored one that it has met belong to two tenants."""
+    if not met:
+        return
+    names, public = {tenants.KEY, *tenant_tags()}, {None, tenants.public_schema()}
+    for job, other in met:
+        own, others = json.loads(job.tags), stored.get(other, {})
+        for name in names:
+            if len({own.get(name), others.get(name)} - public) > 1:
+                hint = (
+                    "another tenant's job has this key: put the tenant's ID into it, or enqueue "
+                    "a job for all tenants in the public schema"
+                )
+                raise InvalidOption("unique", job.unique_key, hint)
