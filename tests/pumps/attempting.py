@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from contextvars import Context
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
@@ -96,7 +97,7 @@ class Bench:
 def on_a_thread(call: Callable[[], Any]) -> Any:
     """Return what ``call`` returns on a new thread, which has nothing from this one."""
     answers: list[Any] = []
-    thread = threading.Thread(target=lambda: answers.append(call()), daemon=True)
+    thread = threading.Thread(target=lambda: answers.append(Context().run(call)), daemon=True)
     thread.start()
     thread.join(30)
     assert answers, "the thread did not answer"

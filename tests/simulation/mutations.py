@@ -240,9 +240,10 @@ DRIVER = (
         "kind=OutcomeKind.FAILED",
     ),
     Mutation(
-        "a pump that runs until it is idle stops while it holds jobs",
-        "driver.driver:Driver._next",
-        " and self._held.empty():\n        return self._exit()",
-        ":\n        return self._exit()",
+        "a pump that runs until it is idle stops before it has reported",
+        "driver.slots:HeldLeases.empty",
+        "self.buffered or self.busy or ",
+        "",
+        first=6,
     ),
 )

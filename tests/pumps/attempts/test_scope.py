@@ -1,6 +1,7 @@
 import contextvars
 import json
 import threading
+from contextvars import copy_context
 
 import pytest
 import svcs
@@ -9,7 +10,9 @@ from django.utils import timezone, translation
 
 import backwave_django as backwave
 from backwave_django.core.driver import events as e
-from tests.pumps.attempting import Bench, on_a_thread
+from backwave_django.core.groups import StopRule
+from tests.pumps.attempting import Bench, body_of, on_a_thread
+from tests.pumps.running import RunningNode
 
 RID: contextvars.ContextVar[int] = contextvars.ContextVar("rid", default=0)
 SHARED: contextvars.ContextVar[dict[str, int] | None] = contextvars.ContextVar(
@@ -172,3 +175,16 @@ def test_services_are_made_on_demand_and_closed_in_reverse_order():
     ended = Bench(registry=registry).run(body)
     assert isinstance(ended, e.AttemptFailed)
     assert told == ["open first", "open second", "body", "close second", "close first"]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_workers_have_no_context_variables_of_whoever_started_their_pump():
+    def start():
+        SHARED.set({"of": "the starter"})
+        with RunningNode(stop=StopRule(when_idle=True)) as running:
+            return running.join()
+
+    with body_of(lambda: SHARED.get("nothing")) as job:
+        handle = job.enqueue()
+        assert copy_context().run(start) == 0
+    assert handle.refresh().output == "nothing"

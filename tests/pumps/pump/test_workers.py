@@ -85,6 +85,7 @@ def test_held_back_pieces_take_turns_and_all_begin_when_they_are_stuck():
     [(0.9, {"empty": 1, "near": 2, "distant": 5}), (0.2, {"empty": 1})],
 )
 def test_job_types_are_measured_by_their_best_attempt(monkeypatch, load, threads):
+    monkeypatch.setattr("backwave_django.pumps.pump.load._HAS_GIL", True)
     meter = LoadMeter()
     now, used = time.perf_counter(), time.process_time()
     for name, seconds, cpu_seconds in [
