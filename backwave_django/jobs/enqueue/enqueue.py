@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Un
 from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import transaction
+from msgspec.structs import replace
 
 from backwave_django import telemetry
 from backwave_django.compat.deprecation import old_attribute
@@ -207,7 +208,7 @@ class BoundOptions(Generic[P, R]):
         handle: JobHandle[R] = JobHandle(job.id)
 
         def insert_now() -> None:
-            (answer,) = _insert([job])
+            (answer,) = _insert([replace(job, parents=self._options.parents())])
             handle.set_enqueued(answer)
 
         transaction.on_commit(insert_now)
@@ -285,7 +286,7 @@ class BoundOptions(Generic[P, R]):
             unique_key=options.unique or _unique_key(target, args, kwargs),
             if_duplicate=options.policy(rule),
             debounce=None if rule is None else rule.debounce,
-            parents=tuple((parent, options.after_mode) for parent in options.after),
+            parents=options.parents() if options.after else (),
         )
 
 

@@ -91,6 +91,8 @@ class Options(Struct, frozen=True, kw_only=True):
     unique: str | None = None
     if_duplicate: IfDuplicate | None = None
     after: tuple[UUID, ...] = ()
+    #: The handles that ``after`` was given as, by the ID that each had then.
+    handles: Mapping[UUID, JobHandle] = {}
     after_mode: EdgeMode = EdgeMode.ON_SUCCESS
     about: str | None = None
 
@@ -106,6 +108,9 @@ class Options(Struct, frozen=True, kw_only=True):
         for name, value in values.items():
             attribute, check = _CHECKS[name]
             changes[attribute] = check(value)
+        if "after" in values:
+            listed = _as_list(values["after"])
+            changes["handles"] = {each.id: each for each in listed if isinstance(each, JobHandle)}
         changed = replace(self, **changes)
         if "tags" in changes:
             changed = replace(changed, tags={**self.tags, **changed.tags})
@@ -119,6 +124,11 @@ class Options(Struct, frozen=True, kw_only=True):
         """Return the policy for duplicates: this one, or that of the job type's ``rule``."""
         default = IfDuplicate.ALLOW_AFTER_FAILURE if rule is None else rule.if_duplicate
         return self.if_duplicate or default
+
+    def parents(self) -> tuple[tuple[UUID, EdgeMode], ...]:
+        """Return the jobs to wait for. The handle of a duplicate gets another ID at its insert."""
+        ids = (self.handles[each].id if each in self.handles else each for each in self.after)
+        return tuple((parent, self.after_mode) for parent in dict.fromkeys(ids))
 
     def one_off(self) -> str | None:
         """Return the name of a given option that applies to one job only, or ``None``."""
@@ -224,9 +234,13 @@ def unique_rule(
     return UniqueRule(key, IfDuplicate.WAIT, Debounce(quiet, longest))
 
 
+def _as_list(value: object) -> Sequence[object]:
+    return value if isinstance(value, Sequence) and not isinstance(value, str) else [value]
+
+
 def validate_after(value: object) -> tuple[UUID, ...]:
     """Return the ids of the jobs to wait for, each once. Raises ``InvalidOption``."""
-    listed = value if isinstance(value, Sequence) and not isinstance(value, str) else [value]
+    listed = _as_list(value)
     ids = [parent.id if isinstance(parent, JobHandle) else as_id(parent) for parent in listed]
     if None not in ids:
         return tuple(dict.fromkeys(filter(None, ids)))

@@ -196,3 +196,15 @@ def test_enqueues_under_new_keys_do_not_wait():
         thread.start()
         thread.join(30)
         assert (len(others), failures) == (3, [])
+
+
+def test_a_job_after_a_duplicate_that_is_enqueued_on_commit_waits_for_the_holder(
+    django_capture_on_commit_callbacks,
+):
+    holder = send.options(unique="send:1").enqueue(1)
+    with django_capture_on_commit_callbacks(execute=True):
+        duplicate = send.options(unique="send:1").on_commit(1)
+        later = send.options(after=duplicate)
+        first = later.on_commit(2)
+    assert duplicate.id == holder.id
+    assert [each.refresh().state for each in (first, later.enqueue(3))] == [JobState.AWAITING] * 2
