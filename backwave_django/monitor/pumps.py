@@ -11,7 +11,7 @@ from django.utils.translation import gettext_lazy as _
 
 from backwave_django.conf import get_config
 from backwave_django.core.durations import stored_duration
-from backwave_django.core.jobs.leases import DIED, PumpHealth, can_run, is_running
+from backwave_django.core.jobs.leases import DIED, FINISHING, PumpHealth, can_run, is_running
 from backwave_django.models import Pump
 
 if TYPE_CHECKING:
@@ -68,6 +68,11 @@ class PumpView(NamedTuple):
         return self.pulse in CLAIMING
 
     @property
+    def is_finishing(self) -> bool:
+        """Whether this pump has made its attempts or grown too large, and waits for its jobs."""
+        return self.pump.problem == FINISHING and self.pulse not in ENDED
+
+    @property
     def label(self) -> StrPromise:
         """The liveness in words."""
         return LIVENESS_LABELS[self.pulse]
@@ -99,7 +104,7 @@ def pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
 def hide_problems(views: Sequence[PumpView]) -> None:
     """Replace the texts of the pumps' errors, because they can quote the data of jobs."""
     for each in views:
-        if each.pump.problem:
+        if each.pump.problem not in {"", FINISHING}:
             each.pump.problem = str(_("The details need “Can view sensitive job data”."))
 
 
@@ -219,7 +224,8 @@ def _has_failed(view: PumpView) -> bool:
 
 def _is_lost(view: PumpView) -> bool:
     """Return whether a pump vanished although nobody had asked it to stop."""
-    was_stopping = view.pump.drain_requested or view.pump.health == PumpHealth.DRAINING
+    was_draining = view.pump.health == PumpHealth.DRAINING and view.pump.problem != FINISHING
+    was_stopping = view.pump.drain_requested or was_draining
     return view.pulse is PumpLiveness.GONE and view.silent < LOST_FOR and not was_stopping
 
 

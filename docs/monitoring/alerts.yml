@@ -24,12 +24,12 @@ groups:
           summary: "A pump of group {{ $labels.group }} has halted or has trouble with the database."
           remedy: "Run manage.py backwave_status. It names the problem."
       - alert: BackwaveJobsWait
-        expr: backwave_oldest_due_seconds > 600 and backwave_queue_open == 1
+        expr: backwave_alerts{code="backlog",severe="false"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A job in queue {{ $labels.queue }} has been due for {{ $value | humanizeDuration }}."
-          remedy: "Start more pumps, or run manage.py backwave_why with the id of a waiting job."
+          summary: "Jobs have been due for over an hour, and no pause, window or limit holds them back."
+          remedy: "Start more pumps. manage.py backwave_status names the queue."
       - alert: BackwaveAttemptsFail
         expr: |
           sum by (type) (rate(backwave_attempts_total{outcome!~"succeeded|snoozed|cancelled|released"}[15m]))

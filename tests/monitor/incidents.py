@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from django.utils import timezone
 
 from backwave_django.core.jobs.attempt_counts import ALL_TIME
-from backwave_django.core.jobs.leases import DIED
+from backwave_django.core.jobs.leases import DIED, FINISHING
 from tests import factories as f
 
 MINUTE, HOUR = timedelta(minutes=1), timedelta(hours=1)
@@ -170,9 +170,24 @@ class Fault(Scene):
         return Finding("unserved", self.name)
 
     def shutdown_waits_for_hours(self):
+        self.settings["GROUPS"][self.name]["SHUTDOWN_TIMEOUT"] = 2 * self.long
         self.run(self.pump(health="draining"), self.long, active_at=self.now)
         self.due()
         return Finding("unserved", self.name)
+
+    def large_process_waits_for_a_long_job(self):
+        self.run(self.pump(health="draining", problem=FINISHING), self.long, active_at=self.now)
+        self.due()
+        return Finding("unserved", f"waiting for {self.type}")
+
+    def last_attempt_of_a_pump_hangs(self):
+        self.run(self.pump(pool_size=5, problem=FINISHING), self.long)
+        self.due()
+        return Finding("hung", f"waiting for {self.type}")
+
+    def large_process_is_lost_while_it_waits(self):
+        self.pump(health="draining", problem=FINISHING, seen_at=self.now - HOUR)
+        return Finding("gone", self.name)
 
 
 class Harmless(Scene):
@@ -299,9 +314,24 @@ class Harmless(Scene):
 
     def deploy_is_under_way(self):
         if self.rng.random() < 0.5:
-            self.fill(MINUTE, pump={"health": "draining"})
+            self.fill(self.rng.choice([MINUTE, 20 * MINUTE]), pump={"health": "draining"})
         else:
             self.die(MINUTE / 6, health="stopped", problem="")
+        self.due()
+
+    def deploy_waits_for_a_long_job_before_a_backlog(self):
+        self.fill(self.long, pump={"health": "draining"}, active_at=self.now)
+        self.due()
+
+    def long_jobs_log_on_an_earlier_release(self):
+        self.fill(self.long, log="row 7")
+        self.due()
+
+    def last_attempts_of_a_pump_are_no_worse_than_others(self):
+        if self.rng.random() < 0.5:
+            self.fill(self.long, pump={"problem": FINISHING}, active_at=self.now)
+        else:
+            self.run(self.pump(pool_size=5, problem=FINISHING), 20 * MINUTE)
         self.due()
 
     def pumps_have_just_started(self):

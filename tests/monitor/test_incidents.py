@@ -17,7 +17,8 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django import monitor, views
-from backwave_django.models import Job, Lease
+from backwave_django.core.groups import StopRule
+from backwave_django.models import Job, Lease, Pump
 from backwave_django.monitor import pumps
 from backwave_django.monitor.health import alerts, doctor, standstill
 from backwave_django.monitor.health.metrics import metrics_text
@@ -171,3 +172,23 @@ def test_jobs_of_a_real_pump_hang_until_the_remedy_is_followed(remedy):
             until(lambda: Job.objects.filter(spent__gt=0).count() == 3)
             assert codes() == []
     ANSWER.set()
+
+
+@pytest.mark.django_db(transaction=True)
+def test_long_job_that_keeps_a_spent_pump_from_ending_is_named():
+    def found():
+        return severe(monitor.alerts(clock=monitor.database_clock()))
+
+    ANSWER.clear(), REPORT.set()
+    sync.enqueue_many([()] * 2)
+    with RunningNode(stop=StopRule(max_jobs=1), HEARTBEAT_INTERVAL=0.1, SHUTDOWN_TIMEOUT=0):
+        until(Lease.objects.exclude(active_at=None).exists)
+        assert found() == []
+        earlier = timezone.now() - timedelta(hours=3)
+        Job.objects.update(due_at=earlier, created_at=earlier)
+        Lease.objects.update(acquired_at=earlier)
+        Pump.objects.update(started_at=earlier)
+        (alert,) = until(found)
+        assert (alert.code, "waiting for incidents.sync" in alert.text) == ("unclaimed", True)
+        assert alert.remedy.startswith("Start a pump")
+        ANSWER.set()

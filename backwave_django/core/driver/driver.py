@@ -87,6 +87,11 @@ class Driver:
         return self._drain_ends_at is not None
 
     @property
+    def finishing(self) -> bool:
+        """Whether it claims no more, and lets its jobs take as long as they need."""
+        return not (self._claiming.open or self.draining)
+
+    @property
     def unrecorded(self) -> tuple[UUID, ...]:
         """The jobs whose outcomes no store has taken yet."""
         return tuple(outcome.job_id for outcome in self._held.outcomes())
@@ -394,7 +399,7 @@ class Driver:
         waiting = self._in_flight or self._contact.waiting(now=self._now) or self._has_released
         if self._over or waiting:
             return ()
-        if not self._claiming.open and not self.draining and self._held.empty():
+        if self.finishing and self._held.empty():
             return self._exit()
         if self._contact.beat_at <= self._now:
             # After a fault leases are renewed before any other command is sent.

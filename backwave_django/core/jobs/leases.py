@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 #: The problem of a pump whose process another one has found dead.
 DIED: Final = "its process has died"
+#: The problem of a pump that waits for its last jobs. Unlike in a shutdown, that can take hours.
+FINISHING: Final = "it takes no more jobs, and ends after the running ones"
 
 
 class LeaseHealth(StrEnum):

@@ -17,7 +17,7 @@ from backwave_django.monitor import remedies
 from backwave_django.monitor.database import is_read_only
 from backwave_django.monitor.failures import failure_groups
 from backwave_django.monitor.formats import format_duration, format_instant
-from backwave_django.monitor.health.stalls import dying_alerts, stall_alerts
+from backwave_django.monitor.health.stalls import dying_alerts, name_finishing, stall_alerts
 from backwave_django.monitor.health.standstill import Movement
 from backwave_django.monitor.jobs.explain import paused_text
 from backwave_django.monitor.limits import unreadable
@@ -153,20 +153,26 @@ def _queue_alerts(
     for (group, is_deploy), views in unserved.items():
         start = _("Start a pump: %(command)s") % {"command": remedies.start_command(group)}
         for alert in _unserved_alerts(views, start if group else remedies.no_group_remedy()):
-            yield alert._replace(severe=not is_deploy)
+            yield name_finishing(alert, movement)._replace(severe=not is_deploy)
 
 
 def _is_between_pumps(queue: QueueView, pumps: Sequence[PumpView], movement: Movement) -> bool:
     """Return whether a pump of the queue is shutting down, or just has, as in a deploy."""
-    for view in pumps:
-        if queue.name not in view.pump.queues:
-            continue
-        if view.pulse is PumpLiveness.DRAINING and _may_still_drain(queue, view, movement):
-            return True
-        stopped_at = view.pump.stopped_at if view.pulse is PumpLiveness.STOPPED else None
-        if stopped_at is not None and queue.clock - stopped_at < DEPLOY_GAP:
-            return True
-    return False
+    return any(
+        _is_in_deploy(view, queue.clock)
+        or (view.pulse is PumpLiveness.DRAINING and _may_still_drain(queue, view, movement))
+        for view in pumps
+        if queue.name in view.pump.queues
+    )
+
+
+def _is_in_deploy(view: PumpView, clock: datetime) -> bool:
+    """Return whether a pump has just stopped, or its ``SHUTDOWN_TIMEOUT`` will stop it soon."""
+    if view.pulse is PumpLiveness.DRAINING and not view.is_finishing:
+        group = get_config().groups.get(view.pump.group)
+        return group is not None and group.shutdown_timeout <= LONG_SHUTDOWN
+    stopped_at = view.pump.stopped_at if view.pulse is PumpLiveness.STOPPED else None
+    return stopped_at is not None and clock - stopped_at < DEPLOY_GAP
 
 
 def _may_still_drain(queue: QueueView, view: PumpView, movement: Movement) -> bool:

@@ -47,7 +47,7 @@ def stall_alerts(
     for standstill in movement.standstills():
         if standstill.cause is Cause.HUNG:
             unnamed.difference_update(standstill.holders)
-        yield _standstill_alert(standstill, clock)
+        yield name_finishing(_standstill_alert(standstill, clock), movement)
     for view in schedules:
         if not _keeps_being_skipped(view):
             continue
@@ -65,6 +65,18 @@ def stall_alerts(
     for queue, jobs in by_queue.items():
         remedy = _hung_remedy(jobs, groups[jobs[0].pump_id])
         yield Alert("hung", _hung_text(jobs, clock), remedy, severe=False, about=("queue", queue))
+
+
+def name_finishing(alert: Alert, movement: Movement) -> Alert:
+    """Add to the alert of a queue which jobs keep its pumps from being replaced, if any do."""
+    jobs = movement.finishing(alert.about[1]) if alert.about else []
+    if not jobs:
+        return alert
+    text = _(
+        "A pump has reached --max-jobs or --max-memory, or runs with --once. It takes no more "
+        "jobs, and is waiting for %(types)s to end."
+    )
+    return alert._replace(text=f"{alert.text} {text % {'types': _named(by_type(jobs))}}")
 
 
 def _standstill_alert(found: Standstill, clock: datetime) -> Alert:
@@ -91,6 +103,8 @@ def _standstill_alert(found: Standstill, clock: datetime) -> Alert:
         case Cause.UNCLAIMED:
             text = f"{wait} {_('Its pumps take none of them.')}"
             remedy = _("End any transaction that locks the jobs, or restart the pumps: %(command)s")
+            if all(each.is_finishing for each in view.pumps):
+                remedy = _("Start a pump: %(command)s")
             return Alert("unclaimed", text, remedy % words, about=about)
         case Cause.BACKLOG:
             limit = [_("MAX_WAIT allows %(allowed)s.") % words] if allowed else []

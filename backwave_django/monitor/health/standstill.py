@@ -12,7 +12,7 @@ from enum import Enum, auto
 from functools import cache, cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from django.db.models import F, Max, OuterRef, Subquery
+from django.db.models import F, Max, OuterRef, Q, Subquery
 
 from backwave_django.conf import get_config
 from backwave_django.conf.queues import ANY_QUEUE
@@ -57,7 +57,7 @@ class Running(NamedTuple):
     limit_key: str | None
     acquired_at: datetime
     active_at: datetime | None
-    progress_done: int | None
+    has_reported: bool
     wire_name: str
     schedule: str | None
     timeout_seconds: float | None
@@ -204,7 +204,7 @@ class Movement:
         self, view: QueueView, lanes: Sequence[tuple[_Lane, LimitView | None]]
     ) -> Standstill | None:
         """Return the standstill of jobs that can start only when a hung job ends."""
-        pumps = {each.pump.pk: each.pump.pool_size for each in view.pumps}
+        pumps = {each.pump.pk: self._usable_slots(each) for each in view.pumps}
         in_slots = [job for job in self.hung if job.pump_id in pumps]
         taken = Counter(job.pump_id for job in in_slots)
         has_no_slot = all(taken[pump] >= size for pump, size in pumps.items())
@@ -253,6 +253,17 @@ class Movement:
         has_asked = any(each.pump.call_rate for each in view.pumps)
         return Standstill(view, Cause.UNCLAIMED, waited, holders) if has_asked else None
 
+    def finishing(self, queue: str) -> Sequence[Running]:
+        """Return the jobs that pumps of a queue wait for, while they take no others."""
+        pumps = {key for key, v in self._pumps.items() if v.is_finishing and queue in v.pump.queues}
+        return [job for job in self.running if job.pump_id in pumps] if pumps else []
+
+    def _usable_slots(self, view: PumpView) -> int:
+        """Return the slots of a pump, without the free ones that it will not fill any more."""
+        if view.is_finishing:
+            return sum(job.pump_id == view.pump.pk for job in self.running)
+        return view.pump.pool_size
+
     def _has_rivals(self, view: QueueView) -> bool:
         """Return whether the pumps work on a queue before this one. Short jobs fill no slots."""
         orders = [each.pump.queues for each in view.pumps]
@@ -289,7 +300,10 @@ class Movement:
     def _has_moved(self, view: QueueView, *, within: timedelta) -> bool:
         """Return whether a queue has run a job lately, or has not had pumps for that long."""
         since = self._clock - within
-        if any(job.queue == view.name and job not in self.hung for job in self.running):
+        # One long job is no movement if it keeps the other slots of its pump idle.
+        idle = {key for key, v in self._pumps.items() if self._usable_slots(v) < v.pump.pool_size}
+        own = (job for job in self.running if job.queue == view.name and job not in self.hung)
+        if any(job.pump_id not in idle or job.acquired_at > since for job in own):
             return True
         had = (each.pump for each in self._pumps.values() if view.name in each.pump.queues)
         if not any(pump.started_at <= since < pump.seen_at + PERIOD for pump in had):
@@ -299,8 +313,8 @@ class Movement:
 
     def _is_silent(self, job: Running) -> bool:
         silent = self._clock - job.silent_since
-        if silent <= PATIENCE or (job.progress_done is not None and job.active_at is None):
-            return False  # Pumps of earlier releases store progress without its time.
+        if silent <= PATIENCE or (job.has_reported and job.active_at is None):
+            return False  # Pumps of earlier releases store progress and logs without their time.
         group = get_config().groups.get(self._pumps[job.pump_id].pump.group)
         timeout = self._timeouts.get(job.wire_name, None if group is None else group.timeout)
         if job.timeout_seconds is not None:
@@ -327,6 +341,7 @@ class Movement:
             pump_id__in=alive, expires_at__gt=self._clock
         )
         rows = leases.annotate(
+            has_reported=Q(progress_done__isnull=False) | Q(log__isnull=False),
             wire_name=F("job__wire_name"),
             schedule=F("job__schedule"),
             timeout_seconds=F("job__own_timeout_seconds"),

@@ -19,7 +19,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.driver.recorder import Recorder
 from backwave_django.core.errors import StoreError, StoreUnavailable
-from backwave_django.core.jobs.leases import LeaseHealth
+from backwave_django.core.jobs.leases import FINISHING, LeaseHealth
 from backwave_django.core.jobs.outcomes import Verdict
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.pump.health import HealthTracker
@@ -267,9 +267,11 @@ class Pump:
             logger.warning("%s: could not record that it stopped: %s", self.name, error)
 
     def _status(self) -> PumpStatus:
-        return self.vitals.status(
+        status = self.vitals.status(
             executing=self._workers.executing, abandoned=self._workers.abandoned
         )
+        is_finishing = self.driver is not None and self.driver.finishing
+        return replace(status, problem=status.problem or FINISHING) if is_finishing else status
 
 
 def _consequence(assignment: Assignment) -> str:
