@@ -24,6 +24,7 @@ from backwave_django.store.database.mysql import VALUES, MySQLPump, has_begun, j
 from backwave_django.store.database.session import Operations, Session
 from backwave_django.store.database.sqlite import SqlitePump, sqlite_values
 from backwave_django.store.database.statements import Delete, Statement, Word, table
+from backwave_django.store.database.transactions import atomic_keeping_error
 from backwave_django.store.database.values import DjangosValues
 from backwave_django.store.report import portable
 from backwave_django.store.report import postgresql as report_postgresql
@@ -107,7 +108,7 @@ class Database(Operations):
         self, connection: BaseDatabaseWrapper, *, durable: bool
     ) -> AbstractContextManager[None]:
         """Return the transaction in which a job's own writes commit with ours."""
-        return transaction.atomic(using=connection.alias, durable=durable)
+        return atomic_keeping_error(connection.alias, durable=durable)
 
     @contextmanager
     def reading(self, connection: BaseDatabaseWrapper) -> Iterator[None]:

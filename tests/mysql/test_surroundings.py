@@ -19,6 +19,7 @@ from backwave_django.models import Job
 from backwave_django.store import celery, default_store
 from backwave_django.store.database.faults import translate_error
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.opening import project_transaction
 from tests.builders import T0, claim_request, new_job, succeeded
 from tests.mysql.sessions import beside, sql
 from tests.pumps.attempting import body_of
@@ -54,6 +55,41 @@ def test_atomic_job_that_may_have_committed_is_not_retried(fails):
         handle = job.enqueue()
         call_command("runpumps", "--drain")
     assert (handle.refresh().cause, Group.objects.count()) == ("gave_up", 1)
+
+
+@pytest.mark.parametrize(
+    "text", ["TRUNCATE django_session", "/* a */ -- b\n drop table if exists x"]
+)
+def test_atomic_job_that_has_committed_is_not_retried_after_a_lost_connection(text):
+    def body():
+        Group.objects.create(name=str(Group.objects.count()))
+        sql(text)
+        sql("KILL CONNECTION_ID()")
+
+    with body_of(body, atomic=True, retry=backwave.Retry(max_attempts=3, initial=0.001)) as job:
+        handle = job.enqueue()
+        call_command("runpumps", "--drain")
+    assert (handle.refresh().cause, Group.objects.count()) == ("gave_up", 1)
+
+
+def test_lock_timeout_that_rolls_back_the_transaction_is_not_taken_for_a_commit():
+    """A procedure does what ``innodb_rollback_on_timeout`` does, which needs a restart."""
+
+    def job():
+        with project_transaction(default_store().executor):
+            Group.objects.create(name="before")
+            sql("CREATE TEMPORARY TABLE scratch (a int)")
+            sql("DROP TEMPORARY TABLE scratch")
+            sql("CALL time_out()")
+
+    timeout = "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205"
+    sql(f"CREATE PROCEDURE time_out() BEGIN ROLLBACK; {timeout}; END")
+    try:
+        with pytest.raises(DatabaseError, match="1205"):
+            job()
+    finally:
+        sql("DROP PROCEDURE time_out")
+    assert not Group.objects.exists()
 
 
 def test_largest_output_is_sent_once(store):

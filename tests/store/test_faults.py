@@ -20,6 +20,7 @@ from backwave_django.store.database.faults import (
     translate_error,
 )
 from backwave_django.store.database.statements import Statement
+from backwave_django.store.opening import project_transaction
 from tests.builders import ACTOR, MINUTE, T0, claim_request, new_job, uid
 from tests.store.conftest import OpenStore
 
@@ -198,6 +199,28 @@ def test_refused_connection_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> N
     )
     with pytest.raises(StoreUnavailable):
         store.claim(claim_request(), now=T0)
+
+
+@pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.django_db(transaction=True)
+def test_exception_of_a_job_outlasts_a_server_that_refuses_to_connect_again(monkeypatch):
+    end_session = {
+        "postgresql": "SELECT pg_terminate_backend(pg_backend_pid())",
+        "mysql": "KILL CONNECTION_ID()",
+    }
+
+    def job():
+        with project_transaction(default_store().executor):
+            with pytest.raises(DatabaseError):
+                connection.cursor().execute(end_session[connection.vendor])
+            raise KeyError
+
+    connection.ensure_connection()
+    with monkeypatch.context() as patch:
+        patch.setitem(connection.settings_dict, "NAME", "no_such_database")
+        with pytest.raises(KeyError):
+            job()
+    assert default_store().enqueue([new_job(1)])[0].created
 
 
 def test_missing_table_is_broken(open_store: OpenStore) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from zlib import crc32
@@ -18,9 +19,10 @@ from backwave_django.store.database.faults import (
     MYSQL_NO_SAVEPOINT,
     database_errors,
     error_number,
-    is_deadlock,
     is_outage,
+    is_transient,
 )
+from backwave_django.store.database.transactions import atomic_keeping_error
 from backwave_django.store.database.values import TextValues
 
 if TYPE_CHECKING:
@@ -244,11 +246,18 @@ SET wait_timeout = CAST(COALESCE(@backwave_idle, @@wait_timeout) AS UNSIGNED),
 
 
 _ROLLED_BACK: Final = (
-    "the database ended the job's transaction early: do not catch a deadlock in it"
+    "the database ended the job's transaction early: do not catch a deadlock or lock timeout in it"
 )
 _COMMITTED: Final = (
     "the database ended the job's transaction early, and may have committed its writes: do not "
     "change or truncate tables inside it"
+)
+#: A statement that commits before it runs, and so even if it fails.
+_COMMITS: Final = re.compile(
+    r"(?:\s|/\*.*?\*/|(?:--|#)[^\n]*\n)*+"
+    r"(?:ALTER|ANALYZE|BEGIN|COMMIT|LOCK|OPTIMIZE|RENAME|REPAIR|START|TRUNCATE"
+    r"|(?:CREATE|DROP)(?!\s+(?:OR\s+REPLACE\s+)?TEMPORARY))\b",
+    re.IGNORECASE | re.DOTALL,
 )
 
 
@@ -269,7 +278,7 @@ def job_transaction(connection: Any, *, durable: bool) -> Iterator[None]:
                 connection.connection.query(_END_LIMITS)
 
     try:
-        with transaction.atomic(using=connection.alias, durable=durable):
+        with atomic_keeping_error(connection.alias, durable=durable):
             connection.on_commit(end_limits)
             with _unbroken(connection):
                 yield
@@ -280,14 +289,20 @@ def job_transaction(connection: Any, *, durable: bool) -> Iterator[None]:
 
 @contextmanager
 def _unbroken(connection: Any) -> Iterator[None]:
-    """Raise after the block, even after one that fails, if its transaction has ended inside it."""
-    deadlocks: list[Exception] = []
+    """Raise after the block, even after one that fails, if its transaction has ended inside it.
 
-    def watch(execute: Callable[..., Any], *arguments: Any) -> Any:
+    The server does not say whether it has committed or rolled back. A rollback follows an error:
+    a deadlock, or a lock timeout with ``innodb_rollback_on_timeout``.
+    """
+    has_committed = has_failed = False
+
+    def watch(execute: Callable[..., Any], text: Any, *arguments: Any) -> Any:
+        nonlocal has_committed, has_failed
+        has_committed |= isinstance(text, str) and _COMMITS.match(text) is not None
         try:
-            return execute(*arguments)
+            return execute(text, *arguments)
         except database_errors() as error:
-            deadlocks.extend([error] if is_deadlock(error) else [])
+            has_failed |= is_transient(error)
             raise
 
     start = connection.savepoint()
@@ -295,24 +310,24 @@ def _unbroken(connection: Any) -> Iterator[None]:
         with connection.execute_wrapper(watch):
             yield
     except BaseException as error:
-        if not deadlocks and _has_lost(connection, start):
+        if (has_committed or not has_failed) and _has_lost(connection, start, guess=has_committed):
             raise PartlyCommitted(_COMMITTED) from error
         raise
-    if _has_lost(connection, start):
+    if _has_lost(connection, start, guess=has_committed):
         raise (
             transaction.TransactionManagementError(_ROLLED_BACK)
-            if deadlocks
+            if has_failed and not has_committed
             else PartlyCommitted(_COMMITTED)
         )
     connection.validate_no_broken_transaction()  # Otherwise Django would roll back silently.
 
 
-def _has_lost(connection: Any, savepoint: str) -> bool:
-    """Return whether a savepoint is gone although the session is not."""
+def _has_lost(connection: Any, savepoint: str, *, guess: bool) -> bool:
+    """Return whether a savepoint is gone, or ``guess`` if the session is gone too."""
     if connection.connection is None:
-        return False
+        return guess
     try:
         connection.connection.query(f"RELEASE SAVEPOINT `{savepoint}`")
     except connection.Database.Error as error:
-        return bool(error.args[0] == MYSQL_NO_SAVEPOINT)
+        return guess or error.args[0] == MYSQL_NO_SAVEPOINT
     return False
