@@ -11,8 +11,8 @@ from backwave_django.core.jobs.checkpoints import (
     encode_end,
     encode_waits,
     event_key,
+    forgotten_from,
     is_only_gathering,
-    keys_of_step,
     read_end,
     why_not_from_step,
 )
@@ -86,20 +86,13 @@ def check_step(tables, job_id, name):
     return why_not_from_step(name, read_checkpoints(tables, job_id=job_id, names=None))
 
 
-def place_of_step(tables, job_id, name):
-    """Return how many checkpoints a job has saved before a step, or ``None``."""
-    saved = enumerate(tables.checkpoints.get(job_id, {}).items())
-    return next((n for n, (key, row) in saved if row.run and key in keys_of_step(name)), None)
-
-
 def forget_steps(tables, job_id, step=None):
     """Delete what a job has saved from a step on, or from the beginning. Events stay."""
-    first = 0 if step is None else place_of_step(tables, job_id, step)
-    also = (WAITING, ALL_WAITS, event_key(step or ""))
-    saved = enumerate(tables.checkpoints.get(job_id, {}).items())
-    tables.checkpoints[job_id] = {
-        key: row for n, (key, row) in saved if not row.run or (n < first and key not in also)
-    }
+    rows = read_checkpoints(tables, job_id=job_id, names=None)
+    first, also = (0, ()) if step is None else forgotten_from(step, rows)
+    kept = {row.name for row in rows if not row.run or (row.id < first and row.name not in also)}
+    saved = tables.checkpoints.get(job_id, {})
+    tables.checkpoints[job_id] = {key: row for key, row in saved.items() if key in kept}
 
 
 def edges_into(tables, job_id):

@@ -134,6 +134,46 @@ def test_gather_races_a_sleep_and_the_loser_holds_nothing_up(start, harness, hou
     assert start(body).wait(3 * DAY).output == ([winner], timedelta(hours=min(hours, 24) + 2))
 
 
+def test_call_that_a_shared_timeout_has_cancelled_is_not_made_in_a_replay(start, monkeypatch):
+    monkeypatch.setattr(concurrency, "BACKGROUND_SECONDS", 0.1)
+    calls = []
+
+    async def body():
+        loop = asyncio.get_running_loop()
+
+        async def book():
+            calls.append("book")
+            limit.reschedule(loop.time())
+            await asyncio.Event().wait()
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.4 if calls else None) as limit:
+                await ctx().aremember("quote", asyncio.sleep, 0.4)
+                await ctx().aremember("book", book)
+        await ctx().asnooze("night", DAY)
+
+    assert (start(body).wait(2 * DAY).state, calls) == ("succeeded", ["book"])
+
+
+def test_requeue_from_a_timeout_keeps_the_calls_beside_the_wait(start, harness):
+    calls = []
+
+    async def charge():
+        await ctx().asnooze("cool off", 60)
+        await ctx().aremember("charge", calls.append, "charge")
+
+    async def body():
+        waits = (ctx().await_for(name, timeout=DAY) for name in ("legal", "sales"))
+        return await asyncio.gather(*waits, charge())
+
+    handle = start(body).wait(2 * DAY)
+    assert "WaitTimeout" in last_error(handle)
+    handle.requeue(from_step="legal", actor="ada")
+    harness.advance(hours=1)
+    assert [handle.send(name, name).result for name in ("legal", "sales")] == ["done"] * 2
+    assert (handle.wait(DAY).output, calls) == (["legal", "sales", None], ["charge"])
+
+
 async def in_timeout():
     async with asyncio.timeout(600):
         await ctx().asnooze("night", DAY)

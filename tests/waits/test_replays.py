@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from datetime import timedelta
+from http import HTTPStatus
 from itertools import islice
 from operator import attrgetter
 
@@ -99,6 +100,26 @@ def test_finished_loop_gives_no_rows_that_came_during_a_wait(start):
     assert (handle.wait(2 * DAY).state, seen) == ("succeeded", ["early", "1", "2", "3"])
 
 
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_loop_in_a_remembered_call_keeps_its_position_to_itself(start, is_interrupted):
+    seen = []
+
+    def load(rows):
+        for chunk in ctx().chunks(rows, size=2):
+            with chunk as found:
+                seen.extend(found)
+            if is_interrupted:
+                raise Released("interrupted")
+
+    def body():
+        ctx().remember("first", load, [1, 2, 3])
+        ctx().snooze("night", DAY)
+        ctx().remember("second", load, [4, 5, 6])
+        load([7, 8, 9])
+
+    assert (start(body).wait(2 * DAY).state, seen) == ("succeeded", list(range(1, 10)))
+
+
 @pytest.mark.parametrize("days", [-1, 1])
 def test_sleep_for_the_time_that_is_left(start, harness, days):
     began = harness.now
@@ -157,6 +178,8 @@ class Declined(Exception):
         ),
         (ValidationError({"iban": ["Too short."]}), lambda error: error.message_dict),
         (Group.DoesNotExist("no group"), repr),
+        (Declined(HTTPStatus.GONE, card="visa"), lambda error: error.code.name),
+        (KeyError(HTTPStatus.GONE), attrgetter("args")),
         (ExceptionGroup("two", [KeyError(1), OSError()]), lambda error: repr(error.exceptions)),
     ],
     ids=lambda value: type(value).__name__,
@@ -219,7 +242,8 @@ def test_retry_repeats_the_calls_whose_failures_the_job_has_collected(start):
     assert calls == ["flaky 1", "good", "flaky 2", "flaky 1", "flaky 2"]
 
 
-def test_retry_of_a_later_call_does_not_repeat_a_handled_failure(start):
+@pytest.mark.parametrize("is_wrapped", [False, True])
+def test_retry_of_a_later_call_does_not_repeat_a_handled_failure(start, is_wrapped):
     step = failing_once(calls := [])
 
     def body():
@@ -227,7 +251,12 @@ def test_retry_of_a_later_call_does_not_repeat_a_handled_failure(start):
             step("flaky charge")
         except ConnectionError:
             step("refund")
-            step("flaky mail")
+            try:
+                step("flaky mail")
+            except ConnectionError:
+                if is_wrapped:
+                    raise ValueError("no mail")  # noqa: B904
+                raise
 
     assert start(body, attempts=2).wait(DAY).state == "succeeded"
     assert calls == ["flaky charge", "refund", "flaky mail", "flaky mail"]

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
 from hashlib import sha256
+from sys import maxsize
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -65,6 +66,8 @@ class Mark(StrEnum):
     OVER = "ctx.over"
     #: A loop of ``ctx.chunks()`` has given all its rows.
     FINISHED = "ctx.finished"
+    #: The name of the remembered call that a loop without a name ran in.
+    WITHIN = "ctx.within"
 
     def key(self, name: str, number: int = 1) -> str:
         """Return the name of the checkpoint with the ``number``-th such mark of a step."""
@@ -133,6 +136,19 @@ def is_only_gathering(waits: Sequence[Wait]) -> bool:
 def keys_of_step(name: str) -> list[str]:
     """Return the names of the checkpoints with which a call or wait of this name can begin."""
     return [name, Mark.RAISED.key(name), *(kind.key(name) for kind in WaitKind)]
+
+
+def forgotten_from(name: str, saved: Sequence[SavedValue]) -> tuple[int, list[str]]:
+    """Return the ID from which a requeue from a step forgets checkpoints, and further names.
+
+    Calls, sleeps and gathers that began beside a wait do not depend on its timeout, so they stay.
+    """
+    own = {row.name: row.id for row in saved if row.run}
+    first = min(own.get(key, maxsize) for key in keys_of_step(name))
+    asking = WaitKind.EVENT.key("")
+    names = [key for key, place in own.items() if place >= first and key.startswith(asking)]
+    names += [WAITING, ALL_WAITS, event_key(name), Mark.OVER.key(name)]
+    return max(first, own.get(event_key(name), first)), names
 
 
 def describe_start(*, from_beginning: bool, from_step: str | None) -> dict[str, object]:

@@ -1,19 +1,22 @@
 """Exceptions as text, so that a replay can raise what a remembered call has raised.
 
-The text has the class, and those arguments and attributes that the codec can store. Only a subclass
-of ``Exception`` is ever made from it.
+The text has the class, and those arguments and attributes that the codec can store, or that are
+members of an enum. Only subclasses of ``Exception`` and ``Enum`` are ever made from it.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
+from enum import Enum
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from backwave_django.core.bounds import MAX_MESSAGE_CHARS
 from backwave_django.core.errors import PayloadTooLarge, UndecodablePayload, UnserializableValue
 from backwave_django.core.texts import make_storable
 from backwave_django.jobs.payload.codec import decode, encode
+
+T = TypeVar("T")
 
 #: The limit for each argument and attribute, and how many of them are kept.
 _MOST_BYTES: Final = 16 * 1024
@@ -49,6 +52,11 @@ def _describe(error: BaseException) -> dict[str, Any]:
         "args": [each if _fits(each) else _as_text(each) for each in error.args[:_MOST_VALUES]],
         "attributes": {name: value for name, value in attributes.items() if _fits(value)},
         "members": [_describe(member) for member in members],
+        "enums": [
+            [place, type(value).__module__, type(value).__qualname__, value.value]
+            for place, value in (*enumerate(error.args[:_MOST_VALUES]), *attributes.items())
+            if isinstance(value, Enum) and _fits(value.value)
+        ],
     }
 
 
@@ -67,7 +75,10 @@ def _as_text(value: object) -> str:
 
 
 def _build(found: Any) -> Exception:
-    kind, args = _find_class(found["module"], found["class"]), found["args"]
+    kind, args = _find_class(Exception, found["module"], found["class"]), found["args"]
+    for place, module, name, value in found.get("enums", ()):
+        values = args if isinstance(place, int) else found["attributes"]
+        values[place] = _find_class(Enum, module, name)(value)
     if found["members"]:
         args = [args[0], [_build(member) for member in found["members"]]]
     try:
@@ -80,14 +91,14 @@ def _build(found: Any) -> Exception:
     return error
 
 
-def _find_class(module: str, name: str) -> type[Exception]:
+def _find_class(base: type[T], module: str, name: str) -> type[T]:
     """Return the newest class of that name. This also finds those that a function has defined."""
     with suppress(ImportError):
         import_module(module)
-    left: list[type[Exception]] = [Exception]
+    left = [base]
     while left:
         kind = left.pop()
         if (kind.__module__, kind.__qualname__) == (module, name):
             return kind
         left += kind.__subclasses__()
-    raise UndecodablePayload(f"the exception class {module}.{name} does not exist")
+    raise UndecodablePayload(f"the class {module}.{name} does not exist")

@@ -161,6 +161,8 @@ class Calls:
     def forget_exceptions(self, error: BaseException) -> None:
         """Let the next attempt repeat the calls that this one fails for, with ``error``."""
         fatal = {key for key in _marks_of(error) if key in self._raised}
+        if not fatal and error.__context__ is not None:  # It was raised without ``from``.
+            fatal = self._checkpoints.unfollowed.intersection(_marks_of(error.__context__))
         first = min((self._raised[key].call_place for key in fatal), default=0)
         recent = list(self._raised.items())[max(first, self._before_wait) :]
         keys = fatal | {key for key, raised in recent if not raised.is_before_wait}

@@ -24,8 +24,16 @@ from django.db.models.sql.where import WhereNode
 
 from backwave_django.core.bounds import MAX_ANSWER_NAME_CHARS
 from backwave_django.core.errors import InvalidOption, UsageError
-from backwave_django.core.jobs.checkpoints import LOOP_PREFIX, POSITION, Checkpoint, Mark
+from backwave_django.core.jobs.checkpoints import (
+    LOOP_PREFIX,
+    POSITION,
+    Checkpoint,
+    Mark,
+    keys_of_step,
+)
 from backwave_django.core.texts import is_storable
+from backwave_django.jobs.payload.codec import decode, encode
+from backwave_django.jobs.runtime.calls import running_call
 from backwave_django.jobs.runtime.checkpoints import DIGEST
 
 if TYPE_CHECKING:
@@ -90,8 +98,19 @@ class ChunkLoops:
         return iter(())
 
     def _next_unnamed(self) -> str:
-        self._unnamed += 1
-        return POSITION if self._unnamed == 1 else f"{LOOP_PREFIX}{self._unnamed}"
+        """Return the next place, leaving out those of loops in calls that a replay skips."""
+        checkpoints, call = self._checkpoints, running_call.get()
+        while True:
+            self._unnamed += 1
+            name = POSITION if self._unnamed == 1 else f"{LOOP_PREFIX}{self._unnamed}"
+            within = checkpoints.take(key := Mark.WITHIN.key(name))
+            if within is None:
+                if call is not None:
+                    checkpoints.mark([Checkpoint(key, encode(call, where="name"))])
+                return name
+            owner = str(decode(within.value))
+            if owner == call or checkpoints.saved.rows.keys().isdisjoint(keys_of_step(owner)):
+                return name
 
     def _checked_name(self, name: object) -> str:
         if type(name) is not str or not 0 < len(name) <= _MAX_NAME_CHARS or not is_storable(name):

@@ -72,6 +72,8 @@ class Conductor:
         self._waits = waits
         self._signals = signals
         self._root = signals.task
+        #: A timeout that cancels a call may have begun before earlier calls, which a replay skips.
+        self._began_at = perf_counter()
         self._parked: dict[Task, _Parked] = {}
         #: Tasks that are in a statement of ours, and those that are in a remembered call.
         self._storing: set[Task] = set()
@@ -142,7 +144,6 @@ class Conductor:
             self._note_change()
 
     async def _call(self, call: Call, make: Callable[[], Awaitable[T]]) -> T:
-        began_at = perf_counter()
         try:
             with self._calls.calling(call):
                 made: object = make()
@@ -150,7 +151,7 @@ class Conductor:
                 answer = cast("T", await made if isawaitable(made) else made)
         except asyncio.CancelledError:
             if not (self._signals.stopping or self._signals.cancel_reason):
-                self._calls.cancelled(call, began_at=began_at)
+                self._calls.cancelled(call, began_at=self._began_at)
             raise
         await self._store(self._calls.keep, call.name, answer)
         return answer

@@ -50,7 +50,7 @@ _ID_CHARS: Final = 35
 _RAISED: Final = f"{Mark.RAISED} "
 _IS_POSITION: Final = Q(name=POSITION) | Q(name__startswith=LOOP_PREFIX)
 _IS_INPUT: Final = Q(name__startswith=INPUT_PREFIX)
-_UNSHOWN: Final = (WAITING, *(f"{mark} " for mark in (Mark.PARTS, Mark.OVER, Mark.FINISHED)))
+_UNSHOWN: Final = (WAITING, *(f"{mark} " for mark in Mark if mark is not Mark.RAISED))
 _IS_UNSHOWN: Final = reduce(or_, (Q(name__startswith=each) for each in _UNSHOWN), _IS_INPUT)
 _KINDS: Final = {
     WaitKind.SNOOZE: gettext_lazy("sleep"),

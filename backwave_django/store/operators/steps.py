@@ -9,15 +9,14 @@ from msgspec.structs import replace
 from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.jobs.checkpoints import (
-    ALL_WAITS,
     POSITION,
-    WAITING,
     Wait,
     WaitKind,
     choose_wait,
     encode_end,
     encode_waits,
     event_key,
+    forgotten_from,
     keys_of_step,
     read_end,
     why_not_from_step,
@@ -160,9 +159,7 @@ def check_step(session: Session, job_id: UUID, name: str) -> str | None:
 
 def forget_from(session: Session, job_id: UUID, name: str) -> None:
     """Delete a step of a job, and all that the job has saved since."""
-    names = [WAITING, ALL_WAITS, event_key(name)]
-    rows = read_checkpoints(session, job_id=job_id, names=keys_of_step(name))
-    first = next((row.id for row in rows if row.run), None)
+    first, names = forgotten_from(name, read_checkpoints(session, job_id=job_id))
     session.executor.execute(_FORGET_FROM, {"job": job_id, "first": first, "names": names})
 
 
