@@ -138,7 +138,11 @@ class PostgresListener:
 
         connection = _connect(self._direct, url=self._url)
         settings = [f"SET {name} = {value}" for name, value in ENDS_WHEN_CUT.items()]
-        connection.execute("; ".join([*settings, f'LISTEN "{CHANNEL}"']).encode())
+        try:
+            connection.execute("; ".join([*settings, f'LISTEN "{CHANNEL}"']).encode())
+        except BaseException:
+            connection.close()  # A standby accepts the connection, and refuses LISTEN.
+            raise
         return connection
 
     def _send_probe(self) -> bool:

@@ -3,6 +3,7 @@
 import threading
 
 import pytest
+from django.db.backends.signals import connection_created
 
 from backwave_django.pumps.node import listeners
 from tests.factories import JobFactory
@@ -30,3 +31,20 @@ def test_pump_polls_once_its_process_listens(monkeypatch):
         job = JobFactory.create(wire_name=note.wire_name, payload='{"args":[2],"kwargs":{}}')
         enqueued.set()
         until(lambda: job.refresh_from_db() or job.state == "succeeded", seconds=20)
+
+
+@pytest.mark.vendor("postgresql")
+def test_listener_closes_a_connection_on_which_it_may_not_listen(monkeypatch):
+    monkeypatch.setattr(listeners, "CHANNEL", "")  # The server refuses it, as a standby does any.
+    listener, opened = listeners.PostgresListener(using="default"), []
+
+    def keep(connection, **_):
+        opened.append(connection.connection)
+        listener.close()
+
+    connection_created.connect(keep)
+    try:
+        listener.run(lambda _hint: None)
+    finally:
+        connection_created.disconnect(keep)
+    assert [each.closed for each in opened] == [True]
