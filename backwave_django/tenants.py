@@ -19,6 +19,7 @@ from django.conf import settings
 from django.db import connections
 from django.db.models import Model
 from django_tenants import utils
+from django_tenants.routers import TenantSyncRouter
 
 from backwave_django.core.signals import GiveUp
 
@@ -162,6 +163,20 @@ def verify(tags: Mapping[str, object]) -> None:
         raise GiveUp(f"the schema {schema!r} of this job's tenant no longer exists")
     if KEY in tags and tags[KEY] != _key(schema):
         raise GiveUp(f"the tenant that enqueued this job in schema {schema!r} no longer exists")
+
+
+def has_own_rows(subject: str) -> bool:
+    """Return whether a job's ``about`` names a model of which each tenant has its own table."""
+    try:
+        label = apps.get_model(subject.partition(":")[0])._meta.app_label  # noqa: SLF001 - documented
+    except (LookupError, ValueError):  # Any text may be a subject.
+        return False
+    if utils.has_multi_type_tenants():
+        types = utils.get_tenant_types()
+        names = [app for name in types if name != public_schema() for app in types[name]["APPS"]]
+    else:
+        names = list(getattr(settings, "TENANT_APPS", ()))
+    return bool(TenantSyncRouter().app_in_list(label, names))
 
 
 def separate_content_types() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
@@ -19,7 +19,7 @@ from backwave_django.core.signals import CannotReplay, GiveUp, RetryAfter
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.cancellation import Signals
-from backwave_django.jobs.runtime.carried import applied
+from backwave_django.jobs.runtime.carried import applied, load_tenants
 from backwave_django.jobs.tags import CARRIED, OBSERVING, causes, causes_in
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
@@ -174,6 +174,12 @@ class InlineAttempts:
 
     def run(self, job: LeasedJob, pump_id: UUID) -> tuple[e.Event, ...]:
         """Run the job function. Return its messages to the pump, and how it ended."""
+        tenants = load_tenants()
+        # A pump does not inherit the tenant of the test or its last request.
+        with tenants.in_public() if tenants else nullcontext():
+            return self._run(job, pump_id)
+
+    def _run(self, job: LeasedJob, pump_id: UUID) -> tuple[e.Event, ...]:
         planned = self._failures.get(job.wire_name)
         if planned:
             return (self._failed(job, planned.pop(0)),)

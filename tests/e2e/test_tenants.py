@@ -69,6 +69,18 @@ def test_search_finds_the_jobs_of_its_tenant_whatever_else_they_carry(child_envi
     assert told(child_environ, "searching", RECIPE=recipe)[0] == 1
 
 
+def test_harness_in_a_tenant_runs_each_job_where_a_pump_would(child_environ):
+    seen, log = told(child_environ, "harnessed")
+    ends = ("", " async", " async child", " child")
+    assert seen == {name: [name + end for end in ends] for name in ("acme", "globex", "public")}, (
+        log
+    )
+
+
+def test_public_row_is_not_linked_with_the_job_about_a_tenants_row(child_environ):
+    assert told(child_environ, "linking")[0] == {"acme": [False, False], "public": [True, True]}
+
+
 def test_check_refuses_tables_of_jobs_in_each_tenant(child_environ):
     with pytest.raises(AssertionError, match=r"backwave\.E057"):
         manage(child_environ, "check", IS_TENANT_APP="1")

@@ -20,6 +20,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.limits.keys import own_key
 from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.observers import MARK
+from backwave_django.jobs.runtime.carried import load_tenants
 from backwave_django.monitor.jobs.checkpoints import SHORT_RESULT
 
 if TYPE_CHECKING:
@@ -130,7 +131,7 @@ class JobPage:
             yield _("Cause"), monitor.cause_label(job.cause)
         yield from monitor.own_policy(job)
         if job.about is not None:
-            yield _("About"), self._subject_link(job.about)
+            yield _("About"), self._subject_link(job.about, job.tags)
         yield from _drop_missing(
             (_("Unique key"), job.unique_key),
             (_("Limit key"), own_key(job.limit_key)),
@@ -223,7 +224,9 @@ class JobPage:
         query = urlencode({"queue": queue})
         return format_html('<a href="{}?{}">{}</a>', self._admin.url("changelist"), query, queue)
 
-    def _subject_link(self, text: str) -> object:
+    def _subject_link(self, text: str, tags: dict[str, object]) -> object:
+        if (tenants := load_tenants()) and tenants.KEY in tags and tenants.has_own_rows(text):
+            return text  # The row of the public schema with this key is another one.
         url = subject_url(self._admin.admin_site, self._request, text)
         return format_html('<a href="{}">{}</a>', url, text) if url else text
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.conf import get_config
 from backwave_django.core.jobs.states import JobState
+from backwave_django.jobs.runtime.carried import load_tenants
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.claim_context import ClaimContext
 from backwave_django.monitor.jobs.details import SENSITIVE_JOB
@@ -30,6 +31,9 @@ class JobAbout(NamedTuple):
 def jobs_about(text: str, *, clock: datetime, pauses: bool = True) -> Sequence[JobAbout]:
     """Return the jobs about a subject that have not ended, then those that ended last."""
     jobs = Job.objects.using(get_config().database).filter(about=text).defer(*SENSITIVE_JOB)
+    if (tenants := load_tenants()) and tenants.has_own_rows(text):
+        # In a tenant, the same key names another row than in the public schema.
+        jobs = jobs.exclude(tags__has_key=tenants.KEY)
     ordered = jobs.order_by("-terminal_at", "-pk")  # the index has this order, also for NULL
     # Some databases sort if the order names a constant column.
     newest = jobs.order_by("-pk") if load_database(jobs.db).is_stepwise else ordered

@@ -22,6 +22,7 @@ from backwave_django.core.signals import Cancelled
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.reporting.tracebacks import describe
+from backwave_django.pumps.reporting.variables import hidden
 from backwave_django.store.database.faults import is_refused_data, is_transient, sqlstate
 from backwave_django.store.opening import project_transaction
 
@@ -86,9 +87,10 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         except BaseException as error:
             if not committed:
                 return self._on_transaction_error(store, assignment, error, failed=failed)
-            logger.exception(
-                "committed job %s, but a step after the commit failed", assignment.job.job_id
-            )
+            with hidden(error, assignment.job):
+                logger.exception(
+                    "committed job %s, but a step after the commit failed", assignment.job.job_id
+                )
         return e.AttemptCommitted(lease_id=assignment.job.lease_id)
 
     def _record(

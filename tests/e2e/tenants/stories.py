@@ -18,6 +18,7 @@ from django_tenants.utils import schema_context, tenant_context
 
 import backwave_django as backwave
 from backwave_django.models import Job
+from backwave_django.testing import Harness
 from tests.e2e.tenants.jobs import KINDS, bridged, child, content_type, debounced, reset, who
 from tests.e2e.tenants.models import Domain, Tenant
 
@@ -188,6 +189,29 @@ def searching(tenants):
     # The language has the name of the schema, as with a tenant for each country.
     with tenant_context(tenants["acme"]), translation.override("acme"):
         return len(backwave.find_jobs(type=who))
+
+
+def harnessed(tenants):
+    with tenant_context(tenants["acme"]), Harness() as harness:
+        for name in ("acme", "globex", "public"):
+            with schema_context(name):
+                KINDS["plain"].enqueue(name)
+                KINDS["async"].enqueue(f"{name} async")
+        harness.advance(seconds=1)
+        assert connection.tenant is tenants["acme"]
+    return groups_of(*LIVING)
+
+
+def linking(tenants):
+    jobs = {}
+    for name in ("acme", "public"):
+        with tenant_context(tenants[name]):
+            row = Group.objects.create(pk=1, name="staff")
+            jobs[name] = f"/admin/backwave/job/{who.options(about=row).enqueue().id}/change/"
+    client, page = Client(headers={"host": "public.test"}), "/admin/auth/group/1/change/"
+    client.force_login(User.objects.create_superuser("root"))
+    panel = client.get(page).text
+    return {name: [url in panel, page in client.get(url).text] for name, url in jobs.items()}
 
 
 def routes(key):

@@ -4,12 +4,13 @@ import logging
 
 import pytest
 from cryptography.fernet import Fernet
+from django.db import transaction
 from django.views.debug import ExceptionReporter
 from django.views.decorators.debug import sensitive_variables
 
 import backwave_django as backwave
 from backwave_django.jobs.declare.registry import registry
-from tests.tasks.conftest import run  # noqa: F401 - a fixture
+from tests.tasks.conftest import run, run_with_a_pump  # noqa: F401 - a fixture
 from tests.tasks.framework import task
 
 TOKEN = "".join(reversed("2retnuh"))  # Reports show source lines too.
@@ -81,3 +82,16 @@ def test_report_has_the_lines_of_the_failure_but_not_the_token(kind, reports, ru
     assert [report.count(TOKEN) for report in reports] == [0] * len(reports)
     assert "test_variables.py" in reports[0]
     assert ("&#x27;acme&#x27;" in reports[0]) == (kind not in {"secret", "both", "async"})
+
+
+@pytest.mark.django_db(transaction=True)
+def test_report_of_a_failed_commit_callback_has_no_secret(reports, monkeypatch):
+    monkeypatch.setattr(registry, "_by_name", dict(registry._by_name))
+
+    @backwave.job("variables.callback", secret=["token"], atomic=True)
+    def commit(token):
+        transaction.on_commit(lambda: fail(token))
+
+    commit.enqueue(TOKEN)
+    run_with_a_pump()
+    assert [report.count(TOKEN) for report in reports] == [0]
