@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from fnmatch import fnmatchcase
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from celery import _state
 from kombu.utils.functional import maybe_list
@@ -13,7 +13,7 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.settings.validators import one_of
 
 SCHEME: Final = "backwave"
-OPTIONS: Final = ("priorities", "outside_transaction")
+OPTIONS: Final = ("priorities", "outside_transaction", "pool")
 
 
 def is_ours(url: object) -> bool:
@@ -38,10 +38,21 @@ def queue_name(app: Any, name: str) -> str:
     return "default" if name == app.conf.task_default_queue else name
 
 
+class NoRedis:
+    """Stands where Celery on Redis has the attribute ``client``, and says why there is none."""
+
+    def __get__(self, _instance: object, _owner: type) -> NoReturn:
+        raise AttributeError(
+            "backwave:// has no Redis client: this code needs Redis itself. To count waiting "
+            "tasks, use channel.queue_declare(name).message_count"
+        )
+
+
 class BrokerOptions(Struct, frozen=True, kw_only=True):
-    """The options in ``broker_transport_options``. ``priorities`` is ``None`` unless it is set."""
+    """The options in ``broker_transport_options``. Those that are not set are ``None``."""
 
     priorities: str | None
+    pool: str | None
     outside_transaction: tuple[str, ...]
 
     @classmethod
@@ -52,7 +63,9 @@ class BrokerOptions(Struct, frozen=True, kw_only=True):
             raise InvalidOption("outside_transaction", names, "must be a list of task names")
         if order is not None:
             order = one_of("low_first", "high_first")(order, "priorities")
-        return cls(priorities=order, outside_transaction=tuple(names))
+        if (pool := given.get("pool")) is not None:
+            pool = one_of("prefork", "threads")(pool, "pool")
+        return cls(priorities=order, pool=pool, outside_transaction=tuple(names))
 
     def is_outside(self, task_name: str) -> bool:
         """Return whether a task is published outside the caller's transaction."""

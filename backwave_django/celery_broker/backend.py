@@ -15,6 +15,7 @@ from celery.result import GroupResult, allow_join_result
 from celery.utils.functional import _regen
 from kombu.utils.encoding import ensure_bytes
 
+from backwave_django.celery_broker.apps import NoRedis
 from backwave_django.celery_broker.connections import here, jobs_connection, reconnecting
 from backwave_django.celery_broker.messages import shorten
 from backwave_django.celery_broker.results import adopt
@@ -33,6 +34,8 @@ _FIRST_POLL_SECONDS: Final = 0.01
 class Backend(KeyValueStoreBackend):
     """Results in the jobs' database. Chords work as on Redis: the last member enqueues the body."""
 
+    client = NoRedis()
+    is_backwave = True
     supports_native_join = True
     supports_autoexpire = True
     supports_result_compression = True

@@ -5,8 +5,10 @@ from __future__ import annotations
 import copy
 from typing import TYPE_CHECKING, Any, Final
 
+import celery
 from celery import beat
 from celery import schedules as rules
+from celery.backends.base import DisabledBackend
 
 from backwave_django.celery_broker.apps import our_apps
 from backwave_django.celery_broker.job_type import routed_queue
@@ -26,11 +28,26 @@ _DEFAULT_SCHEDULER: Final = "celery.beat:PersistentScheduler"
 #: The same scheduler under another name. A project that names any keeps its ``celery beat``.
 KEEP_BEAT: Final = 'set CELERY_BEAT_SCHEDULER, for example to "celery.beat.PersistentScheduler"'
 _WEEK: Final = 7
+_CLEANUP: Final = "celery.backend_cleanup"
 
 
 def entries_of(app: Any) -> dict[str, Any]:
     """Return the entries that pumps run. There are none if the project names a scheduler."""
-    return dict(app.conf.beat_schedule) if app.conf.beat_scheduler == _DEFAULT_SCHEDULER else {}
+    if app.conf.beat_scheduler != _DEFAULT_SCHEDULER:
+        return {}
+    entries = dict(app.conf.beat_schedule)
+    # Beat adds this entry itself. A project without entries has run no beat, and kept its results.
+    has_results = app.conf.result_expires and not isinstance(app.backend, DisabledBackend)
+    if entries and has_results and not app.backend.supports_autoexpire:
+        entries.setdefault(_CLEANUP, {"task": _CLEANUP, "schedule": rules.crontab("0", "4")})
+    return entries
+
+
+def _zone(rule: Any, app: Any) -> Any:
+    """Return the time zone of a rule. Before Celery 5.7, a ``nowfun`` can give it its own."""
+    if getattr(rule, "nowfun", None) is None or celery.VERSION >= (5, 7):
+        return app.timezone
+    return rule.nowfun().tzinfo or app.timezone
 
 
 def publish_entry(name: str) -> None:
@@ -45,7 +62,8 @@ def publish_entry(name: str) -> None:
     options = {key: copy.copy(each) for key, each in (fields.get("options") or {}).items()}
     entry = beat.ScheduleEntry(**{**fields, "name": name, "options": options, "app": app})
     # Celery needs both days to match and cron either, so the schedule has only one of them.
-    weekday = (ctx.scheduled_for or ctx.due_at).astimezone(app.timezone).isoweekday() % _WEEK
+    zone = _zone(entry.schedule, app)
+    weekday = (ctx.scheduled_for or ctx.due_at).astimezone(zone).isoweekday() % _WEEK
     is_by_hand = ctx.scheduled_for is None
     if is_by_hand or weekday in getattr(entry.schedule, "day_of_week", [weekday]):
         with tables.transaction():
@@ -55,6 +73,7 @@ def publish_entry(name: str) -> None:
 
 def declare_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[tuple[str, str]]:
     """Declare a schedule for each entry. Yield the name and problem of those that have none."""
+    has_zone = app.conf.timezone or app.conf.enable_utc
     for name, entry in entries_of(app).items():
         try:
             queue = routed_queue(app, entry["task"], dict(entry.get("options") or {}))
@@ -67,7 +86,7 @@ def declare_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[tuple[
                 cron,
                 job=publisher.options(queue=queue).s(name),
                 every=None if cron else rule.run_every,
-                timezone=str(app.timezone) if app.conf.timezone or app.conf.enable_utc else None,
+                timezone=str(_zone(rule, app)) if has_zone or rule.nowfun else None,
                 catch_up="coalesce",
             )
         except KeyError as error:

@@ -15,10 +15,12 @@ from backwave_django.celery_broker import beat
 from backwave_django.celery_broker.apps import OPTIONS, BrokerOptions, is_ours, our_apps, queue_name
 from backwave_django.celery_broker.connections import jobs_connection
 from backwave_django.celery_broker.job_type import CeleryJob, routed_queue
+from backwave_django.celery_broker.messages import PREFIX
 from backwave_django.celery_broker.source import Tasks
 from backwave_django.celery_broker.worker import boot_steps
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
+from backwave_django.jobs.declare.overrides import matches
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.store.databases import behind
 
@@ -28,6 +30,9 @@ if TYPE_CHECKING:
 #: The tracer is not a public interface, so each of these versions is tested.
 TESTED: Final = ((5, 5), (5, 6), (5, 7))
 _OBEYED: Final = ("worker_deduplicate_successful_tasks", "worker_disable_rate_limits")
+_OF_PREFORK: Final = (
+    *("worker_concurrency", "worker_max_tasks_per_child", "worker_max_memory_per_child"),
+)
 _UNSENT: Final = (
     *("setup_logging", "after_setup_logger", "after_setup_task_logger", "heartbeat_sent"),
     *("task_unknown", "task_rejected", "worker_before_create_process"),
@@ -52,6 +57,22 @@ def _of_project() -> Iterator[CheckMessage]:
             hint="Import your Celery app in the __init__.py of your project.",
             id="backwave.E070",
         )
+    elif is_named and not our_apps():
+        # Only the scheme, because the URL may hold a password.
+        scheme = str(celery.current_app.conf.broker_write_url).partition(":")[0]
+        yield Warning(
+            f"CELERY_BROKER_URL is backwave://, but Celery sends its tasks to {scheme}://.",
+            hint="Remove the old URL from the environment, BROKER_URL and Celery(broker=...).",
+            id="backwave.W045",
+        )
+    names = [name for name, _version in registry.known()]
+    for key in get_config().job_options:
+        if our_apps() and key.startswith(PREFIX) and not matches(key, names):
+            yield Warning(
+                f'BACKWAVE["JOB_OPTIONS"] has {key!r}, which matches no task of Celery.',
+                hint='Write "celery:" and the name of a task. * stands for any text.',
+                id="backwave.W049",
+            )
     if our_apps() and tuple(celery.VERSION[:2]) not in TESTED:
         yield Warning(
             f"Backwave is not tested with Celery {celery.__version__}.",
@@ -89,11 +110,19 @@ def _errors(app: Any) -> Iterator[CheckMessage]:
 
 
 def _warnings(app: Any, jobs: list[CeleryJob]) -> Iterator[CheckMessage]:
-    if ignored := ", ".join([*_ignored(app), *_ignored_of_tasks(jobs)]):
+    if ignored := ", ".join([*_ignored(app), *_ignored_of_beat(app), *_ignored_of_tasks(jobs)]):
         yield Warning(
             f"Pumps ignore these parts of your Celery setup: {ignored}.",
             hint="Remove them. The guide Come from Celery lists what replaces them.",
             id="backwave.W041",
+        )
+    if "pool" not in app.conf.broker_transport_options:
+        yield Warning(
+            "Celery's tasks run on threads: they share each Task object, and a shutdown waits for "
+            "them only until SHUTDOWN_TIMEOUT.",
+            hint='Set "pool" in CELERY_BROKER_TRANSPORT_OPTIONS: "prefork" as in a Celery worker, '
+            'or "threads".',
+            id="backwave.W046",
         )
     accepted = [*app.conf.accept_content, *(app.conf.result_accept_content or ())]
     if {"pickle", "application/x-python-serialize"}.intersection(accepted):
@@ -113,8 +142,10 @@ def _warnings(app: Any, jobs: list[CeleryJob]) -> Iterator[CheckMessage]:
 
 
 def _ignored(app: Any) -> Iterator[str]:
+    is_prefork = app.conf.broker_transport_options.get("pool") == "prefork"
+    obeyed = (*_OBEYED, *(_OF_PREFORK if is_prefork else ()))
     for name, default in DEFAULTS.items():
-        is_workers = name.startswith("worker_") and name not in _OBEYED
+        is_workers = name.startswith("worker_") and name not in obeyed
         if (is_workers or name == "task_send_sent_event") and app.conf.get(name) != default:
             yield name
     for name in sorted(app.conf.broker_transport_options.keys() - set(OPTIONS)):
@@ -125,6 +156,14 @@ def _ignored(app: Any) -> Iterator[str]:
     for step in boot_steps(app):
         if hasattr(step, "start"):
             yield f"start() of boot step {step.__name__}"
+
+
+def _ignored_of_beat(app: Any) -> Iterator[str]:
+    if beat.entries_of(app):
+        if app.conf.beat_cron_starting_deadline is not None:
+            yield "beat_cron_starting_deadline"
+        if len(signals.beat_init.receivers) > 1:  # One is ours.
+            yield "receivers of beat_init"
 
 
 def _ignored_of_tasks(jobs: list[CeleryJob]) -> Iterator[str]:
@@ -143,7 +182,8 @@ def _of_queues(app: Any) -> Iterator[CheckMessage]:
     for queue in sorted(named - get_config().queues - registry.queues()):
         yield Warning(
             f"Celery sends tasks to queue {queue!r}, but no group serves it.",
-            hint=f'Add "{queue}" to the QUEUES of a group in BACKWAVE["GROUPS"].',
+            hint=f'Add "{queue}" to the QUEUES of a group in BACKWAVE["GROUPS"]. With weights, '
+            "queues take turns, as in a Celery worker.",
             id="backwave.W044",
         )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from celery import states
@@ -12,6 +13,7 @@ from kombu.utils.functional import maybe_list
 
 from backwave_django import operations
 from backwave_django.celery_broker.apps import main_app, queue_name
+from backwave_django.celery_broker.connections import outside_transaction
 from backwave_django.celery_broker.messages import (
     ANY_REVOCATION,
     PREFIX,
@@ -53,15 +55,15 @@ def answer(command: dict[str, Any]) -> list[dict[str, Any]]:
 
 def purge(queue: str) -> int:
     """Cancel the tasks that are waiting in one of Celery's queues, and return their number."""
-    jobs = waiting(queue)
+    jobs = tables.waiting(PREFIX, queue_name(main_app(), queue))
     for job_id in jobs:
         _cancel(job_id)
     return len(jobs)
 
 
-def waiting(queue: str) -> list[UUID]:
-    """Return the jobs of the tasks that are waiting in one of Celery's queues."""
-    return tables.waiting(PREFIX, queue_name(main_app(), queue))
+def count_due(queue: str) -> int:
+    """Return the length of one of Celery's queues. As on Redis, later tasks are not in it."""
+    return tables.count_due(PREFIX, queue_name(main_app(), queue), now=ports.get_ports().now())
 
 
 def _cancel(job_id: UUID) -> None:
@@ -85,7 +87,9 @@ def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:
 def _revoke(task_id: Any, *, terminate: bool = False, **_: object) -> str:
     """Cancel the jobs of task IDs. The mark also stops a job that is published later."""
     backend, task_ids = main_app().backend, maybe_list(task_id) or []
-    tables.write(ANY_REVOCATION, b"", is_final=False, keep_for=tables.REMEMBERED_FOR)
+    # All revocations share this row, so no transaction of the caller may keep it locked.
+    hint = partial(tables.write, is_final=False, keep_for=tables.REMEMBERED_FOR)
+    outside_transaction(partial(hint, ANY_REVOCATION, b""))
     for each in task_ids:
         tables.mark(revocation(each))
         jobs = tables.unfinished(PREFIX, shorten(each))
@@ -150,6 +154,19 @@ def _registered(pumps: list[PumpView]) -> list[str]:
     return sorted(each[len(PREFIX) :] for each in names if not each.startswith(f"{PREFIX}celery."))
 
 
+def _stats(pumps: list[PumpView]) -> dict[str, Any]:
+    oldest = min((each.pump for each in pumps), key=lambda pump: pump.started_at)
+    return {
+        "pid": oldest.pid,
+        "uptime": round((ports.get_ports().now() - oldest.started_at).total_seconds()),
+        "prefetch_count": 0,
+        "pool": {
+            "max-concurrency": sum(each.pump.pool_size for each in pumps),
+            "processes": sorted({each.pump.pid for each in pumps}),
+        },
+    }
+
+
 _ACTIONS: Final[Mapping[str, Callable[..., str]]] = {
     "revoke": _revoke,
     "revoke_by_stamped_headers": _revoke_stamps,
@@ -160,7 +177,5 @@ _QUESTIONS: Final[Mapping[str, Callable[[list[PumpView]], object]]] = {
     "active_queues": _active_queues,
     "registered": _registered,
     "reserved": lambda _pumps: [],  # Jobs wait in the database until a slot is free.
-    "stats": lambda pumps: {
-        "pool": {"max-concurrency": sum(each.pump.pool_size for each in pumps)}
-    },
+    "stats": _stats,
 }

@@ -44,7 +44,7 @@ def settle(event: OutcomeEvent) -> None:
     except Exception as error:  # Its body is refused, so only the headers say what it was.
         task.backend.mark_as_failure(message.headers.get("id", str(event.job_id)), error)
         return
-    if event.state in {JobState.CANCELLED, JobState.EXPIRED}:
+    if event.state is JobState.CANCELLED or event.cause is Cause.EXPIRED:
         _revoke(request, event)
     elif not is_known:
         unknown = exceptions.NotRegistered(request.name)
@@ -56,7 +56,7 @@ def settle(event: OutcomeEvent) -> None:
 
 
 def _revoke(request: Any, event: OutcomeEvent) -> None:
-    is_expired = event.state is JobState.EXPIRED
+    is_expired = event.cause is Cause.EXPIRED
     is_terminated = event.cause is Cause.OPERATOR and event.run is not None
     reason = "expired" if is_expired else "terminated" if is_terminated else "revoked"
     request._announce_revoked(reason, is_terminated, None, is_expired)  # noqa: SLF001 - as a worker does
@@ -72,7 +72,8 @@ def _fail(request: Any, event: OutcomeEvent) -> None:
     if state == states.SUCCESS and not has_next_steps(request):
         return  # Only the job's outcome was lost.
     is_lost = event.cause in {Cause.INTERRUPTED, Cause.LAPSED, Cause.CRASHED}
-    error: Exception = BackwaveError(f"{event.error_class}: {event.message}")
+    text = f"{event.error_class}: {event.message}" if event.error_class else f"job {event.cause}"
+    error: Exception = BackwaveError(text)
     if is_lost:
         error = exceptions.WorkerLostError(f"Worker exited prematurely: job {event.job_id}.")
     if task.acks_late or state == states.SUCCESS:  # A worker would requeue it, or let it be.

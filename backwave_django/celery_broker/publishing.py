@@ -65,7 +65,7 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
             outside_transaction(partial(insert_jobs, [job]))
         else:
             here(partial(insert_jobs, [job]))
-            note_publication()
+            note_publication(message.headers["id"])
     except StoreUnavailable as error:  # Callers of Celery catch this class.
         raise OperationalError(str(error)) from error
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -9,7 +10,11 @@ from typing import TYPE_CHECKING, Any, Final
 from celery import exceptions, states
 from celery.backends.base import DisabledBackend
 
-from backwave_django.celery_broker.connections import jobs_connection, outside_transaction
+from backwave_django.celery_broker.connections import (
+    in_harness,
+    jobs_connection,
+    outside_transaction,
+)
 from backwave_django.celery_broker.steps import step_of
 from backwave_django.core.errors import InsideTransaction
 from backwave_django.jobs import ports
@@ -19,31 +24,60 @@ if TYPE_CHECKING:
 
 #: How much virtual time a harness lets pass for a ``get()`` without a timeout.
 _WITHOUT_TIMEOUT: Final = timedelta(days=1)
+#: How long a transaction may keep asking for the state of a task that it has published.
+_POLLING_SECONDS: Final = 5.0
+_LOOKS: Final = 10
+_UNSEEN: Final = (
+    "cannot wait for a task in the transaction that published tasks: pumps see "
+    "them only after the commit; wait after it, or use transaction.non_atomic_requests"
+)
 
 
 def adopt(backend: Any) -> None:
     """Wrap the methods of one backend object, once. Each thread has its own object."""
     if "mark_as_done" not in vars(backend):
         backend.mark_as_done = partial(_mark_as_done, backend.mark_as_done)
-        backend.store_result = partial(_store_result, backend.store_result)
+        backend.store_result = partial(_store_result, backend, backend.store_result)
         if not isinstance(backend, DisabledBackend):
             backend.wait_for_pending = partial(_wait, backend.wait_for_pending)
+            backend.get_task_meta = partial(_poll, backend.get_task_meta)
             backend.iter_native = partial(_wait, backend.iter_native)
 
 
-def note_publication() -> None:
+class _Published:
+    """The tasks of an open transaction. As a commit callback, it is forgotten with that."""
+
+    def __init__(self) -> None:
+        #: When the state of each task was asked for.
+        self.asked_at: dict[str, list[float]] = {}
+
+    def __call__(self) -> None:
+        pass
+
+
+def note_publication(task_id: str) -> None:
     """Note that the open transaction has published a task, which no pump can see yet."""
     connection = jobs_connection()
-    if connection.in_atomic_block and not _has_published():
-        connection.on_commit(_published)
+    if connection.in_atomic_block:
+        if (published := _published()) is None:
+            connection.on_commit(published := _Published())
+        published.asked_at[task_id] = []
 
 
-def _published() -> None:
-    """Do nothing. Django forgets this callback with the transaction or savepoint that it marks."""
+def _published() -> _Published | None:
+    callbacks = (entry[1] for entry in jobs_connection().run_on_commit)
+    return next((each for each in callbacks if isinstance(each, _Published)), None)
 
 
-def _has_published() -> bool:
-    return any(entry[1] is _published for entry in jobs_connection().run_on_commit)
+def _poll(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> Any:
+    """Refuse a loop around ``ready()`` that cannot end. A few looks at the state are no loop."""
+    meta, published = original(task_id, *args, **kwargs), _published()
+    times = None if published is None or in_harness() else published.asked_at.get(task_id)
+    if times is not None and meta["status"] == states.PENDING:
+        times.append(time.perf_counter())
+        if len(times) > _LOOKS and times[-1] - times[0] > _POLLING_SECONDS:
+            raise InsideTransaction(_UNSEEN)
+    return meta
 
 
 def _mark_as_done(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> None:
@@ -55,7 +89,13 @@ def _mark_as_done(original: Callable[..., Any], task_id: str, *args: Any, **kwar
 
 
 def _store_result(
-    original: Callable[..., Any], task_id: str, result: Any, state: str, *args: Any, **kwargs: Any
+    backend: Any,
+    original: Callable[..., Any],
+    task_id: str,
+    result: Any,
+    state: str,
+    *args: Any,
+    **kwargs: Any,
 ) -> Any:
     """Show a state of the task's own as the job's progress, and store it immediately."""
     call, step = partial(original, task_id, result, state, *args, **kwargs), step_of(task_id)
@@ -64,7 +104,8 @@ def _store_result(
     meta = result if isinstance(result, dict) else {}
     done, total = _number(meta.get("current", meta.get("done"))), _number(meta.get("total"))
     step.ctx.progress(done or 0, total, meta.get("description") or state)
-    return outside_transaction(call)
+    # The task's own transaction may have locked the row of another backend, such as django-db.
+    return outside_transaction(call) if getattr(backend, "is_backwave", False) else call()
 
 
 def _number(value: Any) -> int | None:
@@ -84,11 +125,8 @@ def _wait(
         advance(patience, partial(_has_ended, result))
         if not _has_ended(result):
             raise exceptions.TimeoutError("The operation timed out.")
-    elif advance is None and _has_published() and not _has_ended(result):
-        raise InsideTransaction(
-            "cannot wait for a task in the transaction that published tasks: pumps see "
-            "them only after the commit; wait after it, or use transaction.non_atomic_requests"
-        )
+    elif advance is None and _published() is not None and not _has_ended(result):
+        raise InsideTransaction(_UNSEEN)
     return original(result, timeout, *args, **kwargs)
 
 

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from backwave_django.core.jobs.observers import OutcomeEvent
+    from backwave_django.jobs.declare.registry import Notice, Prefork
 
 _HERE: Final = "backwave_django.celery_broker"
 
@@ -121,8 +122,14 @@ class Tasks:
         for app in our_apps()[:1]:
             worker.prepare(app)
 
-    def running(self, *, has_pumps: bool) -> AbstractContextManager[None]:
-        """Return the block in which this process runs tasks."""
+    def prefork(self) -> Prefork | None:
+        """Return the pool that the project has chosen, or ``None`` for threads."""
         self.load()
-        apps = our_apps()
-        return worker.running(apps[0], has_pumps=has_pumps) if apps else nullcontext()
+        return next(filter(None, map(worker.prefork_of, our_apps())), None)
+
+    def running(self, *, is_main: bool, runs_tasks: bool) -> AbstractContextManager[Notice]:
+        """Return the block in which this process is a worker's main one, runs tasks, or both."""
+        self.load()
+        for app in our_apps():
+            return worker.running(app, is_main=is_main, runs_tasks=runs_tasks)
+        return nullcontext(bool)

@@ -7,24 +7,39 @@ from functools import cached_property, partial
 from queue import Empty
 from typing import Any, Final
 
+from amqp.protocol import queue_declare_ok_t
 from kombu import serialization
 from kombu.transport import virtual
+from kombu.utils import json as kombu_json
+from kombu.utils import uuid
 
 from backwave_django.celery_broker import control
-from backwave_django.celery_broker.apps import SCHEME, BrokerOptions, main_app
+from backwave_django.celery_broker.apps import SCHEME, BrokerOptions, NoRedis, main_app
 from backwave_django.celery_broker.connections import here
 from backwave_django.celery_broker.messages import Message
 from backwave_django.celery_broker.publishing import publish
 from backwave_django.core.errors import UsageError
 
 _MAILBOX: Final = ".pidbox"
-_PLAIN: Final = (str, int, float, list, dict, type(None))
 #: The replies to remote control by queue. Celery reads them on another channel than it asks on.
 _replies: Final[dict[str, deque[dict[str, Any]]]] = {}
 
 
+def _is_json(value: object) -> bool:
+    """Return whether Redis would carry a value. Kombu's JSON also has UUIDs, dates and decimals."""
+    if isinstance(value, str | int | float | None):
+        return True
+    try:
+        kombu_json.dumps(value)
+    except TypeError:
+        return False
+    return True
+
+
 class Channel(virtual.Channel):
     """Turns the messages of tasks into jobs, answers remote control, and refuses all else."""
+
+    client = NoRedis()
 
     @cached_property
     def _options(self) -> BrokerOptions:
@@ -34,7 +49,7 @@ class Channel(virtual.Channel):
         """Take one message."""
         # Celery passes on each option that it does not know. AMQP drops those that are objects.
         given = message["properties"].items()
-        properties = {key: each for key, each in given if isinstance(each, _PLAIN)}
+        properties = {key: each for key, each in given if _is_json(each)}
         del properties["delivery_info"]
         sent = Message(
             headers=message["headers"],
@@ -82,11 +97,13 @@ class Channel(virtual.Channel):
         super().basic_consume(queue, *args, **kwargs)
 
     def queue_declare(self, queue: str = "", passive: bool = False, **kwargs: Any) -> Any:  # noqa: FBT001, FBT002 - Kombu's
-        """Declare a queue. A passive declaration asks how many tasks are waiting in it."""
-        found = super().queue_declare(queue, passive, **kwargs)
-        if passive:
-            return found._replace(message_count=len(here(partial(control.waiting, queue))))
-        return found
+        """Declare a queue, and answer how many tasks are due in it."""
+        # Kombu declares queues before it publishes, with this argument, and needs no count then.
+        count = 0 if "nowait" in kwargs and not passive else self._size(queue)
+        return queue_declare_ok_t(queue or f"amq.gen-{uuid()}", count, 0)
+
+    def _size(self, queue: str) -> int:
+        return here(partial(control.count_due, queue))
 
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:  # noqa: ARG002 - Kombu's
         if not _replies.get(queue):

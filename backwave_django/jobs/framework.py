@@ -45,7 +45,8 @@ else:
     except ModuleNotFoundError as error:
         raise ImportError(
             f"Django {django.get_version()} has no tasks of its own: "
-            "install the backport, pip install 'backwave-django[tasks]'"
+            "install the backport, pip install 'backwave-django[tasks]'",
+            name="django_tasks",
         ) from error
 
 __all__ = [

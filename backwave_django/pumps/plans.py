@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
-from msgspec import Struct, field
+from msgspec import Struct, field, structs
 
 from backwave_django.core.bounds import NEWS_INTERVAL
 from backwave_django.core.driver.config import DriverConfig
@@ -20,6 +20,10 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.conf import Config, GroupSettings
+    from backwave_django.jobs.declare.registry import Prefork
+
+#: How long a pool of Celery's tasks waits for them at a shutdown. Celery's own has no limit.
+_PREFORK_SHUTDOWN: Final = timedelta(days=7)
 
 
 class NodePlan(Struct, frozen=True, kw_only=True):
@@ -32,6 +36,7 @@ class NodePlan(Struct, frozen=True, kw_only=True):
     stop: StopRule = field(default_factory=StopRule)
     health_file: Path | None = None
     max_memory: int | None = None
+    prefork: Prefork | None = None
 
     @property
     def slots(self) -> int:
@@ -60,6 +65,22 @@ def plan_node(
     if queues is not None:
         chosen = _narrow(chosen, queues)
     return NodePlan(groups=tuple(chosen), stop=stop or StopRule())
+
+
+def as_prefork(plan: NodePlan, pool: Prefork) -> NodePlan:
+    """Return a plan with one slot, which waits for its job at a shutdown.
+
+    Raises ``ConfigurationError`` for several groups, because each would need a slot.
+    """
+    if len(plan.groups) > 1:
+        raise ConfigurationError(
+            'With Celery\'s "pool": "prefork", a process runs one job at a time.',
+            "Start one runpumps for each group.",
+        )
+    group = replace(plan.groups[0], pumps=1, pool_size=1)
+    if "SHUTDOWN_TIMEOUT" not in group.by_key(changed=True):
+        group = replace(group, shutdown_timeout=_PREFORK_SHUTDOWN)
+    return structs.replace(plan, groups=(group,), prefork=pool)
 
 
 def driver_config(

@@ -188,12 +188,20 @@ def unfinished(prefix: str, about: str) -> list[tuple[UUID, str]]:
     return list(_jobs(prefix).filter(about=about, terminal_at=None).values_list("id", "state"))
 
 
-def waiting(prefix: str, queue: str) -> list[UUID]:
-    """Return the IDs of the tasks' jobs that are waiting in a queue."""
+def _waiting(prefix: str, queue: str) -> list[QuerySet[Job]]:
     jobs = _jobs(prefix).filter(queue=queue, state="scheduled")
     # Each half has an index of its own.
-    halves = (jobs.filter(limit_key__isnull=each) for each in (True, False))
-    return [job_id for half in halves for job_id in half.values_list("id", flat=True)]
+    return [jobs.filter(limit_key__isnull=each) for each in (True, False)]
+
+
+def waiting(prefix: str, queue: str) -> list[UUID]:
+    """Return the IDs of the tasks' jobs that are waiting in a queue."""
+    return [each for half in _waiting(prefix, queue) for each in half.values_list("id", flat=True)]
+
+
+def count_due(prefix: str, queue: str, *, now: datetime) -> int:
+    """Return how many jobs of tasks are due in a queue."""
+    return sum(half.filter(due_at__lte=now).count() for half in _waiting(prefix, queue))
 
 
 def running(prefix: str) -> Iterable[tuple[UUID, str, str, UUID, datetime]]:

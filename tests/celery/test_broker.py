@@ -3,16 +3,19 @@
 import asyncio
 import pickle
 import re
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from fnmatch import fnmatchcase
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 from celery import chord, exceptions, group, signals
 from celery.schedules import crontab, schedule
 from django.core import checks
-from django.db import connection, transaction
+from django.db import connection, connections, transaction
 from django.urls import reverse
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
@@ -20,7 +23,7 @@ from kombu.exceptions import ContentDisallowed
 
 import backwave_django as backwave
 from backwave_django import operations
-from backwave_django.celery_broker.beat import refuse_second_beat
+from backwave_django.celery_broker.beat import entries_of, refuse_second_beat
 from backwave_django.celery_broker.messages import wire_name_of
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.schedules import schedules
@@ -228,7 +231,7 @@ def test_an_id_that_is_revoked_before_its_message_never_runs(app, harness):
 def test_the_settings_of_the_guide_pass_the_checks(conf, db, settings):
     names = {"INSTALLED_APPS": []}
     for block in re.findall(r"```python\n(.*?)```", GUIDE.read_text(), flags=re.DOTALL):
-        exec(block, names)  # noqa: S102 - our own documentation
+        exec(block.replace("shop.tasks.render", "mill.add"), names)  # noqa: S102 - our own docs
     conf.update({key[7:].lower(): names[key] for key in names if key.startswith("CELERY_")})
     settings.BACKWAVE = settings.BACKWAVE | names["BACKWAVE"]
     found = [code for code in problems() if fnmatchcase(code, "?0[457]?")]
@@ -354,6 +357,71 @@ def test_other_remote_control_and_consumers_are_refused(app, harness):
     assert (app.control.purge(), Job.objects.filter(state="cancelled").count()) == (1, 1)
 
 
+def test_a_property_arrives_with_its_type(harness):
+    user_id = UUID(int=7)
+    assert work.owner.apply_async(user_id=user_id, other=object()).get() == repr(user_id)
+
+
+def test_a_retry_after_the_expiry_revokes_the_task(harness):
+    result = work.poll.apply_async(expires=4)
+    with pytest.raises(exceptions.TaskRevokedError, match="expired"):
+        result.get()
+    assert result.state == "REVOKED"
+
+
+def test_the_channel_counts_due_tasks_and_says_that_it_is_no_redis(app, harness):
+    for countdown in (None, None, None, 60):
+        add.apply_async((1, 1), countdown=countdown)
+    with app.connection() as broker:
+        channel = broker.channel()
+        answers = [channel.queue_declare("celery", passive=each) for each in (True, False)]
+        assert [*(each.message_count for each in answers), channel._size("celery")] == [3, 3, 3]
+        for owner in (channel, app.backend):
+            with pytest.raises(AttributeError, match="needs Redis itself"):
+                owner.client.llen("celery")
+
+
+def test_polling_in_the_publishing_transaction_is_refused_but_a_look_is_not(db, monkeypatch):
+    monkeypatch.setattr("backwave_django.celery_broker.results._POLLING_SECONDS", 0)
+    result = add.delay(1, 1)
+    assert (result.state, result.ready()) == ("PENDING", False)
+    with pytest.raises(backwave.InsideTransaction):
+        any(result.ready() for _ in range(100))
+
+
+@pytest.mark.vendor("postgresql")
+def test_open_transactions_revoke_without_waiting_for_each_other(app, transactional_db):
+    def revoke_another():
+        with closing(connections["default"]):
+            app.control.revoke("second")
+
+    with ThreadPoolExecutor() as thread, transaction.atomic():
+        app.control.revoke("first")
+        thread.submit(revoke_another).result(timeout=30)
+    assert (app.AsyncResult("first").state, app.AsyncResult("second").state) == ("REVOKED",) * 2
+
+
+def test_results_that_do_not_expire_by_themselves_get_the_cleanup_of_beat(app, conf, monkeypatch):
+    assert "celery.backend_cleanup" not in entries_of(app)
+    monkeypatch.setattr(app.backend, "supports_autoexpire", False)
+    assert entries_of(app)["celery.backend_cleanup"]["schedule"] == crontab("0", "4")
+    conf.beat_schedule = {}
+    assert entries_of(app) == {}
+
+
+def test_a_check_names_an_old_url_that_wins_without_its_password(db, settings, monkeypatch):
+    settings.CELERY_BROKER_URL = "backwave://"
+    monkeypatch.setenv("CELERY_BROKER_URL", "redis://:hunter2@localhost")
+    assert problems()["W045"].endswith("sends its tasks to redis://.")
+
+
+def test_a_check_names_a_mistyped_task_in_job_options(db, settings):
+    options = {key: {"own_process": True} for key in ("celery:mill.ad", "celery:mill.e*")}
+    settings.BACKWAVE = {**settings.BACKWAVE, "JOB_OPTIONS": options}
+    found = [each.msg for each in checks.run_checks(tags=["backwave"]) if each.id.endswith("W049")]
+    assert [("'celery:mill.ad'" in each) for each in found] == [True]
+
+
 def test_the_mill_passes_the_checks(db):
     assert [code for code in problems() if fnmatchcase(code, "?0[47]?")] == []
 
@@ -366,6 +434,9 @@ def test_the_mill_passes_the_checks(db):
         ({"broker_transport_options": {"visibility_timeout": 1}}, "W041", "visibility_timeout"),
         ({"broker_transport_options": {"priorities": "up"}}, "E072", "low_first"),
         ({"broker_transport_options": {}, "task_default_priority": 5}, "W043", "order"),
+        ({"broker_transport_options": {}}, "W046", "threads"),
+        ({"broker_transport_options": {"pool": "gevent"}}, "E072", "prefork"),
+        ({"beat_cron_starting_deadline": 60}, "W041", "beat_cron_starting_deadline"),
         ({"task_protocol": 1}, "E072", "task_protocol"),
         ({"result_backend": "rpc://"}, "E072", "rpc"),
         ({"beat_schedule": {"x": {"task": "t", "schedule": 0.1}}}, "E071", "one second"),

@@ -1,6 +1,6 @@
 import pytest
 
-from backwave_django.core.texts import flaw, is_storable, make_storable
+from backwave_django.core.texts import flaw, is_storable, make_storable, without_passwords
 
 
 @pytest.mark.parametrize("text", ["", "plain", "\x01\x7f", "häß 🜂", "\ue000"])
@@ -19,3 +19,16 @@ def test_text_is_kept_as_it_is(text):
 def test_what_databases_refuse_is_found_and_spelled_out(text, problem, spelled):
     assert (flaw(text), make_storable(text)) == (problem, spelled)
     assert is_storable(make_storable(text))
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("no route to postgres://ada:p@ss@db/shop", "no route to postgres://ada:***@db/shop"),
+        ("host=db PASSWORD = 'two words' port=1", "host=db PASSWORD = *** port=1"),
+        ("db/shop?password=secret&sslmode=x", "db/shop?password=***&sslmode=x"),
+        ("postgres://ada@db:5432/shop", "postgres://ada@db:5432/shop"),
+    ],
+)
+def test_a_drivers_message_loses_only_its_passwords(text, shown):
+    assert without_passwords(text) == shown

@@ -1,5 +1,6 @@
 """The real Celery with real pumps: signals, limits, remote control, and kills inside a canvas."""
 
+import re
 import socket
 from collections import Counter
 
@@ -24,13 +25,13 @@ class Mill:
     def __init__(self, field, book):
         self.field, self._book = field, book
 
-    def start(self, *, slots=1):
+    def start(self, *, slots=1, **more):
         environ = {
             "DJANGO_SETTINGS_MODULE": "tests.celery.mill.settings",
             "MILL_BOOK": str(self._book),
             "MILL_SLOTS": str(slots),
         }
-        pump = self.field.manage("runpumps", environ=environ)
+        pump = self.field.manage("runpumps", environ=environ | more)
         pump.was_told = True  # Its tasks may kill it.
         return pump
 
@@ -56,6 +57,9 @@ def test_a_pump_is_a_worker(mill, database_vendor):
     assert inspect.ping() == {name: {"ok": "pong"}}
     assert [each["name"] for each in inspect.active_queues()[name]] == ["celery", "mail"]
     assert [(each["id"], each["args"]) for each in inspect.active()[name]] == [(running.id, [gate])]
+    stats = inspect.stats()[name]
+    assert (stats["pid"], stats["pool"]["max-concurrency"]) == (pump.pid, 8)
+    assert stats["uptime"] >= 0
     assert "mill.grind" in inspect.registered()[name]
 
     soft, hard = (
@@ -74,6 +78,33 @@ def test_a_pump_is_a_worker(mill, database_vendor):
     assert mill.notes[:4] == ["worker_init", "boot step", "worker_process_init", "worker_ready"]
     assert mill.notes[-3:] == ["worker_shutting_down", "worker_process_shutdown", "worker_shutdown"]
     assert (mill.notes.count("worker_ready"), work.app.control.ping()) == (1, [])
+
+
+def test_prefork_runs_one_task_in_each_process_and_replaces_it_after_its_count(mill):
+    pump, gate = mill.start(slots=8, MILL_POOL="prefork"), str(mill.field.gate)
+    builds = [work.build.delay(name, gate) for name in "abcdefg"]
+    mill.field.until(lambda: Job.objects.filter(state="leased").count() == 2)
+    mill.field.open_gate()
+    names, pids = zip(*(each.get(PATIENCE) for each in builds), strict=True)
+    assert ("".join(names), max(Counter(pids).values()) <= 3) == ("abcdefg", True)
+    with pytest.raises(RuntimeError, match=r"Never call result\.get"):
+        work.impatient.delay().get(PATIENCE)
+    assert (pump.pid in pids, mill.notes.count("worker_ready")) == (False, 1)
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_a_shutdown_is_announced_while_it_waits_for_a_task(mill, pool):
+    pump, result = mill.start(MILL_POOL=pool), work.build.delay("a", str(mill.field.gate))
+    mill.field.until(
+        lambda: Job.objects.filter(state="leased").exists() and "building a" in mill.notes
+    )
+    pump.terminate()
+    mill.field.until(lambda: "worker_shutting_down" in mill.notes)
+    mill.field.until(lambda: "waiting up to" in pump.log)
+    seconds = int(re.search(r"waiting up to (\d+) s", pump.log)[1])
+    mill.field.open_gate()
+    assert (pump.wait(), result.get(PATIENCE)[0], seconds > 86_400) == (0, "a", pool == "prefork")
+    assert [mill.notes.count(f"worker_{each}") for each in ("shutting_down", "shutdown")] == [1, 1]
 
 
 def steps(mill):

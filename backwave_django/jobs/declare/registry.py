@@ -35,8 +35,18 @@ if TYPE_CHECKING:
     from backwave_django.jobs.runtime.parameters import Call
 
 AnyJobType: TypeAlias = JobType[Any, Any]
+#: Announces that a shutdown has begun. Further calls do nothing.
+Notice: TypeAlias = "Callable[[], object]"
 #: Backwave's job type for mail, which a process declares when it first needs it.
 MAIL_TYPE: Final = "backwave.send_mail"
+
+
+class Prefork(Struct, frozen=True, kw_only=True):
+    """A pool of processes that run one job at a time, and when each is replaced."""
+
+    processes: int
+    max_jobs: int | None
+    max_memory: int | None
 
 
 class Source(Protocol):
@@ -51,8 +61,11 @@ class Source(Protocol):
     def prepare(self) -> None:
         """Prepare a process whose forks will run tasks."""
 
-    def running(self, *, has_pumps: bool) -> AbstractContextManager[None]:
-        """Return the block in which this process runs tasks."""
+    def prefork(self) -> Prefork | None:
+        """Return the pool that the project has chosen, or ``None`` for threads."""
+
+    def running(self, *, is_main: bool, runs_tasks: bool) -> AbstractContextManager[Notice]:
+        """Return the block in which this process is a worker's main one, runs tasks, or both."""
 
 
 class Registry:
@@ -76,9 +89,11 @@ class Registry:
         if self.source is not None and apps.ready:
             self.source.load()
 
-    def running(self, *, has_pumps: bool) -> AbstractContextManager[None]:
+    def running(self, *, is_main: bool, runs_tasks: bool = True) -> AbstractContextManager[Notice]:
         """Return the block in which this process runs jobs, for ``source`` to announce."""
-        return nullcontext() if self.source is None else self.source.running(has_pumps=has_pumps)
+        if self.source is None:
+            return nullcontext(bool)
+        return self.source.running(is_main=is_main, runs_tasks=runs_tasks)
 
     def override(self, overrides: Callable[[AnyJobType], None] | None) -> None:
         """Pass each job type to ``overrides``, now and when one is added. ``None`` undoes that."""

@@ -26,6 +26,7 @@ from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.groups import StopRule
 from backwave_django.core.settings.validators import whole
 from backwave_django.core.texts import same_word, trim
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.management import preload  # noqa: F401 - see there
 from backwave_django.monitor.health.migrations import find_unapplied
@@ -41,7 +42,7 @@ from backwave_django.pumps.own_process.client import (
     FORKSERVER_OPTION,
     open_own_processes,
 )
-from backwave_django.pumps.plans import NodePlan, plan_node
+from backwave_django.pumps.plans import NodePlan, as_prefork, plan_node
 from backwave_django.pumps.pump.dead_pumps import recover_jobs
 from backwave_django.pumps.reporting import sentry
 from backwave_django.pumps.sessions.keepalives import limit_waits
@@ -110,9 +111,9 @@ class Command(BaseCommand):
         parser.add_argument(
             "--processes",
             type=_count,
-            default=1,
             metavar="N",
-            help="number of processes; each runs all pumps of these groups (default: 1)",
+            help="number of processes; each runs all pumps of these groups "
+            "(default: 1, or the size of Celery's prefork pool)",
         )
         parser.add_argument(
             "--queues",
@@ -187,7 +188,7 @@ class Command(BaseCommand):
             return
         try:
             config = get_config()
-            plan = _plan(config, options)
+            plan = self._with_pool(_plan(config, options), options)
             if options["health_file"]:
                 warn("runpumps --health-file", "pass --http-bind, and ask /readyz")
                 plan = replace(plan, health_file=Path(options["health_file"]))
@@ -196,6 +197,19 @@ class Command(BaseCommand):
         except ConfigurationError as error:
             raise CommandError(str(error)) from error
         self._end(code)
+
+    def _with_pool(self, plan: NodePlan, options: dict[str, Any]) -> NodePlan:
+        """Apply the pool that a Celery project has chosen, and settle the number of processes."""
+        pool = None if registry.source is None else registry.source.prefork()
+        if pool is not None:
+            plan = as_prefork(plan, pool)
+            lasts = plan.stop == StopRule() and not options["reload"]
+            if lasts and os.name == "posix" and self._is_whole_process():
+                options["processes"] = options["processes"] or pool.processes
+                return replace(plan, max_memory=plan.max_memory or pool.max_memory)
+            plan = replace(plan, prefork=None)  # No process is replaced.
+        options["processes"] = options["processes"] or 1
+        return plan
 
     def _run(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
         _log_to_stderr()
@@ -233,7 +247,7 @@ class Command(BaseCommand):
     ) -> Reloader | Supervisor | Node:
         if options["reload"]:
             return Reloader()
-        if options["processes"] > 1 or plan.max_memory is not None:
+        if options["processes"] > 1 or plan.max_memory or plan.prefork:
             return Supervisor(
                 plan,
                 processes=options["processes"],
@@ -244,12 +258,14 @@ class Command(BaseCommand):
 
     def _run_as_child(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
         parent = ParentProcess(options["child_of"])
+        if plan.prefork is not None:
+            plan = replace(plan, stop=StopRule(max_jobs=plan.prefork.max_jobs))
         node = self._node(plan, config, parent=parent)
         if options["reload"]:
             watch_files(parent.report_change)
         parent.follow(drain=node.drain, end_when_idle=node.end_when_idle)
         code = node.run(ends_process=self._is_whole_process())
-        parent.announce(code, is_done=node.is_done)
+        parent.announce(code, is_done=node.is_done and plan.prefork is None)
         return code
 
     def _node(self, plan: NodePlan, config: Config, *, parent: ParentProcess | None = None) -> Node:

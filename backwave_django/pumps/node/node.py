@@ -116,7 +116,8 @@ class Node:
         keep_log_lines()
         close_with_threads()
         self._find_dead_pumps()
-        with default_sigterm_in_forks(), registry.running(has_pumps=True), ExitStack() as stack:
+        running = registry.running(is_main=self._plan.prefork is None)
+        with default_sigterm_in_forks(), running as announce_shutdown, ExitStack() as stack:
             signals = StopSignals(first=self.drain, ends_process=ends_process)
             stack.enter_context(signals)
             self._start_threads(stack)
@@ -125,15 +126,11 @@ class Node:
                 pump.start()
             left = set(self.pumps)
             while (left or self._restarts) and self._shutdown.should_wait(left):
-                try:
-                    pump = self._ended_pumps.get(timeout=_LOOK_SECONDS)
-                except Empty:
-                    self._sessions.close_idle()
-                else:
-                    left.discard(pump)
-                    self._on_pump_ended(pump)
+                self._wait_for_an_end(left)
                 left.update(self._restart_due())
                 self._check_pumps()
+                if self._shutdown.asked:
+                    announce_shutdown()
                 self._loops.warn_if_blocked()
                 self._report_status()
             signals.ignore()
@@ -145,6 +142,16 @@ class Node:
             if self._own_processes is not None:
                 self._own_processes.close()
         return self._exit_code(stuck=bool(left))
+
+    def _wait_for_an_end(self, left: set[Pump]) -> None:
+        """Take a pump out of ``left`` if one ends within a second."""
+        try:
+            pump = self._ended_pumps.get(timeout=_LOOK_SECONDS)
+        except Empty:
+            self._sessions.close_idle()
+        else:
+            left.discard(pump)
+            self._on_pump_ended(pump)
 
     def _start_threads(self, stack: ExitStack) -> None:
         """Listen for new jobs and check for alerts, as set, until ``stack`` ends."""

@@ -73,7 +73,7 @@ def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
         channel = Channel(job_socket)
         channel.send(ready=os.getpid(), databases=database_addresses())
         if found := _first_messages(channel):
-            with default_sigterm_in_forks(), registry.running(has_pumps=False):
+            with default_sigterm_in_forks(), registry.running(is_main=False):
                 _run(channel, *found)
         logging.shutdown()
         sys.stdout.flush()

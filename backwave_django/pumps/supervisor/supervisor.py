@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import math
 import signal
+from contextlib import nullcontext
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, field
 
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.node.restarts import Restarts
 from backwave_django.pumps.node.shutdown import (
@@ -99,8 +101,12 @@ class Supervisor:
         With ``ends_process``, later signals are ignored, because the caller exits with this code.
         """
         put = self._events.put
-        with StopSignals(first=put, again=put, ends_process=ends_process):
+        is_main = self._plan.prefork is not None
+        running = registry.running(is_main=True, runs_tasks=False) if is_main else nullcontext(bool)
+        with StopSignals(first=put, again=put, ends_process=ends_process), running as announce:
             while True:
+                if self.is_draining:
+                    announce()
                 self._start_due()
                 self._kill_frozen()
                 self._notify_manager()

@@ -129,6 +129,33 @@ def apart():
         return os.getpid()
 
 
+class Building(Task):
+    def before_start(self, _task_id, args, _kwargs):
+        self.project = args[0]
+
+
+@task("build", base=Building, bind=True)
+def build(self, project, gate):
+    write(f"building {project}")
+    wait_for(gate)
+    return self.project, os.getpid()
+
+
+@task("impatient")
+def impatient():
+    return add.delay(1, 1).get()
+
+
+@task("owner", bind=True)
+def owner(self):
+    return repr(self.request.properties["user_id"])
+
+
+@task("poll", bind=True, max_retries=None)
+def poll(self):
+    raise self.retry(countdown=1)
+
+
 def die_once(name):
     """Kill the pump, the first time that this moment comes."""
     flag = Path(f"{os.environ['MILL_BOOK']}.{name}")

@@ -8,8 +8,9 @@ from backwave_django.core.jobs.dependencies import (
     is_dead,
     is_over,
     parents_first,
+    resolve_edges,
 )
-from backwave_django.core.jobs.job import EdgeMode
+from backwave_django.core.jobs.job import EdgeMode, NewJob
 from backwave_django.core.jobs.states import TERMINAL, JobState
 from tests.builders import HOUR, T0, uid
 
@@ -79,3 +80,16 @@ def test_circle_is_refused_by_name(parents):
         order(1, 2, 3, **parents)
     assert refusal.value.option == "parents"
     assert str(uid(1)) in str(refusal.value)
+
+
+def test_a_child_of_duplicates_inherits_their_parent_by_the_strictest_way():
+    def job(number, *parents):
+        edges = tuple((uid(parent), mode) for parent, mode in parents)
+        return NewJob(id=uid(number), wire_name="step", queue="default", payload="", parents=edges)
+
+    batch = {each.id: each for each in (job(1), *(job(n, (1, WANTED)) for n in (2, 3, 4)))}
+    holders = {uid(n): uid(n + 10) for n in (2, 3, 4)}
+    child = job(5, (2, WANTED), (3, WANTED), (4, ANY))
+    edges, inherited = resolve_edges(child, holders=holders, batch=batch)
+    assert edges == {uid(12): WANTED, uid(13): WANTED, uid(14): ANY, uid(1): WANTED}
+    assert inherited == {uid(1)}

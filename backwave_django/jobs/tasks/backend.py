@@ -1,0 +1,174 @@
+"""The backend for Django's tasks, and its class of tasks. Imports no models."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import cache
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from uuid import UUID
+
+from django.apps import apps
+from django.core import checks
+
+from backwave_django import conf
+from backwave_django.jobs import ports
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.framework import (
+    DEFAULT_TASK_QUEUE_NAME,
+    BaseTaskBackend,
+    Task,
+    framework_of_backend,
+)
+from backwave_django.jobs.payload.extended_types import MASK
+from backwave_django.jobs.runtime.parameters import Call
+from backwave_django.jobs.tasks import results
+from backwave_django.jobs.tasks.adapter import declared_job
+from backwave_django.jobs.tasks.job_type import TaskJob
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from backwave_django.jobs.framework import TaskResult
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackwaveTask(Task):  # type: ignore[type-arg]  # Django's own is not generic when it runs
+    """A Django task whose function is a job type."""
+
+    def __post_init__(self) -> None:
+        """Validate the task, and declare its job type."""
+        # By its name: a dataclass with slots is another class than the one that super() looks for.
+        Task.__post_init__(self)
+        declared_job(self)
+
+
+@cache
+def _task_class(base: Any) -> type[Task[..., Any]]:
+    """Return ``BackwaveTask``, or its equivalent for the backport beside Django's own tasks."""
+    if base is Task:
+        return BackwaveTask
+
+    @dataclass(frozen=True, slots=True, kw_only=True)
+    class BackportTask(base):  # type: ignore[misc]  # known only now
+        def __post_init__(self) -> None:
+            base.__post_init__(self)
+            declared_job(self)
+
+    return BackportTask
+
+
+class _TaskClass:
+    """The ``task_class`` of a backend, which depends on the framework that asks."""
+
+    def __get__(self, backend: BaseTaskBackend | None, _owner: type) -> type[Task[..., Any]]:
+        return _task_class(Task if backend is None else framework_of_backend(backend).base.Task)
+
+
+class BackwaveBackend(BaseTaskBackend):
+    """Stores tasks as jobs, in the transaction that enqueues them.
+
+    Without ``QUEUES``, tasks may use every queue that a worker group serves. There are no
+    ``OPTIONS``: what jobs need is in ``BACKWAVE``.
+    """
+
+    task_class = _TaskClass()
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+    supports_priority = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        if "QUEUES" not in params:
+            # The system checks report invalid settings, so no queue is refused then. The default
+            # queue is always valid, as with Django's own backends, because a third-party app must
+            # not keep a project from starting.
+            self.queues = (
+                set() if conf.problems() else {DEFAULT_TASK_QUEUE_NAME, *conf.get_config().queues}
+            )
+
+    def validate_task(self, task: Task[..., Any]) -> None:
+        """Raise Django's ``InvalidTask`` for a task that cannot be stored."""
+        run_after: object = task.run_after
+        if isinstance(run_after, timedelta):
+            # Django documents durations, but can only validate instants.
+            task = results.copy_unvalidated(task, run_after=None)
+        framework = framework_of_backend(self)
+        if framework.base.Task is Task:
+            super().validate_task(task)
+        else:
+            framework.backends.BaseTaskBackend.validate_task(self, task)
+
+    def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+        """Insert a job in the transaction that is open on the jobs' database, if one is.
+
+        Raises ``InvalidTask``, and ``TypeError`` for arguments that do not fit the function or that
+        JSON cannot hold. No receiver of ``task_enqueued`` can undo the insert.
+        """
+        self.validate_task(task)
+        args, kwargs = results.as_json(list(args)), results.as_json(dict(kwargs))
+        run_after: object = task.run_after
+        when = "delay" if isinstance(run_after, timedelta) else "due_at"
+        job_type = declared_job(task)
+        options: Any = {"queue": task.queue_name, "priority": task.priority, when: run_after}
+        if job_type.set_by:
+            # The settings take precedence over @task, but not over using().
+            for option in ("queue", "priority"):
+                if options[option] == getattr(job_type.in_code, option):
+                    del options[option]
+        handle = job_type.options(**options).enqueue(*args, **kwargs)
+        if job_type.secret:
+            call = Call(tuple(args), kwargs)
+            args, kwargs = job_type.parameters.changed(call, job_type.secret, lambda *_: MASK)
+        result = results.result_of_enqueue(task, handle, args, kwargs, backend=self.alias)
+        framework_of_backend(self).signals.task_enqueued.send_robust(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> TaskResult[..., Any]:
+        """Return the task's current state from the database.
+
+        Raises ``TaskResultDoesNotExist``, also for a job that is not a task.
+        """
+        job_id = _job_id(result_id)
+        history = None if job_id is None else ports.get_ports().monitor.read_history(job_id)
+        found = None if history is None else registry.find(history.record.wire_name)
+        if history is None or not isinstance(found, TaskJob):
+            raise framework_of_backend(self).exceptions.TaskResultDoesNotExist(result_id)
+        return results.result_from_history(found.task, history, backend=self.alias)
+
+    def check(self, **_kwargs: Any) -> list[checks.CheckMessage]:
+        """Report invalid values in ``TASKS``."""
+        return list(self._problems())
+
+    def _problems(self) -> Iterator[checks.CheckMessage]:
+        where = f'TASKS["{self.alias}"]'
+        if not apps.is_installed("backwave_django"):
+            yield checks.Error(
+                f"{where} stores tasks as jobs, but backwave_django is not installed.",
+                hint='Add "backwave_django" to INSTALLED_APPS.',
+                id="backwave.E041",
+            )
+        for option in sorted(self.options):
+            yield checks.Error(
+                f'{where}["OPTIONS"] has {option!r}, but this backend has no options.',
+                hint="Remove it. Set BACKWAVE for all jobs, and @job_options for single tasks.",
+                id="backwave.E042",
+            )
+        served = self.queues if conf.problems() else conf.get_config().queues
+        for queue in sorted(self.queues - served):
+            yield checks.Warning(
+                f'{where}["QUEUES"] has {queue!r}, but no group serves this queue.',
+                hint=f'Add "{queue}" to the QUEUES of a group in BACKWAVE["GROUPS"].',
+                id="backwave.W011",
+            )
+
+
+def _job_id(result_id: object) -> UUID | None:
+    try:
+        return UUID(str(result_id))
+    except ValueError:
+        return None

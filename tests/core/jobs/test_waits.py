@@ -1,0 +1,77 @@
+"""How waits and marks are stored, and which wait or step an operator means."""
+
+from datetime import UTC, datetime, timedelta
+from uuid import UUID
+
+import pytest
+
+from backwave_django.core.bounds import MAX_ANSWER_NAME_CHARS
+from backwave_django.core.jobs.checkpoints import (
+    ALL_WAITS,
+    POSITION,
+    WAITING,
+    Mark,
+    SavedValue,
+    Wait,
+    WaitKind,
+    choose_wait,
+    decode_waits,
+    describe_start,
+    encode_end,
+    encode_waits,
+    read_end,
+    why_not_from_step,
+)
+
+NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
+NAP = Wait(WaitKind.SNOOZE, "nap", NOON)
+APPROVAL = Wait(WaitKind.EVENT, "approval", NOON)
+PARCELS = Wait(WaitKind.GATHER, "parcels", part=UUID(int=1))
+
+
+def saved(number, name, *, run=1, minute=0):
+    return SavedValue(number, name, "", 0, 1, 1, run, NOON + timedelta(minutes=minute))
+
+
+def test_marks_of_long_names_fit_their_column_and_stay_apart():
+    keys = {Mark.RAISED.key("x" * MAX_ANSWER_NAME_CHARS + end) for end in "ab"}
+    assert [len(key) for key in keys] == [MAX_ANSWER_NAME_CHARS] * 2
+    assert Mark.PARTS.key("pack", 2) == "ctx.parts 2 pack"
+
+
+def test_several_waits_come_back_and_older_releases_see_the_event():
+    stored = encode_waits([NAP, APPROVAL, PARCELS])
+    assert decode_waits(stored) == (NAP, APPROVAL, PARCELS)
+    assert Wait.decode(stored[WAITING]) == APPROVAL
+
+
+def test_damaged_rows_hold_no_wait_and_no_end():
+    assert decode_waits({ALL_WAITS: "[1]"}) == ()
+    assert [read_end(text) for text in (encode_end(NOON), "1", "soon")] == [NOON, None, None]
+
+
+@pytest.mark.parametrize(
+    ("waits", "name", "chosen"),
+    [
+        ([NAP, PARCELS], None, NAP),
+        ([NAP, APPROVAL], "approval", APPROVAL),
+        ([NAP, APPROVAL], None, "name one of its waits: 'nap', 'approval'"),
+        ([NAP], "typo", "name one of its waits: 'nap'"),
+        ([PARCELS], None, "the job is not sleeping or waiting for an event"),
+    ],
+)
+def test_an_operator_ends_the_only_wait_or_the_named_one(waits, name, chosen):
+    assert choose_wait(waits, name) == chosen
+
+
+def test_a_requeue_starts_from_a_saved_step_that_the_position_has_not_passed():
+    step = saved(2, "charge", minute=1)
+    assert why_not_from_step("charge", [saved(1, POSITION), step]) is None
+    assert "moved on" in why_not_from_step("charge", [saved(1, POSITION, minute=2), step])
+    assert "no step 'ship'" in why_not_from_step("ship", [step])
+
+
+def test_the_operator_log_keeps_where_a_job_starts():
+    starts = [(True, None), (False, "ship"), (False, None)]
+    found = [describe_start(from_beginning=first, from_step=step) for first, step in starts]
+    assert found == [{"from_beginning": True}, {"from_step": "ship"}, {}]
