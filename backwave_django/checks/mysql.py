@@ -52,9 +52,9 @@ def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
     with connection.cursor() as cursor:
         cursor.execute(
             "SELECT @@default_storage_engine, @@innodb_default_row_format, @@max_allowed_packet,"
-            " @@log_bin, @@binlog_format, @@sql_safe_updates"
+            " @@log_bin, @@binlog_format, @@sql_safe_updates, @@sql_mode"
         )
-        engine, row_format, packet, has_log, log_format, has_safe_updates = cursor.fetchone()
+        engine, row_format, packet, has_log, log_format, has_safe_updates, mode = cursor.fetchone()
         cursor.execute(_TABLES)
         tables = cursor.fetchall()
     is_known = DATABASES["mysql"].problem(connection) is not None
@@ -64,6 +64,7 @@ def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
         "default_storage_engine = InnoDB": engine != "InnoDB",
         "innodb_default_row_format = dynamic": row_format.lower() != "dynamic",
         "sql_safe_updates = OFF": has_safe_updates,
+        "sql_mode without EMPTY_STRING_IS_NULL": "EMPTY_STRING_IS_NULL" in mode,
         "max_allowed_packet = 16M": packet < _SMALLEST_PACKET,
         "binlog_format = ROW": has_log and log_format == "STATEMENT",
     }

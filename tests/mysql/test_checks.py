@@ -70,6 +70,16 @@ def test_setting_of_the_server_is_refused_and_no_pump_starts(name, wrong, right)
     assert hints(found) == [("backwave.E064", f"Set {name} = {right} on the server.")]
 
 
+def test_mode_that_turns_empty_text_into_null_is_refused():
+    if not connection.mysql_is_mariadb:
+        pytest.skip("only MariaDB has this mode")
+    sql("SET sql_mode = 'STRICT_ALL_TABLES,EMPTY_STRING_IS_NULL'")
+    found = check_server(databases=["default"])
+    connection.close()
+    hint = "Set sql_mode without EMPTY_STRING_IS_NULL on the server."
+    assert hints(found) == [("backwave.E064", hint)]
+
+
 def test_old_row_format_is_refused_before_a_table_is_made(need_program):
     # No session can have a row format of its own.
     kind = "mariadb" if connection.mysql_is_mariadb else "mysql"

@@ -26,6 +26,11 @@ def show(setting: str) -> str:
         return cursor.fetchone()[0]
 
 
+@backwave.job("connecting.add_one")
+def add_one(number: int) -> int:
+    return number + 1
+
+
 def outputs_of_four(setting):
     """Run jobs in turn, so that the later ones get a session that was kept."""
     handles = [show.enqueue(setting) for _ in range(4)]
@@ -105,3 +110,13 @@ def test_listener_connects_through_the_engine_once_it_gets_a_token(token_engine)
     finally:
         listener.close()
         thread.join(20)
+
+
+@pytest.mark.vendor("mysql")
+def test_pump_reads_all_rows_whatever_limit_its_session_begins_with(monkeypatch):
+    handles = [add_one.enqueue(number) for number in range(4)]
+    options = {**connection.settings_dict["OPTIONS"], "init_command": "SET sql_select_limit = 1"}
+    monkeypatch.setitem(connection.settings_dict, "OPTIONS", options)
+    with RunningNode(stop=StopRule(when_idle=True)) as node:
+        node.join()
+    assert [handle.refresh().output for handle in handles] == [1, 2, 3, 4]

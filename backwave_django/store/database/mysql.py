@@ -42,6 +42,8 @@ _IDLE_SECONDS: Final = 28_800
 #: The server sees no deadlock between a named lock and a row. It lasts this long at most.
 _GATE_SECONDS: Final = 3
 _IN_TRANSACTION: Final = 1568
+#: No limit. In a session, ``DEFAULT`` would mean the server's limit.
+_ALL_ROWS: Final = 2**64 - 1
 
 
 class MySQLValues(TextValues):
@@ -221,8 +223,8 @@ class MySQLPump(OwnConnection):
         try:
             cursor.execute(
                 "SET sql_mode = 'STRICT_ALL_TABLES', innodb_lock_wait_timeout = %s,"
-                " lock_wait_timeout = %s, wait_timeout = %s",
-                [self._max_wait, self._max_wait, _IDLE_SECONDS],
+                " lock_wait_timeout = %s, wait_timeout = %s, sql_select_limit = %s",
+                [self._max_wait, self._max_wait, _IDLE_SECONDS, _ALL_ROWS],
             )
             # A receiver of connection_created may have set another level.
             cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
