@@ -78,7 +78,8 @@ def test_harness_in_a_tenant_runs_each_job_where_a_pump_would(child_environ):
 
 
 def test_public_row_is_not_linked_with_the_job_about_a_tenants_row(child_environ):
-    assert told(child_environ, "linking")[0] == {"acme": [False, False], "public": [True, True]}
+    expected = {"acme": [False, False, [True]], "public": [True, True, [True]]}
+    assert told(child_environ, "linking")[0] == expected
 
 
 def test_check_refuses_tables_of_jobs_in_each_tenant(child_environ):

@@ -11,6 +11,7 @@ from backwave_django.models import Job
 from backwave_django.monitor.jobs.claim_context import ClaimContext
 from backwave_django.monitor.jobs.details import SENSITIVE_JOB
 from backwave_django.monitor.jobs.explain import headline, iter_reasons
+from backwave_django.monitor.jobs.selection import of_tenant
 from backwave_django.store import load_database
 
 if TYPE_CHECKING:
@@ -30,8 +31,9 @@ class JobAbout(NamedTuple):
 
 def jobs_about(text: str, *, clock: datetime, pauses: bool = True) -> Sequence[JobAbout]:
     """Return the jobs about a subject that have not ended, then those that ended last."""
-    jobs = Job.objects.using(get_config().database).filter(about=text).defer(*SENSITIVE_JOB)
-    if (tenants := load_tenants()) and tenants.has_own_rows(text):
+    jobs = of_tenant(Job.objects.using(get_config().database))
+    jobs = jobs.filter(about=text).defer(*SENSITIVE_JOB)
+    if (tenants := load_tenants()) and not tenants.private_schema() and tenants.has_own_rows(text):
         # In a tenant, the same key names another row than in the public schema.
         jobs = jobs.exclude(tags__has_key=tenants.KEY)
     ordered = jobs.order_by("-terminal_at", "-pk")  # the index has this order, also for NULL

@@ -384,16 +384,21 @@ class Selection:
                 yield from (job.pk for job in step)
 
 
+def of_tenant(jobs: QuerySet[Job]) -> QuerySet[Job]:
+    """Return the jobs of the current tenant. The public schema has all of them."""
+    for name, value in tenant_tags().items():
+        is_same = _tag(f"{name}={value}")
+        # Jobs of earlier releases have only the carried tag.
+        jobs = jobs.filter(is_same if CARRIED in name else is_same | ~Q(tags__has_key=name))
+    return jobs
+
+
 def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
     """Return the jobs in any state that meet conditions, with times in UTC.
 
     In a tenant that jobs carry, only its own jobs are found.
     """
-    jobs = Job.objects.using(get_config().database).only(*_READ)
-    for name, value in tenant_tags().items():
-        is_same = _tag(f"{name}={value}")
-        # Jobs of earlier releases have only the carried tag.
-        jobs = jobs.filter(is_same if CARRIED in name else is_same | ~Q(tags__has_key=name))
+    jobs = of_tenant(Job.objects.using(get_config().database).only(*_READ))
     found = Selection(JobConditions(conditions, now), states=tuple(JobState), jobs=jobs)
     # A job that changes its state meanwhile may be read twice.
     return list(dict.fromkeys(found.ids()))

@@ -17,7 +17,9 @@ from django.utils import translation
 from django_tenants.utils import schema_context, tenant_context
 
 import backwave_django as backwave
+from backwave_django import monitor
 from backwave_django.models import Job
+from backwave_django.monitor.database import database_clock
 from backwave_django.testing import Harness
 from tests.e2e.tenants.jobs import KINDS, bridged, child, content_type, debounced, reset, who
 from tests.e2e.tenants.models import Domain, Tenant
@@ -211,7 +213,12 @@ def linking(tenants):
     client, page = Client(headers={"host": "public.test"}), "/admin/auth/group/1/change/"
     client.force_login(User.objects.create_superuser("root"))
     panel = client.get(page).text
-    return {name: [url in panel, page in client.get(url).text] for name, url in jobs.items()}
+    found = {name: [url in panel, page in client.get(url).text] for name, url in jobs.items()}
+    for name in ("acme", "public"):
+        with tenant_context(tenants[name]):
+            about = monitor.jobs_about("auth.group:1", clock=database_clock())
+        found[name].append([str(each.job.pk) in jobs[name] for each in about])
+    return found
 
 
 def routes(key):
