@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 import pytest
 from django.conf import settings
+from django.contrib.contenttypes.models import ContentType
 from django.core.checks.registry import registry as check_registry
 from django.db import connection
 from django.test import TransactionTestCase, override_settings
@@ -92,6 +93,12 @@ def _flushed_quickly() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(TransactionTestCase, "_fixture_teardown", empty_databases)
         yield
+
+
+@pytest.fixture(autouse=True)
+def _fresh_content_types() -> None:
+    """Forget the content types of earlier tests, whose rows may have been rolled back."""
+    ContentType.objects.clear_cache()
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -185,8 +185,11 @@ class OwnProcesses:
             if self._requests is not None:
                 self._requests.close()
             if self._server is not None:
-                with suppress(subprocess.TimeoutExpired):
+                try:
                     self._server.wait(1.0)
+                except subprocess.TimeoutExpired:  # It must not stay a zombie in a web server.
+                    with suppress(RuntimeError):  # The interpreter is exiting.
+                        threading.Thread(target=self._server.wait, daemon=True).start()
 
     def _wait_for_process_slot(self, assignment: Assignment, stack: ExitStack) -> bool:
         """Let an async suspect wait for its turn. Return false if it has to stop meanwhile."""
