@@ -44,6 +44,14 @@ async def await_answer(number: int) -> None:
     book.write(END, number)
 
 
+def compute(number: int) -> None:
+    """Keep a core busy with Python code."""
+    book = ledger()
+    book.write(START, number)
+    sum(each * each for each in range(200_000))
+    book.write(END, number)
+
+
 def limited(number: int) -> None:
     """Do as ``sleep`` does, under a limit."""
     sleep(number)

@@ -11,6 +11,7 @@ HEADLINE = {
     "orm": "rate_to_body",
     "mail": "rate_to_body",
     "mixed": "rate_to_body",
+    "compute": "rate_to_body",
     "enqueue-single": "rate",
     "enqueue-atomic": "rate",
     "enqueue-many": "rate",

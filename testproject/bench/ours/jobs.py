@@ -8,6 +8,7 @@ from testproject.bench import bodies
 NOOP = backwave.job("bench.noop", queue="bench")(bodies.noop)
 SLEEP = backwave.job("bench.sleep", queue="bench")(bodies.sleep)
 AWAIT = backwave.job("bench.await", queue="bench")(bodies.await_answer)
+COMPUTE = backwave.job("bench.compute", queue="bench")(bodies.compute)
 ORM = backwave.job("bench.orm", queue="bench")(bodies.orm)
 MAIL = backwave.job("bench.mail", queue="bench")(bodies.mail)
 NAP = backwave.job("bench.nap", queue="bench")(bodies.nap)
@@ -58,6 +59,7 @@ TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "sleep": SLEEP,
     "sleep_in_turns": SLEEP_IN_TURNS,
     "await": AWAIT,
+    "compute": COMPUTE,
     "orm": ORM,
     "mail": MAIL,
     "nap": NAP,
