@@ -36,6 +36,7 @@ def _history() -> list[str]:
     if not (ROOT / ".git").exists():
         return []
     command = ["git", "log", "--first-parent", "--no-show-signature", "--format=%ct %H"]
+    command.append("--encoding=UTF-8")
     try:
         log = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)  # noqa: S603  # a fixed command
     except (OSError, subprocess.CalledProcessError):
