@@ -1,9 +1,11 @@
 """Other people's code on ``backwave://``: published packages, and older versions of Celery."""
 
 import os
+import re
 import subprocess
 import sys
 
+import django
 import pytest
 
 from tests.projects.projects import ROOT, run
@@ -107,3 +109,48 @@ def test_each_older_version_of_celery_passes(tmp_path, version):
     # Two runs that end together would both clean pytest's shared directory.
     own = f"--basetemp={tmp_path / 'temporary'}"
     python("-m", "pytest", "-q", own, "tests/celery/test_broker.py", cwd=ROOT, environ=environ)
+
+
+GUIDE_SITE = """
+from celery import Celery
+
+SECRET_KEY = "for a test"
+INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes"]
+OPTIONS = {"transaction_mode": "IMMEDIATE", "init_command": "PRAGMA journal_mode=WAL"}
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "OPTIONS": OPTIONS}}
+%s
+app = Celery("site")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+app.autodiscover_tasks()
+
+@app.task(name="double")
+def double(number):
+    return 2 * number
+"""
+
+
+@pytest.mark.vendor("sqlite")
+def test_the_guide_works_with_only_the_extras_that_it_names(tmp_path):
+    guide = (ROOT / "docs" / "how-to" / "come-from-celery.md").read_text()
+    extras = re.search(r"pip install '\.(\[.*?\])'", guide)[1]
+    settings = re.search(r"```python\n(.*?)```", guide, flags=re.DOTALL)[1]
+    (tmp_path / "site_settings.py").write_text(GUIDE_SITE % settings)
+    install(
+        tmp_path / "packages", "--no-compile", f"{ROOT}{extras}", f"Django=={django.__version__}"
+    )
+    environ = {
+        "DJANGO_SETTINGS_MODULE": "site_settings",
+        "PYTHONPATH": os.pathsep.join(map(str, (tmp_path, tmp_path / "packages"))),
+    }
+
+    def manage(*arguments):  # -S leaves out the packages of the tests.
+        return python("-S", "-m", "django", *arguments, cwd=tmp_path, environ=environ)
+
+    def shell(code):
+        return manage("shell", "-v0", "-c", f"from site_settings import double; {code}")
+
+    manage("migrate")
+    assert "no issues" in manage("check")
+    shell("double.apply_async([21], task_id='t')")
+    manage("runpumps", "--drain")
+    assert shell("print(double.AsyncResult('t').get(1))").strip() == "42"
