@@ -10,11 +10,12 @@ from contextlib import contextmanager
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
+from django.core.exceptions import SynchronousOnlyOperation
 from django.db import transaction
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import MAX_POSITION_BYTES
-from backwave_django.core.errors import InvalidOption, UsageError
+from backwave_django.core.errors import InvalidOption, JobGone, UsageError
 from backwave_django.core.jobs.checkpoints import (
     ALL_WAITS,
     POSITION,
@@ -40,6 +41,10 @@ E = TypeVar("E", bound=BaseException)
 
 #: The key under which ``chunks`` saves a digest of its source. Job functions never see it.
 DIGEST: Final = "chunks_digest"
+
+
+class NameUsedTwice(InvalidOption, CannotReplay):
+    """Dead-letters a job: a retry from its position would give one step the result of another."""
 
 
 class CheckpointStore(Source, Protocol):
@@ -146,11 +151,12 @@ class Checkpoints:
         self, position: object, given: T, *, name: str = POSITION
     ) -> AbstractContextManager[T]:
         """Return the block that saves ``position`` with its writes, and gives ``given``."""
-        self.check_used()
-        if position is None:
-            hint = 'must not be None, which means the beginning: save a value such as "end"'
-            raise InvalidOption("position", position, hint)
-        text = encode(position, where="position", limit=MAX_POSITION_BYTES)
+        with self.refusing_misuse():
+            self.check_used()
+            if position is None:
+                hint = 'must not be None, which means the beginning: save a value such as "end"'
+                raise InvalidOption("position", position, hint)
+            text = encode(position, where="position", limit=MAX_POSITION_BYTES)
         block = self._block(name, text, given)
         self._unused = True
         return block
@@ -167,6 +173,8 @@ class Checkpoints:
     def _block(self, name: str, text: str, given: T) -> Iterator[T]:
         self._unused = False
         self.check_continues()
+        with self.refusing_misuse():
+            self.store.refuse_transaction()
         before = self._position(name)
         with self.saving():
             yield given
@@ -189,7 +197,7 @@ class Checkpoints:
         self.store.refuse_transaction()
         if name in self._names:
             hint = "was used before in this attempt; give each call a name of its own"
-            raise InvalidOption("name", name, hint)
+            raise self.end(NameUsedTwice("name", name, hint))
         self._names.add(name)
 
     def free(self, name: str) -> None:
@@ -223,6 +231,19 @@ class Checkpoints:
     def refuse(self, reason: str) -> CannotReplay:
         """Return the refusal that ends the attempt, even if the job function catches it."""
         return self.end(CannotReplay(reason))
+
+    @contextmanager
+    def refusing_misuse(self) -> Iterator[None]:
+        """Surround the start of a step or checkpoint, so that a caught usage error is a refusal.
+
+        Otherwise ``except Exception`` would let the job succeed without the work of that step.
+        """
+        try:
+            yield
+        except (UsageError, SynchronousOnlyOperation) as error:
+            if self.ending is None and not isinstance(error, JobGone):
+                self.refuse(str(error)).__cause__ = error
+            raise
 
     def end(self, error: E) -> E:
         """Note that ``error`` ends the attempt, and return it."""

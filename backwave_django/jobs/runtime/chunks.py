@@ -124,17 +124,19 @@ class ChunkLoops:
 
     def _blocks(self, pages: _Pages, *, name: str) -> Iterator[AbstractContextManager[list[Any]]]:
         checkpoints = self._checkpoints
-        if checkpoints.in_loop:
-            # A later attempt skips saved chunks of the outer loop, with their unfinished inner one.
-            raise UsageError("loops of chunks() cannot be nested: make the outer one a plain loop")
-        had_left, checkpoints.has_left_loop = checkpoints.has_left_loop, True
-        checkpoints.in_loop = True
-        try:
-            for chunk, position in pages:
-                yield checkpoints.checkpoint(position, chunk, name=name)
-                checkpoints.check_used()
-        finally:
-            checkpoints.in_loop = False
+        with checkpoints.refusing_misuse():
+            if checkpoints.in_loop:
+                # A later attempt skips saved outer chunks, with their unfinished inner loop.
+                text = "loops of chunks() cannot be nested: make the outer one a plain loop"
+                raise UsageError(text)
+            had_left, checkpoints.has_left_loop = checkpoints.has_left_loop, True
+            checkpoints.in_loop = True
+            try:
+                for chunk, position in pages:
+                    yield checkpoints.checkpoint(position, chunk, name=name)
+                    checkpoints.check_used()
+            finally:
+                checkpoints.in_loop = False
         checkpoints.has_left_loop = had_left
         checkpoints.mark([Checkpoint(Mark.FINISHED.key(name), "null")])
 

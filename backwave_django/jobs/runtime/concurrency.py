@@ -124,7 +124,7 @@ class Conductor:
                 task.cancel()
 
     async def _remember(self, name: str, make: Callable[[], Awaitable[T]]) -> Any:
-        call = await self._store(self._calls.begin, name)
+        call = await self._begin(self._calls.begin, name)
         is_due = call.saved is None and (self._has_replayed or not self._checkpoints.saved.rows)
         if not (is_due or running_call.get() or self._is_alone()):
             await self._park(call.saved and call.saved.id, None)
@@ -157,7 +157,7 @@ class Conductor:
         return answer
 
     async def _wait(self, begin: Callable[[], Begun]) -> Any:
-        begun, waits = await self._store(begin), self._waits()
+        begun, waits = await self._begin(begin), self._waits()
         if not self._is_alone():
             key = Mark.OVER.key(begun.wait.name)
             saved = self._checkpoints.saved.rows.get(key)
@@ -173,6 +173,10 @@ class Conductor:
         """Take back the cancellation that has ended the job function."""
         if self._has_cancelled and self._root is not None:
             self._root.uncancel()
+
+    async def _begin(self, begin: Callable[..., T], *args: object) -> T:
+        with self._checkpoints.refusing_misuse():
+            return await self._store(begin, *args)
 
     async def _store(self, call: Callable[..., T], *args: object) -> T:
         """Make a call to the database. A cancellation waits for it, so that no answer is lost."""

@@ -256,7 +256,8 @@ class JobContext:
         Each loop has its own position. Give loops a ``name`` if a later attempt may run other
         loops, or the same ones in another order. ``remember`` and waits are refused inside a loop.
         """
-        return self._steps.loops.begin(rows, size, name=name)
+        with self._steps.checkpoints.refusing_misuse():
+            return self._steps.loops.begin(rows, size, name=name)
 
     def remember(self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Return ``call(*args, **kwargs)``, and store the answer under ``name``.
@@ -266,7 +267,7 @@ class JobContext:
         retry makes it again, but a job that continues after a wait gets the same exception.
         """
         calls = self._steps.calls
-        with _naming("aremember"):
+        with self._steps.checkpoints.refusing_misuse(), _naming("aremember"):
             begun = calls.begin(name)
         if begun.saved is not None:
             return cast("T", calls.replay(begun))
@@ -349,8 +350,8 @@ class JobContext:
         return self.begun_steps
 
     def _wait(self, method: str, begin: Callable[[Waits], Begun]) -> Any:
-        with _naming(method):
-            waits = self._steps.waits
+        waits = self._steps.waits
+        with self._steps.checkpoints.refusing_misuse(), _naming(method):
             return waits.wait(begin(waits))
 
     async def _await(self, begin: Callable[[Waits], Begun]) -> Any:

@@ -62,6 +62,8 @@ class Steps:
         ending = self.checkpoints.ending
         if ending is None or ending is error:
             self._forget_exceptions(error)
+        elif ending.__cause__ is error:
+            return  # The function has not caught its usage error, which fails it like any other.
         elif isinstance(ending, GiveUp) or _is_only_cancellation(error):
             raise ending from ending.__cause__
 

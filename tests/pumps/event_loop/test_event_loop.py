@@ -107,7 +107,8 @@ async def pay_many(how: str, ctx: backwave.JobContext = backwave.context()) -> N
             await asyncio.sleep(0.01)
             if ctx.stopping or (how == "failure" and len(SEEN) == 3):
                 BEGUN.set()
-                await ctx.aremember("late", int if how == "failure" else asyncio.sleep, 0)
+                call, value = (int, "no number") if how == "failure" else (asyncio.sleep, 0)
+                await ctx.aremember("late", call, value)
 
     calls = [*(ctx.aremember(name, charge, name) for name in "abc"), end_first_attempt()]
     if how == "group":
