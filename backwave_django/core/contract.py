@@ -37,7 +37,7 @@ from backwave_django.core.jobs.retries import RetryTable
 from backwave_django.core.limits.keys import Declared
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from datetime import datetime
     from uuid import UUID
 
@@ -418,6 +418,7 @@ class Store(Protocol):
         owner: str,
         only_missing: bool,
         now: datetime,
+        aliases: Mapping[str, Sequence[str]] | None = None,
     ) -> tuple[DeclareRow, ...]:
         """Create the schedules that an owner's code declares, and bring the rest in line with it.
 
@@ -425,6 +426,9 @@ class Store(Protocol):
         schedules stay as they are. A schedule whose rule has changed, or that was retired, starts
         again from now. Whether a schedule is paused never changes. A schedule of another owner,
         or one that a person created, is ``refused``.
+
+        ``aliases`` has the earlier names of schedules. A missing one continues where the owner's
+        schedule of such a name stands. With ``only_missing``, it is not created beside that one.
         """
 
     def save_schedule(self, spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:

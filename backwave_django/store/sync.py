@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from backwave_django.conf import get_config
 from backwave_django.core.errors import UsageError
 from backwave_django.core.schedules.schedule import DeclareResult, DeclareRow
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Schedule
@@ -42,12 +43,19 @@ def sync_schedules(
     owner = config.schedule_owner if owner is None else owner
     release = config.schedule_release if release is None else release
     if release is None or only_missing:
-        rows = store.declare_schedules(specs, owner=owner, only_missing=only_missing, now=now)
+        rows = store.declare_schedules(
+            specs, owner=owner, only_missing=only_missing, now=now, aliases=_aliases()
+        )
     else:
         rows = _sync_release(owner=owner, release=release, now=now)
     for row in rows:
         _log(row)
     return rows
+
+
+def _aliases() -> dict[str, tuple[str, ...]]:
+    """Return the earlier names of schedules that are named after their job types."""
+    return {each.wire_name: each.aliases for each in registry.all() if each.aliases}
 
 
 def _sync_release(*, owner: str, release: int, now: datetime) -> tuple[DeclareRow, ...]:
@@ -58,7 +66,11 @@ def _sync_release(*, owner: str, release: int, now: datetime) -> tuple[DeclareRo
         releases = own.select_for_update().order_by("name").values_list("release", flat=True)
         newest = max(filter(None, releases), default=0)
         rows = store.declare_schedules(
-            schedules.specs(), owner=owner, only_missing=newest > release, now=now
+            schedules.specs(),
+            owner=owner,
+            only_missing=newest > release,
+            now=now,
+            aliases=_aliases(),
         )
         if newest <= release:
             own.update(release=release)

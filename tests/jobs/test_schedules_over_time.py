@@ -74,3 +74,27 @@ def test_sub_minute_intervals_run_on_time() -> None:
     assert heard == [start + n * timedelta(seconds=7) for n in range(1, 9)]
     for job in Job.objects.all():
         assert job.due_at == job.scheduled_for
+
+
+@backwave.job("tests.over_time.renamed", aliases=["tests.over_time.former"])
+def renamed(ctx: backwave.JobContext = backwave.context()) -> None:
+    heard.append(ctx.scheduled_for)
+
+
+@pytest.mark.parametrize("release", [None, 2])
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_a_schedule_continues_when_its_job_type_is_renamed(is_paused, release) -> None:
+    start, store = datetime(2027, 6, 1, tzinfo=UTC), default_store()
+    backwave.add_schedule("tests.over_time.former", every=3600, job=renamed)
+    sync_schedules(store, now=start)
+    Schedule.objects.update(wire_name="tests.over_time.former", enabled=not is_paused)
+    schedules._declared.clear()
+    backwave.schedule(every=3600)(renamed)
+    with Harness(now=start) as harness:
+        sync_schedules(store, only_missing=True, now=harness.now)  # a pump starts before migrate
+        harness.advance(minutes=90)
+        sync_schedules(store, release=release, now=harness.now)
+        harness.advance(minutes=45)
+    assert heard == ([] if is_paused else [start + timedelta(hours=n) for n in (1, 2)])
+    current = Schedule.objects.get(retired_at=None)
+    assert (current.name, current.enabled) == ("tests.over_time.renamed", not is_paused)

@@ -51,10 +51,11 @@ def declare_schedules(
     owner: str,
     only_missing: bool,
     now: datetime,
+    aliases: Mapping[str, Sequence[str]] | None = None,
 ) -> tuple[DeclareRow, ...]:
     """Bring schedules in line with their declarations; see the contract."""
     changed, answers = rows.declare(
-        tables.schedules, specs, owner=owner, only_missing=only_missing, now=now
+        tables.schedules, specs, owner=owner, only_missing=only_missing, now=now, aliases=aliases
     )
     tables.schedules.update(changed)
     return tuple(answers)

@@ -24,7 +24,7 @@ from tests.memory.tables import Tables
 from tests.memory.workflows import WorkflowDesk, start_workflow
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
@@ -301,10 +301,11 @@ class MemoryStore:
         owner: str,
         only_missing: bool,
         now: datetime,
+        aliases: Mapping[str, Sequence[str]] | None = None,
     ) -> tuple[DeclareRow, ...]:
         """See ``Store.declare_schedules``."""
         return schedules.declare_schedules(
-            self.tables, specs, owner=owner, only_missing=only_missing, now=now
+            self.tables, specs, owner=owner, only_missing=only_missing, now=now, aliases=aliases
         )
 
     def save_schedule(self, spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:

@@ -19,7 +19,7 @@ from backwave_django.core.schedules.schedule import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Mapping, Sequence
     from datetime import datetime
 
     from backwave_django.core.schedules.schedule import Decision
@@ -73,32 +73,40 @@ def apply_declaration(
 
 def declare(
     rows: Mapping[str, ScheduleRow],
-    specs: Iterable[ScheduleSpec],
+    specs: Sequence[ScheduleSpec],
     *,
     owner: str,
     only_missing: bool,
     now: datetime,
+    aliases: Mapping[str, Sequence[str]] | None = None,
 ) -> tuple[dict[str, ScheduleRow], list[DeclareRow]]:
     """Bring all of an owner's schedules in line: the rows to write, and an answer for each.
 
     ``rows`` are those that the specs name and those of the owner. With ``only_missing``, rows that
-    exist stay as they are, and one that differs is ``DRIFTED``.
+    exist stay as they are, and one that differs is ``DRIFTED``. A schedule without a row takes over
+    that of one of its ``aliases``, so it stays paused, and no run is lost or repeated.
     """
     changed: dict[str, ScheduleRow] = {}
     answers: list[DeclareRow] = []
+    kept = {spec.name for spec in specs}
+    dropped = {
+        name: row
+        for name, row in rows.items()
+        if row.owner == owner and row.retired_at is None and name not in kept
+    }
     for spec in specs:
-        moved, answer = apply_declaration(rows.get(spec.name), spec, owner=owner, now=now)
+        earlier = (dropped[name] for name in (aliases or {}).get(spec.name, ()) if name in dropped)
+        stored = rows.get(spec.name) or next(earlier, None)
+        moved, answer = apply_declaration(stored, spec, owner=owner, now=now)
         if only_missing and answer.result is DeclareResult.UPDATED:
             moved, answer = None, replace(answer, result=DeclareResult.DRIFTED)
         answers.append(answer)
         if moved is not None:
             changed[spec.name] = moved
     if not only_missing:
-        kept = {answer.name for answer in answers}
-        for name, row in sorted(rows.items()):
-            if row.owner == owner and row.retired_at is None and name not in kept:
-                changed[name] = replace(row, retired_at=now)
-                answers.append(DeclareRow(name, DeclareResult.RETIRED))
+        for name, row in sorted(dropped.items()):
+            changed[name] = replace(row, retired_at=now)
+            answers.append(DeclareRow(name, DeclareResult.RETIRED))
     return changed, answers
 
 

@@ -34,12 +34,13 @@ def declare_schedules(
     owner: str,
     only_missing: bool,
     now: datetime,
+    aliases: Mapping[str, Sequence[str]] | None = None,
 ) -> tuple[DeclareRow, ...]:
     """Bring schedules in line with their declarations; see ``Store.declare_schedules``."""
     with session.executor.transaction():
         rows = lock_schedules(session, [spec.name for spec in specs], owner=owner)
         changed, answers = transitions.declare(
-            rows, specs, owner=owner, only_missing=only_missing, now=now
+            rows, specs, owner=owner, only_missing=only_missing, now=now, aliases=aliases
         )
         update_schedules(session, [row for name, row in sorted(changed.items()) if name in rows])
         for name, row in sorted(changed.items()):
