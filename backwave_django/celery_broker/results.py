@@ -52,7 +52,7 @@ class _Published:
         self.asked_at: dict[str, list[float]] = {}
 
     def __call__(self) -> None:
-        pass
+        self.asked_at.clear()
 
 
 def note_publication(task_id: str) -> None:
