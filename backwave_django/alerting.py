@@ -1,6 +1,6 @@
 """``BACKWAVE["ALERTS"]``: tells people once of each problem that lasts for two checks.
 
-The check is not a job, because stopped pumps could not run it. Processes with pumps check each
+The check is not a job, because stopped pumps could not run it. Each command with pumps checks each
 minute, and web processes take over when they do not.
 """
 
@@ -15,9 +15,11 @@ from socket import gethostname
 from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
+import django
 from asgiref.sync import async_to_sync
 from django.conf import settings
-from django.core.mail import mail_admins
+from django.core import mail
+from django.core.mail.backends.smtp import EmailBackend as SMTPBackend
 from django.db import Error as DatabaseError
 from django.db import connections
 from django.utils.module_loading import import_string
@@ -74,6 +76,9 @@ def _deliver(alerts: list[ports.Alert]) -> None:
 
 
 def _mail_admins(alerts: list[ports.Alert]) -> None:
+    """Do as Django's ``mail_admins``, but with a timeout: a silent server would end all checks."""
+    from backwave_django.mail import smtp  # noqa: PLC0415 - Few checks report anything.
+
     if not settings.ADMINS:
         raise ConfigurationError('BACKWAVE["ALERTS"] is "admins", but ADMINS is empty.')
     subject = ngettext(
@@ -82,7 +87,13 @@ def _mail_admins(alerts: list[ports.Alert]) -> None:
         len(alerts),
     )
     body = "\n\n".join(f"{printable(each.text)}\n{printable(each.remedy)}" for each in alerts)
-    mail_admins(subject % {"count": len(alerts)}, body)
+    subject = f"{settings.EMAIL_SUBJECT_PREFIX}{subject % {'count': len(alerts)}}"
+    admins = [each[1] if isinstance(each, list | tuple) else each for each in settings.ADMINS]
+    has_mailers = django.VERSION >= (6, 1) and hasattr(settings, "MAILERS")
+    backend = mail.mailers["default"] if has_mailers else mail.get_connection()
+    if isinstance(backend, SMTPBackend) and getattr(backend, "timeout", None) is None:
+        backend.timeout = smtp.TIMEOUT_SECONDS
+    backend.send_messages([mail.EmailMessage(subject, body, settings.SERVER_EMAIL, admins)])
 
 
 def _database_alert(error: Exception) -> ports.Alert:

@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 MAX_ALERTS: Final = 5
 #: Alerts about jobs that wait for a requeue.
 _ENDED: Final = frozenset({"failing", "quarantined"})
-#: Alerts that name the types of running jobs.
-_NAME_JOBS: Final = frozenset({"hung", "starved", "backlog", "skipped", "dying"})
+#: Alerts that name the types of jobs.
+_NAME_JOBS: Final = frozenset({"hung", "starved", "backlog", "skipped", "dying", "unroutable"})
 #: The permission to see an alert, by the kind of its subject.
 _VIEW: Final = {
     "jobs": "view_job",

@@ -37,6 +37,7 @@ class NodePlan(Struct, frozen=True, kw_only=True):
     health_file: Path | None = None
     max_memory: int | None = None
     prefork: Prefork | None = None
+    checks_alerts: bool = True
 
     @property
     def slots(self) -> int:

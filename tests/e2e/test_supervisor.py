@@ -1,8 +1,10 @@
 """Parents and their children. A command serves all that it was asked to serve, or ends."""
 
+import json
 import os
 import signal
 import socket
+import sys
 
 import pytest
 from django.core.management import call_command
@@ -12,7 +14,7 @@ from backwave_django import monitor, operations
 from backwave_django.core.actions import Actor
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
-from backwave_django.models import Job, Lease, Pump
+from backwave_django.models import Job, Lease, Notice, Pump
 from tests.e2e.processes import ROOT, await_death, children_of, enqueue_unknown
 from tests.fieldapp import jobs
 from tests.pumps.supervisor.test_probes import answer
@@ -77,6 +79,61 @@ def test_a_second_signal_to_the_parent_ends_its_children(field, ledger):
     assert parent.wait() == 130
     for child in children:
         await_death(child)
+
+
+#: A project whose new children wait or die, as ``CHILDREN`` says, once the file ``TURN`` exists.
+MANAGE = """
+import os, sys, time
+import django
+from django.core.management import execute_from_command_line
+
+if "--child-of" in sys.argv and os.path.exists(os.environ["TURN"]):
+    parent = os.getppid()
+    while os.environ["CHILDREN"] == "wait" and os.getppid() == parent:
+        time.sleep(0.1)
+    sys.exit(1)
+django.setup()
+from backwave_django import alerting
+from backwave_django.pumps.supervisor import supervisor
+
+alerting.LOOK_SECONDS = supervisor._LATE_SECONDS = 0.1
+supervisor.MAX_DEATHS = 2
+execute_from_command_line()
+"""
+
+
+def supervise(field, tmp_path, **environ):
+    (tmp_path / "manage.py").write_text(MANAGE)
+    environ = {"TURN": str(tmp_path / "turn"), "PYTHONPATH": str(ROOT), **environ}
+    command = ("runpumps", "--group", "field", "--processes", "2")
+    return field.start(sys.executable, str(tmp_path / "manage.py"), *command, environ=environ)
+
+
+def test_parent_checks_for_alerts_and_feeds_the_watchdog_while_children_start(field, tmp_path):
+    (tmp_path / "turn").touch()
+    alerts = json.dumps({"ALERTS": "builtins.print"})
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        name = f"backwave-{new_id()}"
+        systemd.bind(f"\0{name}")
+        systemd.settimeout(60)
+        supervise(field, tmp_path, CHILDREN="wait", NOTIFY_SOCKET=f"@{name}", FIELD_BACKWAVE=alerts)
+        assert {systemd.recv(100) for _ in range(3)} == {b"WATCHDOG=1"}
+    field.until(Notice.objects.exists)
+
+
+def test_first_signal_lets_jobs_finish_when_the_parent_has_already_given_up(
+    field, ledger, tmp_path
+):
+    jobs.until.enqueue(str(field.gate))
+    parent = supervise(field, tmp_path, CHILDREN="die")
+    field.until(lambda: ledger.of("start") and len(pids()) == 2)
+    (tmp_path / "turn").touch()
+    (idle,) = pids() - {Pump.objects.get(pk=Lease.objects.get().pump_id).pid}
+    os.kill(idle, signal.SIGKILL)
+    field.until(lambda: ledger.of("asked"))
+    parent.terminate()
+    field.open_gate()
+    assert (parent.wait(), len(ledger.of("finish"))) == (5, 1)
 
 
 BODY = """

@@ -1,5 +1,6 @@
 """``BACKWAVE["ALERTS"]``: people hear of each problem once."""
 
+import socket
 import threading
 from contextlib import suppress
 from dataclasses import replace
@@ -173,6 +174,23 @@ def test_cron_mails_the_admins_without_a_job(harness, set_alerts, smtp, settings
     assert received["Subject"] == "[Django] Background jobs: 1 new problem"
     assert "1 job is due in queue default, but no pump serves it." in received.get_content()
     assert Job.objects.count() == 1
+
+
+def test_silent_mail_server_does_not_hold_up_the_checks(checks, set_alerts, settings, monkeypatch):
+    set_alerts("admins")
+    settings.ADMINS = [("Ops", "ops@example.com") if django.VERSION < (6, 0) else "ops@example.com"]
+    monkeypatch.setattr("backwave_django.mail.smtp.TIMEOUT_SECONDS", 0.05)
+    backend = "django.core.mail.backends.smtp.EmailBackend"
+    idle.enqueue()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        host, port = server.getsockname()
+        if django.VERSION >= (6, 1):
+            options = {"host": host, "port": port}
+            settings.MAILERS = {"default": {"BACKEND": backend, "OPTIONS": options}}
+        else:
+            settings.EMAIL_BACKEND, settings.EMAIL_HOST, settings.EMAIL_PORT = backend, host, port
+        with pytest.raises(OSError, match="timed out"):
+            checks(2)
 
 
 def mail_somebody(alerts):

@@ -252,6 +252,20 @@ def test_quarantined_jobs_of_a_renamed_type_run_with_an_alias(admin_client, way)
     assert_finished()
 
 
+@follows("alert unroutable")
+def test_jobs_that_pumps_keep_releasing_run_after_a_restart():
+    step.enqueue()
+    now = timezone.now()
+    Job.objects.update(unroutable_since=now - HOUR / 60, due_at=now + HOUR / 60)
+    assert "unroutable" not in alerts()  # A deploy may be under way.
+    Job.objects.update(unroutable_since=now - HOUR)
+    found = alert("unroutable")
+    assert found.severe
+    assert found.text.endswith("in queue default, because they cannot run remedies.step.")
+    follow(found.remedy)
+    assert_finished()
+
+
 @follows("alert stranded", "reason unknown_type")
 def test_waiting_jobs_of_a_renamed_type_run_with_an_alias():
     handle, old = step.enqueue(), a_pump(silent=1)

@@ -237,6 +237,7 @@ class Command(BaseCommand):
                 pumps = options["processes"] * sum(group.pumps for group in plan.groups)
                 answers = probes.Probes(pids=runner.pids, pumps=pumps)
                 stack.enter_context(probes.serving(answers, options["http_bind"]))
+            _check_for_alerts(runner, config, stack)
             code = runner.run(ends_process=self._is_whole_process())
             if plan.stop != StopRule() and code == DRAINED and not runner.is_draining:
                 warn_of_due_jobs(plan, using=config.database)
@@ -260,6 +261,8 @@ class Command(BaseCommand):
         parent = ParentProcess(options["child_of"])
         if plan.prefork is not None:
             plan = replace(plan, stop=StopRule(max_jobs=plan.prefork.max_jobs))
+        # A supervisor checks for alerts itself, because its children may not live for a minute.
+        plan = replace(plan, checks_alerts=options["reload"])
         node = self._node(plan, config, parent=parent)
         if options["reload"]:
             watch_files(parent.report_change)
@@ -315,6 +318,14 @@ class Command(BaseCommand):
             os._exit(code)
         if code:
             raise SystemExit(code)
+
+
+def _check_for_alerts(runner: object, config: Config, stack: ExitStack) -> None:
+    """Let a supervisor check for alerts until ``stack`` ends. A node does so by itself."""
+    if config.alerts is not None and isinstance(runner, Supervisor):
+        from backwave_django.alerting import checking  # noqa: PLC0415 - Few need it.
+
+        stack.enter_context(checking())
 
 
 def _serve_own_processes(descriptor: int, *, attempt: Sequence[int] | None) -> None:

@@ -17,7 +17,12 @@ from backwave_django.monitor import remedies
 from backwave_django.monitor.database import is_read_only
 from backwave_django.monitor.failures import failure_groups
 from backwave_django.monitor.formats import format_duration, format_instant
-from backwave_django.monitor.health.stalls import dying_alerts, name_finishing, stall_alerts
+from backwave_django.monitor.health.stalls import (
+    dying_alerts,
+    name_finishing,
+    stall_alerts,
+    unroutable_alerts,
+)
 from backwave_django.monitor.health.standstill import Movement
 from backwave_django.monitor.jobs.explain import paused_text
 from backwave_django.monitor.limits import unreadable
@@ -117,6 +122,7 @@ def _work_alerts(seen: AlertInputs, clock: datetime, *, sums_up: bool) -> list[A
         *_lost_pump_alerts(seen.pumps, clock),
         *(alert for some in queues for alert in _queue_alerts(some, seen.pumps, movement)),
         *stall_alerts(movement, seen.schedules, seen.pumps, clock),
+        *unroutable_alerts(clock),
         *_limit_alerts(),
         *_pump_alerts(seen.pumps, clock),
         *_lease_alerts(clock),

@@ -10,10 +10,12 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
+from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
 from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.jobs.states import JobState
 from backwave_django.core.schedules.schedule import SkipReason
 from backwave_django.jobs.ports import Alert
-from backwave_django.models import Outcome
+from backwave_django.models import Job, Outcome
 from backwave_django.monitor import remedies
 from backwave_django.monitor.formats import format_duration, format_instant
 from backwave_django.monitor.health.standstill import PATIENCE, Cause, by_type, max_wait_of
@@ -33,6 +35,8 @@ if TYPE_CHECKING:
 _MAX_NAMED: Final = 3
 #: The last outcomes that are looked through for those of dead processes.
 _MAX_OUTCOMES: Final = 20_000
+#: The released jobs that are looked through for their types.
+_MAX_RELEASED: Final = 1_000
 
 
 def stall_alerts(
@@ -65,6 +69,30 @@ def stall_alerts(
     for queue, jobs in by_queue.items():
         remedy = _hung_remedy(jobs, groups[jobs[0].pump_id])
         yield Alert("hung", _hung_text(jobs, clock), remedy, severe=False, about=("queue", queue))
+
+
+def unroutable_alerts(clock: datetime) -> Iterator[Alert]:
+    """Yield the queues whose jobs pumps keep releasing, although their grace is over.
+
+    Such jobs are seldom due, and they are not quarantined while a pump knows their type.
+    """
+    config = get_config()
+    released = Job.objects.using(config.database).filter(
+        state=JobState.SCHEDULED,
+        unroutable_since__isnull=False,
+        unroutable_since__lt=clock - config.store_settings.unroutable_grace - MAX_UNROUTABLE_DELAY,
+        due_at__gt=clock,
+        due_at__lte=clock + 2 * MAX_UNROUTABLE_DELAY,
+    )
+    types: defaultdict[str, set[str]] = defaultdict(set)
+    for queue, wire_name in released.order_by().values_list("queue", "wire_name")[:_MAX_RELEASED]:
+        types[queue].add(wire_name)
+    for queue, names in sorted(types.items()):
+        text = _("Pumps keep releasing jobs in queue %(queue)s, because they cannot run %(types)s.")
+        text %= {"queue": queue, "types": ", ".join(sorted(names)[:_MAX_NAMED])}
+        remedy = _("Fix the cause that the pumps' log names, then restart them: %(command)s")
+        remedy %= {"command": remedies.start_command(remedies.group_for(queue))}
+        yield Alert("unroutable", text, remedy, about=("queue", queue))
 
 
 def name_finishing(alert: Alert, movement: Movement) -> Alert:

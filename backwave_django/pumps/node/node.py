@@ -157,7 +157,7 @@ class Node:
         """Listen for new jobs and check for alerts, as set, until ``stack`` ends."""
         if self._config.hints:
             stack.enter_context(HintSource(self._config, self.pumps))
-        if self._config.alerts is not None:
+        if self._config.alerts is not None and self._plan.checks_alerts:
             from backwave_django.alerting import checking  # noqa: PLC0415 - Few need it.
 
             stack.enter_context(checking())

@@ -60,6 +60,8 @@ class ProcessSlot(Struct, eq=False):
     )
     #: Children in a row that died while they loaded the project, which can take long.
     failed_starts: int = 0
+    #: Whether the pumps of one of its children have started. Short-lived ones seldom overlap.
+    was_ready: bool = False
 
     def died(self, *, at: float, had_started: bool = True) -> bool:
         """Note a death; return whether there were too many within a minute, or at the start."""
@@ -86,6 +88,7 @@ class Supervisor:
         self._kill_at = math.inf
         self._ends_when_idle = False
         self._killed: set[Child] = set()
+        self._late: set[Child] = set()
         self._clock = clock
         self._manager = ServiceManager()
         self._recover = recover
@@ -103,6 +106,7 @@ class Supervisor:
         put = self._events.put
         is_main = self._plan.prefork is not None
         running = registry.running(is_main=True, runs_tasks=False) if is_main else nullcontext(bool)
+        was_signalled = False
         with StopSignals(first=put, again=put, ends_process=ends_process), running as announce:
             while True:
                 if self.is_draining:
@@ -118,9 +122,10 @@ class Supervisor:
                 if isinstance(event, Child):
                     self._on_child_ended(event)
                 elif event is not None:
-                    if self.is_draining:
+                    if was_signalled:
                         end_all(self._running_children())
                         return code_of(event)
+                    was_signalled = True
                     self._drain()
 
     def pids(self) -> tuple[int, ...]:
@@ -128,11 +133,20 @@ class Supervisor:
         return tuple(child.pid for child in self._running_children())
 
     def _notify_manager(self) -> None:
-        """Report to systemd for the children, but not as healthy while any of them hangs."""
-        if all(slot.child and slot.child.is_ready for slot in self._slots):
+        """Report to systemd for the children, but not as healthy while one of them stays silent.
+
+        In a large pool, some child is always starting or briefly silent, which is no fault.
+        """
+        for slot in self._slots:
+            slot.was_ready |= slot.child is not None and slot.child.is_ready
+        if not self.is_draining and all(slot.was_ready for slot in self._slots):
             self._manager.ready()
-        if all(child.silent_seconds < _LATE_SECONDS for child in self._running_children()):
+        started = (child for child in self._running_children() if child.has_reported)
+        late = {child for child in started if child.silent_seconds >= _LATE_SECONDS}
+        self._late &= late
+        if not self._late:
             self._manager.alive()
+            self._late = late
 
     def _kill_frozen(self) -> None:
         for child in set(self._running_children()) - self._killed:
@@ -202,7 +216,7 @@ class Supervisor:
         self._note_death(slot, had_started=child.has_reported)
 
     def _on_child_stopped(self, slot: ProcessSlot, child: Child) -> None:
-        slot.failed_starts = 0
+        slot.failed_starts, slot.was_ready = 0, True
         if not child.is_done:
             logger.info("process %d (pid %d) has stopped, replacing it", slot.number, child.pid)
             slot.start_at = self._clock.mark()
@@ -221,6 +235,8 @@ class Supervisor:
             self._drain()
 
     def _drain(self) -> None:
+        if self.is_draining:
+            return
         self.is_draining = True
         self._kill_at = self._clock.mark() + drain_seconds(self._plan) + _EXIT_SECONDS
         self._manager.stopping()
