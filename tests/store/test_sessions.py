@@ -1,5 +1,6 @@
 """The pump's own connection: what is set for it, and for it alone."""
 
+from contextlib import closing
 from datetime import timedelta
 
 import psycopg
@@ -167,14 +168,22 @@ def test_busy_tables_are_stored_for_it() -> None:
 @pytest.mark.vendor("sqlite")
 def test_file_is_opened_for_many(open_store: OpenStore) -> None:
     executor = open_store(lease_duration=timedelta(seconds=6)).executor
-    asked = ("journal_mode", "busy_timeout", "foreign_keys", "synchronous")
+    asked = ("journal_mode", "busy_timeout", "foreign_keys")
     said = {name: executor.fetch(Statement(f"PRAGMA {name}"), {})[0][0] for name in asked}
     assert said == {
         "journal_mode": "wal",
         "busy_timeout": 1000,
         "foreign_keys": 1,
-        "synchronous": 1,
     }
+
+
+@pytest.mark.vendor("sqlite")
+@pytest.mark.parametrize("commands", ["", "PRAGMA synchronous=NORMAL", "PRAGMA synchronous=FULL"])
+def test_commits_are_as_durable_as_those_of_the_project(open_store, monkeypatch, commands):
+    monkeypatch.setitem(connection.settings_dict["OPTIONS"], "init_command", commands)
+    with closing(connection.copy()) as own, own.cursor() as cursor:
+        expected = cursor.execute("PRAGMA synchronous").fetchall()
+    assert open_store().executor.fetch(Statement("PRAGMA synchronous"), {}) == expected
 
 
 @pytest.mark.vendor("sqlite")

@@ -131,7 +131,7 @@ class SqlitePump(OwnConnection):
         options = {
             "detect_types": 0,
             "timeout": self._max_wait,
-            "init_command": f"PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {commands}",
+            "init_command": f"PRAGMA journal_mode = WAL; {commands}",
         }
         connection: sqlite3.Connection = connect_as_django(self.using, options)
         connection.execute(self._busy_timeout())
