@@ -41,6 +41,8 @@ logger = SafeLogger("backwave.job")
 
 #: The job would hit this error again, so it counts as a failure and the retry policy applies.
 _SERIALIZATION_FAILURE: Final = "40001"
+#: The server ended a transaction that was idle for too long, or that lasted too long.
+_IDLE_TOO_LONG, _OPEN_TOO_LONG = "25P03", "25P04"
 
 
 class _RollBack(Exception):
@@ -112,11 +114,22 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         try:
             row = store.report_inside(outcome, max_wait=self.max_wait, now=now)
         except StoreError as error:
+            if self._is_too_slow(error, reporting_for=self.clock.now() - now):
+                raise _RollBack(failed(error.__cause__ or error)) from error
             raise _RollBack(_judge_refusal(store, outcome, error, failed)) from error
         undone = atomic.after_fence(outcome, row)
         if undone is not None:
             raise _RollBack(undone)
         assignment.committing = True
+
+    def _is_too_slow(self, error: StoreError, *, reporting_for: timedelta) -> bool:
+        """Return whether the job function outlasted a limit of the server, as its next run would.
+
+        The report sets its own limit on idling, ``max_wait``, which only a frozen process exceeds.
+        """
+        if self.max_wait is not None and reporting_for >= self.max_wait:
+            return False
+        return sqlstate(error) in {_IDLE_TOO_LONG, _OPEN_TOO_LONG}
 
     def _on_transaction_error(
         self,

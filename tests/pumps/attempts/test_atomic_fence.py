@@ -1,6 +1,7 @@
 """Atomic bodies and those who have something else in mind for their jobs. One may write at a time
 on SQLite, so that nobody can have it there."""
 
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
@@ -23,6 +24,17 @@ pytestmark = [pytest.mark.vendor("postgresql", "mysql"), pytest.mark.django_db(t
 def poison() -> str:
     Group.objects.create(name="poison")
     return "poison"
+
+
+@backwave.job("atomic.outlast", **ATOMIC)
+def outlast(limit: str) -> None:
+    """Write, and then stay until the server has ended the session."""
+    Group.objects.create(name="outlast")
+    pid = connection.connection.info.backend_pid
+    connection.cursor().execute("SELECT set_config(%s, '50ms', true)", [limit])
+    alive = "SELECT 1 FROM pg_stat_activity WHERE pid = %s"
+    with closing(connection.copy()) as other, other.cursor() as cursor:
+        until(lambda: cursor.execute(alive, [pid]).fetchone() is None)
 
 
 def expire() -> None:
@@ -92,6 +104,19 @@ def test_session_that_is_cut_before_the_end_gives_the_job_back():
         GO.set()
         until(lambda: handle.refresh().state == "succeeded")
     assert (kinds(handle), names()) == (["released", "succeeded"], {"run 2"})
+
+
+@pytest.mark.vendor("postgresql")
+@pytest.mark.parametrize("limit", ["idle_in_transaction_session_timeout", "transaction_timeout"])
+def test_job_function_that_outlasts_a_limit_of_the_server_uses_its_attempts(limit):
+    if limit == "transaction_timeout" and connection.pg_version < 170_000:
+        pytest.skip("needs transaction_timeout")
+    handle = outlast.enqueue(limit)
+    drained()
+    # If the process pauses, the driver reads the reason early, and reports only a lost connection.
+    counted = [kind for kind in kinds(handle) if kind != "released"]
+    assert (counted, names()) == (["failed", "failed"], set())
+    assert "timeout" in Outcome.objects.filter(job_id=handle.id).latest("run").message
 
 
 @pytest.fixture
