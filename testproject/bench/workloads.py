@@ -366,6 +366,7 @@ def wake(bench: Bench) -> dict[str, Any]:
 
     each, wakes = [], 20
     bench.contestant.clear()
+    bench.ledger.clear()
     with bench.workers(bench.processes) as workers:
         _warm(bench, workers)
         for steps in (10, bench.jobs):
