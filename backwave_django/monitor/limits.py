@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from django.db.models import Count, Q
+from django.db.models import Count, Q, Value
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
@@ -287,14 +287,20 @@ def unreadable() -> Iterator[tuple[str, str]]:
     """Yield a sentence and a command for each operator's setting that this code cannot read."""
     alias = get_config().database
     rates = Limit.objects.using(alias).filter(rate__isnull=False, source__in=(OPERATOR, PATTERN))
-    for key, text in rates.values_list("key", "rate")[:MAX_LIMITS]:
+    windows = Queue.objects.using(alias).filter(window__isnull=False)
+    # One query for both, because the first page has a budget.
+    both = windows.annotate(is_rate=Value(0)).values_list("name", "window", "is_rate")
+    rows = both.union(
+        rates.annotate(is_rate=Value(1)).values_list("key", "rate", "is_rate"), all=True
+    )
+    rows = rows[: 2 * MAX_LIMITS]
+    for key, text in (row[:2] for row in rows if row[2]):
         rate = stored_rate(text)
         if isinstance(rate, UnreadableRate):
             queue = queue_of(key)
             target = f"--key {shell_word(key)}" if queue is None else f"--queue {shell_word(queue)}"
             yield unreadable_rate_text(key, rate), f"backwave_limit {target} --rate RATE"
-    windows = Queue.objects.using(alias).filter(window__isnull=False)
-    for queue, text in windows.values_list("name", "window")[:MAX_LIMITS]:
+    for queue, text in (row[:2] for row in rows if not row[2]):
         window = stored_window(text or "")
         if isinstance(window, UnreadableWindow):
             words = {"queue": queue, "window": window.text, "hint": window.problem}
