@@ -199,7 +199,7 @@ def test_copies_that_know_no_commit_differ_by_their_code(project):
 def test_upgrade_from_a_git_url_brings_the_new_code(project, tmp_path_factory):
     environment = tmp_path_factory.mktemp("environment")
     python("-m", "venv", "--without-pip", environment)
-    url = f"backwave-django @ git+{project.root.as_uri()}"
+    url = f"backwave-django @ git+file://localhost{project.root}"  # Older pips need a host.
     for number in (1, 2):
         change(project, number, "2090-01-02T03:04:05Z")
         python("-m", "pip", "--python", environment, "install", "--no-deps", "-U", url)

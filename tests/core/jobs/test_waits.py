@@ -19,6 +19,8 @@ from backwave_django.core.jobs.checkpoints import (
     describe_start,
     encode_end,
     encode_waits,
+    event_key,
+    forgotten_from,
     read_end,
     why_not_from_step,
 )
@@ -75,3 +77,20 @@ def test_the_operator_log_keeps_where_a_job_starts():
     starts = [(True, None), (False, "ship"), (False, None)]
     found = [describe_start(from_beginning=first, from_step=step) for first, step in starts]
     assert found == [{"from_beginning": True}, {"from_step": "ship"}, {}]
+
+
+def test_one_wait_needs_one_row():
+    assert encode_waits([NAP]) == {WAITING: NAP.encode()}
+
+
+def test_a_requeue_from_a_timeout_keeps_what_was_saved_beside_the_wait():
+    asked = WaitKind.EVENT.key("approval")
+    rows = [saved(1, "ask"), saved(2, asked), saved(3, "remind"), saved(4, event_key("approval"))]
+    first, names = forgotten_from("approval", rows)
+    assert (first, asked in names, "remind" in names) == (4, True, False)
+    assert forgotten_from("remind", rows)[0] == 3
+
+
+def test_the_text_of_a_saved_value_leaves_the_value_out():
+    row = saved(1, "token")._replace(value="hunter2")
+    assert repr(row) == "SavedValue(name='token', saves=1)"
