@@ -134,6 +134,15 @@ def counts_of_pages():
     return counts
 
 
+@pytest.fixture
+def _fixed_statistics():
+    """Keep InnoDB from renewing the statistics at a moment of its own, between two counts."""
+    sql("ALTER TABLE backwave_job STATS_AUTO_RECALC = 0")
+    yield
+    sql("ALTER TABLE backwave_job STATS_AUTO_RECALC = DEFAULT")
+
+
+@pytest.mark.usefixtures("_fixed_statistics")
 def test_no_operation_and_no_page_walks_over_a_lane():
     fill()
     for _ in ("without statistics", "with them"):
