@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import celery
 from celery import beat
 from celery import schedules as rules
+from celery.app import backends
 from celery.backends.base import DisabledBackend
 
 from backwave_django.celery_broker.apps import our_apps
@@ -37,10 +38,15 @@ def entries_of(app: Any) -> dict[str, Any]:
         return {}
     entries = dict(app.conf.beat_schedule)
     # Beat adds this entry itself. A project without entries has run no beat, and kept its results.
-    has_results = app.conf.result_expires and not isinstance(app.backend, DisabledBackend)
-    if entries and has_results and not app.backend.supports_autoexpire:
+    if entries and app.conf.result_expires and _needs_cleanup(app):
         entries.setdefault(_CLEANUP, {"task": _CLEANUP, "schedule": rules.crontab("0", "4")})
     return entries
+
+
+def _needs_cleanup(app: Any) -> bool:
+    # Only the class, because the app would keep a backend that is made now.
+    backend, _url = backends.by_url(app.backend_cls or app.conf.result_backend, app.loader)
+    return backend is not DisabledBackend and not backend.supports_autoexpire
 
 
 def _zone(rule: Any, app: Any) -> Any:

@@ -403,7 +403,7 @@ def test_open_transactions_revoke_without_waiting_for_each_other(app, transactio
 
 def test_results_that_do_not_expire_by_themselves_get_the_cleanup_of_beat(app, conf, monkeypatch):
     assert "celery.backend_cleanup" not in entries_of(app)
-    monkeypatch.setattr(app.backend, "supports_autoexpire", False)
+    monkeypatch.setattr(type(app.backend), "supports_autoexpire", False)
     assert entries_of(app)["celery.backend_cleanup"]["schedule"] == crontab("0", "4")
     conf.beat_schedule = {}
     assert entries_of(app) == {}
