@@ -104,8 +104,8 @@ class RequeueForm(ActionForm):
         if target.selection is None and not monitor.have_saved(job.pk for job in target.jobs):
             del self.fields["from_beginning"]
         is_one = target.selection is None and target.total == 1 and "from_beginning" in self.fields
-        clock = monitor.database_clock()
-        steps = monitor.saved_steps(target.jobs[0], clock=clock).steps if is_one else ()
+        clock = monitor.database_clock() if is_one else None
+        steps = monitor.saved_steps(target.jobs[0], clock=clock).steps if clock else ()
         start = self.fields["from_step"]
         assert isinstance(start, forms.ChoiceField)
         names = dict.fromkeys(step.name for step in steps)
