@@ -31,7 +31,9 @@ if TYPE_CHECKING:
 TESTED: Final = ((5, 5), (5, 6), (5, 7))
 _OBEYED: Final = ("worker_deduplicate_successful_tasks", "worker_disable_rate_limits")
 _OF_PREFORK: Final = (
-    *("worker_concurrency", "worker_max_tasks_per_child", "worker_max_memory_per_child"),
+    "worker_concurrency",
+    "worker_max_tasks_per_child",
+    "worker_max_memory_per_child",
 )
 _UNSENT: Final = (
     *("setup_logging", "after_setup_logger", "after_setup_task_logger", "heartbeat_sent"),
@@ -51,13 +53,14 @@ def find_problems() -> list[CheckMessage]:
 
 def _of_project() -> Iterator[CheckMessage]:
     is_named = is_ours(getattr(settings, "CELERY_BROKER_URL", None))
-    if is_named and not our_apps() and not celery.current_app.conf.broker_url:
+    has_apps = bool(our_apps())
+    if is_named and not has_apps and not celery.current_app.conf.broker_url:
         yield Error(
             "CELERY_BROKER_URL is backwave://, but no Celery app has read it.",
             hint="Import your Celery app in the __init__.py of your project.",
             id="backwave.E070",
         )
-    elif is_named and not our_apps():
+    elif is_named and not has_apps:
         # Only the scheme, because the URL may hold a password.
         scheme = str(celery.current_app.conf.broker_write_url).partition(":")[0]
         yield Warning(
@@ -67,13 +70,13 @@ def _of_project() -> Iterator[CheckMessage]:
         )
     names = [name for name, _version in registry.known()]
     for key in get_config().job_options:
-        if our_apps() and key.startswith(PREFIX) and not matches(key, names):
+        if has_apps and key.startswith(PREFIX) and not matches(key, names):
             yield Warning(
                 f'BACKWAVE["JOB_OPTIONS"] has {key!r}, which matches no task of Celery.',
                 hint='Write "celery:" and the name of a task. * stands for any text.',
                 id="backwave.W049",
             )
-    if our_apps() and tuple(celery.VERSION[:2]) not in TESTED:
+    if has_apps and tuple(celery.VERSION[:2]) not in TESTED:
         yield Warning(
             f"Backwave is not tested with Celery {celery.__version__}.",
             hint="Run: pip install 'backwave-django[celery]'.",

@@ -130,6 +130,7 @@ class Tasks:
     def running(self, *, is_main: bool, runs_tasks: bool) -> AbstractContextManager[Notice]:
         """Return the block in which this process is a worker's main one, runs tasks, or both."""
         self.load()
-        for app in our_apps():
-            return worker.running(app, is_main=is_main, runs_tasks=runs_tasks)
-        return nullcontext(bool)
+        apps = our_apps()
+        if not apps:
+            return nullcontext(bool)
+        return worker.running(apps[0], is_main=is_main, runs_tasks=runs_tasks)
