@@ -19,6 +19,7 @@ from django.db import connections
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
@@ -161,6 +162,11 @@ class _Pumps:
         from backwave_django.pumps.node.node import Node  # noqa: PLC0415 - as above
         from backwave_django.pumps.own_process.client import open_own_processes  # noqa: PLC0415 - as above
 
+        if registry.source is not None and registry.source.prefork() is not None:
+            raise ConfigurationError(
+                'A web process cannot be a process of Celery\'s "pool": "prefork".',
+                'Run manage.py runpumps, or set "pool" to "threads".',
+            )
         processes = open_own_processes(by_command_line=False)
         node = self._node = Node(self._plan, config=self._config, own_processes=processes)
         return 0 if self._stopping.is_set() else node.run()

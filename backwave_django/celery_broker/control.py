@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
+from signal import Signals
 from typing import TYPE_CHECKING, Any, Final
 
-from celery import states
+from celery import platforms, states
 from celery.backends.base import DisabledBackend
 from kombu.matcher import match
 from kombu.utils.functional import maybe_list
@@ -21,11 +23,13 @@ from backwave_django.celery_broker.messages import (
     revocation,
     shorten,
     stamp_revocations,
+    termination,
 )
 from backwave_django.core.actions import Actor
-from backwave_django.core.errors import UndecodablePayload, UsageError
+from backwave_django.core.errors import InvalidOption, UndecodablePayload, UsageError
 from backwave_django.core.jobs.states import JobState
 from backwave_django.jobs import ports
+from backwave_django.jobs.ids import new_id
 from backwave_django.monitor.pumps import ENDED, pump_views
 from backwave_django.store import celery as tables
 
@@ -70,6 +74,21 @@ def _cancel(job_id: UUID) -> None:
     operations.cancel([job_id], actor=_ACTOR, now=ports.get_ports().now())
 
 
+def _number_of(signal: str | int | None) -> int:
+    try:
+        return int(Signals(platforms.signals.signum(signal or "TERM")))
+    except (AttributeError, TypeError, ValueError) as error:
+        raise InvalidOption("signal", signal, 'must be a signal, such as "SIGTERM"') from error
+
+
+def _terminate(job_id: UUID, signal: int) -> None:
+    """Cancel a running job, and say which signal its task gets."""
+    # The ID tells a repeated request from the one before.
+    value = f"{signal} {new_id()}".encode()
+    tables.write(termination(job_id), value, is_final=False, keep_for=timedelta(hours=1))
+    _cancel(job_id)
+
+
 def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:
     """Return the running pumps that a command is for, by the name of their host."""
     found: dict[str, list[PumpView]] = {}
@@ -84,9 +103,9 @@ def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:
     return found
 
 
-def _revoke(task_id: Any, *, terminate: bool = False, **_: object) -> str:
+def _revoke(task_id: Any, *, terminate: bool = False, signal: Any = None, **_: object) -> str:
     """Cancel the jobs of task IDs. The mark also stops a job that is published later."""
-    backend, task_ids = main_app().backend, maybe_list(task_id) or []
+    backend, task_ids, signal = main_app().backend, maybe_list(task_id) or [], _number_of(signal)
     # All revocations share this row, so no transaction of the caller may keep it locked.
     hint = partial(tables.write, is_final=False, keep_for=tables.REMEMBERED_FOR)
     outside_transaction(partial(hint, ANY_REVOCATION, b""))
@@ -94,8 +113,10 @@ def _revoke(task_id: Any, *, terminate: bool = False, **_: object) -> str:
         tables.mark(revocation(each))
         jobs = tables.unfinished(PREFIX, shorten(each))
         for job_id, state in jobs:
-            if terminate or state != JobState.LEASED:
+            if state != JobState.LEASED:
                 _cancel(job_id)
+            elif terminate:
+                _terminate(job_id, signal)
         is_waiting = all(state != JobState.LEASED for _job_id, state in jobs)
         has_results = not isinstance(backend, DisabledBackend)
         if is_waiting and has_results and backend.get_state(each) in {states.PENDING, states.RETRY}:
@@ -103,17 +124,19 @@ def _revoke(task_id: Any, *, terminate: bool = False, **_: object) -> str:
     return f"tasks {set(task_ids)} flagged as revoked"
 
 
-def _revoke_stamps(headers: Any, *, terminate: bool = False, **_: object) -> str:
+def _revoke_stamps(
+    headers: Any, *, terminate: bool = False, signal: Any = None, **_: object
+) -> str:
     if isinstance(headers, list):
         headers = dict(each.split("=", 1) for each in headers)
-    marks = set(stamp_revocations(headers))
+    marks, signal = set(stamp_revocations(headers)), _number_of(signal)
     for mark in marks:
         tables.mark(mark)
     if not terminate:
         return f"headers {headers} flagged as revoked, but not terminated"
     for job_id, message, _pump_id, _began_at in _running():
         if not marks.isdisjoint(message.stamp_marks()):
-            _cancel(job_id)
+            _terminate(job_id, signal)
     return f"headers {headers} revoked"
 
 

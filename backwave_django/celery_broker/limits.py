@@ -4,36 +4,94 @@ from __future__ import annotations
 
 import signal
 import threading
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn, TypeVar
 
 from celery.exceptions import SoftTimeLimitExceeded
+from django.db import Error as DatabaseError
+from django.db import connections
 
+from backwave_django.celery_broker.connections import in_harness
+from backwave_django.celery_broker.messages import termination
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.signals import Cancelled
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.pumps.attempts.interruption import Interruption
+from backwave_django.store import celery as tables
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from uuid import UUID
+
+    from backwave_django.jobs.runtime.context import JobContext
 
 T = TypeVar("T")
 
 
-def until_terminated(call: Callable[[], T], signals: Signals) -> T:
-    """Return the result of ``call``. Raises ``Cancelled`` in it if its job is cancelled."""
-    own, others = Signals(), signals.interrupt
+def until_terminated(call: Callable[[], T], ctx: JobContext) -> T:
+    """Return the result of ``call``. Interrupts it if its job is cancelled."""
+    signals, termination = ctx.signals, _Termination(ctx.job_id)
+    others = signals.interrupt
 
     def interrupt(reason: CancelReason) -> None:
         if reason is CancelReason.OPERATOR:
-            own.cancel(CancelReason.TIMEOUT)
+            termination.begin()
         elif others is not None:
             others(reason)
 
     signals.interrupt = interrupt
     if signals.cancel_reason is CancelReason.OPERATOR:
         raise Cancelled
-    return Interruption(own, Cancelled).run(call)
+    try:
+        return termination.guard.run(call)
+    finally:
+        termination.is_over = True
+
+
+class _Termination:
+    """Does to a running task what the signal of ``revoke(terminate=True)`` does in a worker."""
+
+    def __init__(self, job_id: UUID) -> None:
+        self._job_id = job_id
+        self._signals = Signals()
+        self._is_on_main_thread = threading.current_thread() is threading.main_thread()
+        self.guard = Interruption(self._signals, Cancelled)
+        self.is_over = False
+
+    def begin(self) -> None:
+        """Terminate the task. Returns immediately, because the pump's thread calls this."""
+        if in_harness():
+            self._signals.cancel(CancelReason.TIMEOUT)
+        else:
+            threading.Thread(target=self._follow, name="backwave-terminate", daemon=True).start()
+
+    def _follow(self) -> None:
+        """Send each signal that is asked for, because a gentle one may be followed by SIGKILL."""
+        name, sent, pause = termination(self._job_id), None, threading.Event()
+        while not self.is_over:
+            asked = sent or b"%d" % signal.SIGTERM
+            with suppress(DatabaseError):
+                asked = tables.read([name]).get(name, asked)
+            connections.close_all()
+            if asked != sent and not self.is_over:
+                self._send(int(asked.split()[0]))
+            sent = asked
+            pause.wait(1.0)
+
+    def _send(self, number: int) -> None:
+        if self._is_on_main_thread and (number == signal.SIGKILL or _is_handled(number)):
+            signal.pthread_kill(threading.main_thread().ident or 0, number)
+            return
+        if number == getattr(signal, "SIGUSR1", None):
+            self.guard.error = SoftTimeLimitExceeded
+        self._signals.cancel(CancelReason.TIMEOUT)
+
+
+def _is_handled(number: int) -> bool:
+    """Return whether the project has set a handler for a signal."""
+    handler = signal.getsignal(number)
+    return callable(handler) and not getattr(handler, "__module__", "").startswith("backwave_")
 
 
 def within_soft_limit(call: Callable[[], T], seconds: float) -> T:

@@ -56,6 +56,11 @@ def revocation(task_id: object) -> str:
     return shorten(f"revoked:{task_id}")
 
 
+def termination(job_id: object) -> str:
+    """Return the name of the value that says which signal terminates a job's task."""
+    return f"signal:{job_id}"
+
+
 def stamp_revocations(stamps: dict[str, Any]) -> list[str]:
     """Return the names of the marks that revoke tasks with one of these stamps."""
     listed = {

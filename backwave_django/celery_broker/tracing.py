@@ -130,7 +130,7 @@ def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
         if seconds and not in_harness():
             call = partial(within_soft_limit, call, seconds)
         try:
-            value = until_terminated(call, step.ctx.signals)
+            value = until_terminated(call, step.ctx)
         except (RetryAfter, Snooze) as error:  # Celery would fail the task, and we would run it.
             raise UsageError(f"a Celery task cannot raise {error!r}: use self.retry()") from error
         if step.ctx.signals.timed_out or step.ctx.signals.cancel_reason == "lease_lost":

@@ -36,3 +36,12 @@ def has_expired_leases(*, using: str, besides: Collection[UUID], now: datetime) 
     """Return whether a lease has expired that belongs to none of the pumps ``besides``."""
     leases = Lease.objects.using(using).filter(expires_at__lte=now)
     return leases.exclude(pump_id__in=besides).exists()
+
+
+def renew_leases_of(pumps: Collection[UUID], *, until: datetime, using: str, now: datetime) -> bool:
+    """Renew the leases of ``pumps`` that have no stop request. Return whether there were any."""
+    leases = Lease.objects.using(using).filter(pump_id__in=pumps, cancel_requested=False)
+    if not leases.update(expires_at=until):
+        return False
+    Pump.objects.using(using).filter(id__in=pumps).update(seen_at=now)
+    return True

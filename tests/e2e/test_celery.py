@@ -25,15 +25,20 @@ class Mill:
     def __init__(self, field, book):
         self.field, self._book = field, book
 
-    def start(self, *, slots=1, **more):
+    def start(self, *, slots=1, processes=None, **more):
         environ = {
             "DJANGO_SETTINGS_MODULE": "tests.celery.mill.settings",
             "MILL_BOOK": str(self._book),
             "MILL_SLOTS": str(slots),
         }
-        pump = self.field.manage("runpumps", environ=environ | more)
+        options = ["--processes", str(processes)] if processes else []
+        pump = self.field.manage("runpumps", *options, environ=environ | more)
         pump.was_told = True  # Its tasks may kill it.
         return pump
+
+    @property
+    def has_begun(self):
+        return self._book.exists()
 
     @property
     def notes(self):
@@ -90,6 +95,53 @@ def test_prefork_runs_one_task_in_each_process_and_replaces_it_after_its_count(m
     with pytest.raises(RuntimeError, match=r"Never call result\.get"):
         work.impatient.delay().get(PATIENCE)
     assert (pump.pid in pids, mill.notes.count("worker_ready")) == (False, 1)
+
+
+def test_in_prefork_a_task_gets_the_signal_that_terminates_it(mill):
+    mill.start(MILL_POOL="prefork")
+
+    def asleep(name, **options):
+        result = work.sleeper.delay(name, **options)
+        mill.field.until(lambda: any(each.startswith(f"sleeping {name}") for each in mill.notes))
+        return result
+
+    mill.field.until(lambda: mill.has_begun)
+    soft, handled = asleep("a"), asleep("b", handles="SIGUSR2")
+    soft.revoke(terminate=True, signal="SIGUSR1")
+    handled.revoke(terminate=True, signal="USR2")
+    assert (soft.get(PATIENCE), handled.get(PATIENCE)) == ("soft", "handled")
+    plain, stubborn = asleep("c"), asleep("d", stubborn=True)
+    with pytest.raises(backwave.InvalidOption, match="SIGNOTHING"):
+        plain.revoke(terminate=True, signal="SIGNOTHING")
+    work.app.control.revoke([plain.id, stubborn.id], terminate=True)
+    mill.field.until(lambda: "ignored d" in mill.notes)
+    stubborn.revoke(terminate=True, signal="SIGKILL")
+    for each in (plain, stubborn):
+        with pytest.raises(exceptions.TaskRevokedError):
+            each.get(PATIENCE)
+
+
+def test_in_prefork_a_hard_limit_ends_the_process_and_a_held_interpreter_does_not(mill):
+    pump = mill.start(MILL_POOL="prefork", MILL_LEASE="4")
+    frozen = work.freeze.delay(7)
+    stubborn = work.sleeper.apply_async(["a"], {"stubborn": True}, time_limit=1)
+    with pytest.raises(exceptions.TimeLimitExceeded):
+        stubborn.get(PATIENCE)
+    pid = next(each for each in mill.notes if each.startswith("sleeping a")).split()[-1]
+    mill.field.until(lambda: f"(pid {pid}) has stopped, replacing it" in pump.log)
+    with pytest.raises(exceptions.WorkerLostError):
+        work.freeze.apply_async([600], time_limit=1).get(PATIENCE)
+    assert frozen.get(PATIENCE) > 0
+
+
+def test_in_prefork_tasks_that_kill_their_processes_do_not_end_the_pool(mill):
+    pump = mill.start(MILL_POOL="prefork", processes=1)
+    for result in [work.crash.delay() for _ in range(5)]:
+        with pytest.raises(exceptions.WorkerLostError):
+            result.get(PATIENCE)
+    assert work.add.delay(1, 2).get(PATIENCE) == 3
+    pump.terminate()
+    assert pump.wait() == 0
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])

@@ -43,7 +43,8 @@ from backwave_django.pumps.own_process.client import (
     open_own_processes,
 )
 from backwave_django.pumps.plans import NodePlan, as_prefork, plan_node
-from backwave_django.pumps.pump.dead_pumps import recover_jobs
+from backwave_django.pumps.pump.dead_pumps import recover_jobs, renew_leases
+from backwave_django.pumps.pump.main_thread import MainThread
 from backwave_django.pumps.reporting import sentry
 from backwave_django.pumps.sessions.keepalives import limit_waits
 from backwave_django.pumps.sessions.memory_databases import memory_databases_in_files
@@ -254,16 +255,19 @@ class Command(BaseCommand):
                 processes=options["processes"],
                 clock=SystemClock(),
                 recover=partial(recover_jobs, using=config.database),
+                renew=partial(renew_leases, using=config.database),
             )
         return self._node(plan, config)
 
     def _run_as_child(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
         parent = ParentProcess(options["child_of"])
+        main_thread = None
         if plan.prefork is not None:
             plan = replace(plan, stop=StopRule(max_jobs=plan.prefork.max_jobs))
+            main_thread = MainThread(exit_now=partial(self._abandon_job, parent))
         # A supervisor checks for alerts itself, because its children may not live for a minute.
         plan = replace(plan, checks_alerts=options["reload"])
-        node = self._node(plan, config, parent=parent)
+        node = self._node(plan, config, manager=parent, main_thread=main_thread)
         if options["reload"]:
             watch_files(parent.report_change)
         parent.follow(drain=node.drain, end_when_idle=node.end_when_idle)
@@ -271,9 +275,14 @@ class Command(BaseCommand):
         parent.announce(code, is_done=node.is_done and plan.prefork is None)
         return code
 
-    def _node(self, plan: NodePlan, config: Config, *, parent: ParentProcess | None = None) -> Node:
+    def _abandon_job(self, parent: ParentProcess) -> None:
+        """End this child although its main thread is still running a job."""
+        parent.announce(ABANDONED, is_done=False)
+        self._end(ABANDONED)
+
+    def _node(self, plan: NodePlan, config: Config, **options: Any) -> Node:
         processes = open_own_processes(by_command_line=self._is_whole_process())
-        return Node(plan, config=config, own_processes=processes, manager=parent)
+        return Node(plan, config=config, own_processes=processes, **options)
 
     def _is_whole_process(self) -> bool:
         """Return whether this process was started for this command, and ends with it."""
@@ -400,9 +409,9 @@ def _check_memory(plan: NodePlan, *, reloads: bool) -> None:
     if not size:
         raise CommandError("--max-memory needs Linux: use --max-jobs instead.")
     if size >= plan.max_memory:
-        raise CommandError(
-            f"--max-memory is too small: a new process already has {size // 2**20} MB."
-        )
+        is_celerys = plan.prefork is not None and plan.prefork.max_memory == plan.max_memory
+        name = "worker_max_memory_per_child" if is_celerys else "--max-memory"
+        raise CommandError(f"{name} is too small: a new process already has {size // 2**20} MB.")
 
 
 def _check_other_pumps(plan: NodePlan, config: Config, *, processes: int) -> None:

@@ -28,6 +28,7 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import signal
 import threading
 from contextlib import suppress
 from functools import partial
@@ -48,6 +49,8 @@ T = TypeVar("T")
 
 #: The interpreter checks for pending exceptions at each backward jump. One would be enough.
 _JUMPS: Final = 20
+#: The main thread, once it has called ``interrupt_system_calls``.
+_woken_by_signal: Final[set[int]] = set()
 
 
 class Interruption:
@@ -55,7 +58,8 @@ class Interruption:
 
     def __init__(self, signals: Signals, error: type[BaseException] = JobTimedOut) -> None:
         self._signals = signals
-        self._error = error
+        #: The exception that an interruption raises.
+        self.error = error
         self._token: list[Callable[[], None]] = []
         self._task: asyncio.Task[object] | None = None
         self._cancels = 0
@@ -65,10 +69,10 @@ class Interruption:
         exception_set = threading.Lock()
         exception_set.acquire()
         self._signals.interrupt = self._interrupt_thread
-        self._token.append(partial(_raise_in, threading.get_ident(), self._error, exception_set))
+        self._token.append(partial(self._raise_in, threading.get_ident(), exception_set))
         try:
             if self._signals.timed_out:
-                raise self._error
+                raise self.error
             return call()
         finally:
             if not self._reclaim_token():
@@ -101,10 +105,10 @@ class Interruption:
                 self._stop(error)
             raise
         except BaseExceptionGroup as group:
-            signal = signal_of(group)
-            if signal is None:
+            found = signal_of(group)
+            if found is None:
                 raise
-            raise signal from signal.__cause__
+            raise found from found.__cause__
         finally:
             self._task = self._signals.task = None
             for _ in range(self._cancels):
@@ -121,6 +125,15 @@ class Interruption:
             with suppress(IndexError):
                 self._token.pop()()
 
+    def _raise_in(self, thread: int, exception_set: threading.Lock) -> None:
+        try:
+            error = ctypes.py_object(self.error)
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), error)
+            if thread in _woken_by_signal:
+                signal.pthread_kill(thread, signal.SIGURG)
+        finally:
+            exception_set.release()
+
     def _reclaim_token(self) -> bool:
         try:
             self._token.pop()
@@ -134,11 +147,13 @@ class Interruption:
             self._task.cancel()
 
 
-def _raise_in(thread: int, error: type[BaseException], exception_set: threading.Lock) -> None:
-    try:
-        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(error))
-    finally:
-        exception_set.release()
+def interrupt_system_calls() -> None:
+    """Let interruptions end the sleeps and reads of the calling thread, which is the main one.
+
+    A signal makes the thread run its handler, and the pending exception is raised there.
+    """
+    signal.signal(signal.SIGURG, lambda *_: None)
+    _woken_by_signal.add(threading.get_ident())
 
 
 def _call_in(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:

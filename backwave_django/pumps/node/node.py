@@ -34,7 +34,9 @@ from backwave_django.pumps.node.systemd import ServiceManager
 from backwave_django.pumps.plans import driver_config
 from backwave_django.pumps.pump.dead_pumps import dead_pumps, has_lost_jobs
 from backwave_django.pumps.pump.inbox import Inbox
+from backwave_django.pumps.pump.main_thread import MainThread, MainThreadWorker
 from backwave_django.pumps.pump.pump import Pump
+from backwave_django.pumps.pump.workers import Workers
 from backwave_django.pumps.reporting.attempt_log import AttemptLogger
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.pumps.reporting.progress import ProgressBoard
@@ -50,6 +52,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from backwave_django.conf import Config, GroupSettings
+    from backwave_django.jobs.declare.registry import Notice
     from backwave_django.pumps.identity import Identity
     from backwave_django.pumps.node.systemd import Manager
     from backwave_django.pumps.own_process.client import OwnProcesses
@@ -70,7 +73,7 @@ class Node:
     """The pumps of one process. Call ``run`` once, on the main thread to handle signals.
 
     Without ``own_processes``, all attempts run in this process. ``manager`` receives the status
-    reports instead of systemd.
+    reports instead of systemd. With ``main_thread``, the plan's one slot is the main thread.
     """
 
     def __init__(
@@ -80,11 +83,13 @@ class Node:
         config: Config,
         own_processes: OwnProcesses | None = None,
         manager: Manager | None = None,
+        main_thread: MainThread | None = None,
     ) -> None:
         import_urls()
         self._plan = plan
         self._config = config
         self._own_processes = own_processes
+        self._main_thread = main_thread
         self._identity = this_process()
         self._ended_pumps: SimpleQueue[Pump] = SimpleQueue()
         self._sessions = Sessions()
@@ -125,14 +130,10 @@ class Node:
             for pump in self.pumps:
                 pump.start()
             left = set(self.pumps)
-            while (left or self._restarts) and self._shutdown.should_wait(left):
-                self._wait_for_an_end(left)
-                left.update(self._restart_due())
-                self._check_pumps()
-                if self._shutdown.asked:
-                    announce_shutdown()
-                self._loops.warn_if_blocked()
-                self._report_status()
+            if self._main_thread is None:
+                self._watch(left, announce_shutdown)
+            else:
+                self._main_thread.serve(partial(self._watch, left, announce_shutdown))
             signals.ignore()
             for pump in set(self.pumps) - left:
                 pump.join(seconds=_JOIN_SECONDS)
@@ -142,6 +143,17 @@ class Node:
             if self._own_processes is not None:
                 self._own_processes.close()
         return self._exit_code(stuck=bool(left))
+
+    def _watch(self, left: set[Pump], announce_shutdown: Notice) -> None:
+        """Supervise the pumps in ``left`` until they have ended, or a shutdown stops waiting."""
+        while (left or self._restarts) and self._shutdown.should_wait(left):
+            self._wait_for_an_end(left)
+            left.update(self._restart_due())
+            self._check_pumps()
+            if self._shutdown.asked:
+                announce_shutdown()
+            self._loops.warn_if_blocked()
+            self._report_status()
 
     def _wait_for_an_end(self, left: set[Pump]) -> None:
         """Take a pump out of ``left`` if one ends within a second."""
@@ -199,6 +211,8 @@ class Node:
             if self._plan.stop.max_jobs is not None:
                 self.end_when_idle()  # Idle pumps would wait for their counts forever.
             return
+        if self._main_thread is not None and pump.executing:
+            return  # A new pump would have no thread, so the supervisor replaces this process.
         now = self._clock.mark()
         wait = self._halts.wait_after(at=now)
         if wait is None:
@@ -267,7 +281,7 @@ class Node:
         clock, inbox, progress, tally = SystemClock(), Inbox(), ProgressBoard(), AttemptCounter()
         if self._config.services is not None:
             services.registry()  # an invalid registry ends the command, not the first job
-        processes = self._own_processes
+        processes, main = self._own_processes, self._main_thread
         info = _info(group, self._identity, clock=clock)
         name = f"backwave-{group.name}-{number}"
         attempt_connections = AttemptConnections(
@@ -311,6 +325,7 @@ class Node:
             loops=self._loops,
             ended=self._ended_pumps.put,
             greeting=_sync_schedules_at_start if first else None,
+            new_workers=Workers if main is None else partial(MainThreadWorker, main),
         )
 
     def _store(self, group: GroupSettings) -> PumpStore:

@@ -1,4 +1,4 @@
-"""Finds the dead pumps of this host, and recovers their jobs.
+"""Finds the dead pumps of this host and recovers their jobs, or stands in for frozen ones.
 
 If a process is known to be dead, its leases need not expire first. A wrong guess does no harm: the
 lease is the fence, so the outcome of a job that is still running is refused.
@@ -16,12 +16,13 @@ from backwave_django.core.jobs.leases import DIED
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock
 from backwave_django.pumps.identity import is_gone, this_process
-from backwave_django.store.hosts import has_expired_leases, pumps_of_host
+from backwave_django.store.hosts import has_expired_leases, pumps_of_host, renew_leases_of
 from backwave_django.store.opening import default_store
 from backwave_django.store.upkeep.due import find_due_sweeps
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
+    from datetime import timedelta
     from uuid import UUID
 
 logger = SafeLogger("backwave.pump")
@@ -60,5 +61,21 @@ def recover_jobs(pid: int, *, using: str) -> None:
         )
     except (DatabaseError, StoreError) as error:
         logger.warning("could not recover the jobs of dead process %d, a pump will: %s", pid, error)
+    finally:
+        connections.close_all()
+
+
+def renew_leases(pid: int, lease_duration: timedelta, *, using: str) -> bool:
+    """Renew the leases of a process whose job keeps its pump from running. Raises nothing.
+
+    Return whether the process has a job that nobody has cancelled. Leaves no connection open.
+    """
+    try:
+        pumps = dead_pumps(using=using, gone=pid.__eq__)
+        now = database_clock()
+        return renew_leases_of(pumps, until=now + lease_duration, using=using, now=now)
+    except (DatabaseError, StoreError) as error:
+        logger.warning("could not renew the leases of process %d: %s", pid, error)
+        return False
     finally:
         connections.close_all()

@@ -94,6 +94,7 @@ class Pump:
         loops: EventLoops,
         ended: Callable[[Pump], object],
         greeting: Callable[[PumpStore, datetime], object] | None = None,
+        new_workers: Callable[..., Workers] = Workers,
     ) -> None:
         self.name = name
         self.config = config
@@ -113,7 +114,7 @@ class Pump:
         self._tally = tally
         self._ended = ended
         self._on_connect = greeting
-        self._workers = Workers(
+        self._workers = new_workers(
             name=name,
             pump_id=info.id,
             size=config.pool_size,

@@ -22,7 +22,7 @@ from backwave_django.pumps.pump.work_queue import WorkQueue
 from backwave_django.pumps.sessions.connections import interrupt_statements
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
@@ -279,12 +279,9 @@ class Workers:
         self._inbox.put_quietly(event)
 
     def _start(self) -> bool:
-        self._started += 1
-        # On free-threaded Python, a thread would inherit the variables of whoever started the pump.
-        work, name = partial(Context().run, self._work), f"{self._name}-{self._started}"
-        thread = threading.Thread(target=work, name=name, daemon=True)
         try:
-            thread.start()
+            # On free-threaded Python, a thread would inherit the variables of the pump's thread.
+            thread = self._start_thread(partial(Context().run, self._work))
         except RuntimeError:
             if not self._threads:
                 raise
@@ -292,6 +289,12 @@ class Workers:
             return False
         self._threads.append(thread)
         return True
+
+    def _start_thread(self, work: Callable[[], object]) -> threading.Thread:
+        self._started += 1
+        thread = threading.Thread(target=work, name=f"{self._name}-{self._started}", daemon=True)
+        thread.start()
+        return thread
 
     def _next(self) -> Assignment | None:
         """Wait for an assignment, and close the thread's connections if it stays idle."""

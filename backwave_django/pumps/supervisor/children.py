@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 CHILD_OPTION: Final = "--child-of"
 _KILL_SECONDS: Final = 1.0
 _LISTEN_SECONDS: Final = 0.2
+_TURNS_PER_QUESTION: Final = 10
 #: The requests of a parent to its child.
 _DRAIN, _END_WHEN_IDLE = b"d", b"i"
 
@@ -32,9 +33,17 @@ class Child:
     asks it to drain through a socket and not by a signal: a supervisor may signal every process of
     a service, and the child would take its parent's for a second signal. The socket closes when
     the parent dies, and the child drains then too.
+
+    While the child is silent, ``is_busy`` is called every 2 s. If it returns true, that counts as a
+    report of the child.
     """
 
-    def __init__(self, *, ended: Callable[[Child], object]) -> None:
+    def __init__(
+        self,
+        *,
+        ended: Callable[[Child], object],
+        is_busy: Callable[[Child], bool] = lambda _child: False,
+    ) -> None:
         self._socket, theirs = socket.socketpair()
         with theirs:
             self._process = subprocess.Popen(  # noqa: S603 - our own command line
@@ -56,6 +65,7 @@ class Child:
         #: How long it has not reported. Time in which this process was suspended does not count.
         self.silent_seconds = 0.0
         self._ended = ended
+        self._is_busy = is_busy
         self._thread = threading.Thread(target=self._wait, name="backwave-child", daemon=True)
         self._thread.start()
 
@@ -102,14 +112,17 @@ class Child:
         self._thread.join(seconds)
 
     def _wait(self) -> None:
-        channel, is_over = Channel(self._socket), False
+        channel, is_over, silent_turns = Channel(self._socket), False, 0
         with self._socket:
             # The child's own children may hold the other end open, so do not wait for EOF.
             while not is_over:
                 is_over = self.wait(seconds=_LISTEN_SECONDS)
                 self.silent_seconds += _LISTEN_SECONDS
+                silent_turns += 1
+                if not (is_over or silent_turns % _TURNS_PER_QUESTION) and self._is_busy(self):
+                    self.silent_seconds = 0.0
                 for message in channel.receive():
-                    self.silent_seconds, self.has_reported = 0.0, True
+                    self.silent_seconds, self.has_reported, silent_turns = 0.0, True, 0
                     self.is_done = message.get("done", self.is_done)
                     self.is_ready = message.get("ready", self.is_ready)
                     self.changed = message.get("changed", self.changed)

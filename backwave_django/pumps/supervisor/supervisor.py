@@ -27,6 +27,7 @@ from backwave_django.pumps.supervisor.children import Child, end_all
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from datetime import timedelta
 
     from backwave_django.pumps.clock import Clock
     from backwave_django.pumps.plans import NodePlan
@@ -76,10 +77,19 @@ class Supervisor:
 
     Only a child that ends by the stop rule of ``plan`` is not replaced. The others then end too.
     ``recover`` gets the pid of a child that did not end by itself, on a thread that may take long.
+
+    In a prefork pool, a job may hold the interpreter lock or kill its process, as under Celery. So
+    ``renew`` renews the leases of a silent child, and only deaths at the start end the pool.
     """
 
     def __init__(
-        self, plan: NodePlan, *, processes: int, clock: Clock, recover: Callable[[int], object]
+        self,
+        plan: NodePlan,
+        *,
+        processes: int,
+        clock: Clock,
+        recover: Callable[[int], object],
+        renew: Callable[[int, timedelta], bool] = lambda *_: False,
     ) -> None:
         self._plan = plan
         # After so long without a heartbeat, a child has lost all its leases anyway.
@@ -92,6 +102,7 @@ class Supervisor:
         self._clock = clock
         self._manager = ServiceManager()
         self._recover = recover
+        self._renew = renew
         self._dead: list[Child] = []
         self._slots = [ProcessSlot(number) for number in range(1, processes + 1)]
         self._events: SimpleQueue[Child | int] = SimpleQueue()
@@ -167,7 +178,7 @@ class Supervisor:
 
     def _start(self, slot: ProcessSlot) -> None:
         try:
-            slot.child = Child(ended=self._over)
+            slot.child = Child(ended=self._over, is_busy=self._is_busy)
         except OSError:
             logger.exception("could not start process %d", slot.number)
             self._note_death(slot, had_started=False)
@@ -175,6 +186,13 @@ class Supervisor:
         logger.info("started process %d with pid %d", slot.number, slot.child.pid)
         if self._ends_when_idle:
             slot.child.end_when_idle()
+
+    def _is_busy(self, child: Child) -> bool:
+        """Renew the lease of a silent child's job, and return whether it has one."""
+        may_wait = self._plan.prefork is not None and self._clock.mark() < self._kill_at
+        if not (may_wait and child.has_reported):
+            return False
+        return self._renew(child.pid, self._plan.groups[0].lease_duration)
 
     def _over(self, child: Child) -> None:
         """Report the exit before recovering jobs, so the restart need not wait.
@@ -213,7 +231,10 @@ class Supervisor:
             self._codes.append(HALTED)
             self._drain()
             return
-        self._note_death(slot, had_started=child.has_reported)
+        if self._plan.prefork is not None and child.has_reported:
+            slot.failed_starts, slot.start_at = 0, self._clock.mark()
+        else:
+            self._note_death(slot, had_started=child.has_reported)
 
     def _on_child_stopped(self, slot: ProcessSlot, child: Child) -> None:
         slot.failed_starts, slot.was_ready = 0, True

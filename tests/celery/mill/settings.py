@@ -14,6 +14,7 @@ BACKWAVE = {
             "QUEUES": ["default", "mail"],
             "POLL_INTERVAL": 0.1,
             "POOL_SIZE": int(os.environ.get("MILL_SLOTS", "8")),
+            "LEASE_DURATION": int(os.environ.get("MILL_LEASE", "60")),
         }
     },
     "JOB_OPTIONS": {"celery:mill.apart": {"own_process": True}},

@@ -1,5 +1,6 @@
 """The mill's tasks. No module of Backwave looks for them here: Celery's ``imports`` names it."""
 
+import ctypes
 import os
 import signal
 import threading
@@ -139,6 +140,38 @@ def build(self, project, gate):
     write(f"building {project}")
     wait_for(gate)
     return self.project, os.getpid()
+
+
+@task("sleeper")
+def sleeper(name, *, handles=None, stubborn=False):
+    """Wait in one call into C."""
+    woken = threading.Event()
+    if handles:
+        signal.signal(getattr(signal, handles), lambda *_: woken.set())
+    write(f"sleeping {name} {os.getpid()}")
+    while True:
+        try:
+            woken.wait(600)
+        except SoftTimeLimitExceeded:
+            return "soft"
+        except BaseException:
+            if not stubborn:
+                raise
+            write(f"ignored {name}")
+        else:
+            return "handled"
+
+
+@task("freeze")
+def freeze(seconds):
+    """Hold the interpreter lock."""
+    ctypes.PyDLL(None).sleep(seconds)
+    return os.getpid()
+
+
+@task("crash")
+def crash():
+    os.kill(os.getpid(), signal.SIGKILL)
 
 
 @task("impatient")

@@ -1,0 +1,109 @@
+"""Jobs on the main thread of a process, as in Celery's prefork pool.
+
+Only the main thread gets signals. A job there can set signal handlers, and a timeout interrupts its
+sleeps and reads. But this thread cannot be replaced, so a job that must not continue ends the
+process, and the supervisor starts another.
+"""
+
+from __future__ import annotations
+
+import faulthandler
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
+from typing import TYPE_CHECKING, Any, Final
+
+from backwave_django.core.bounds import SLOT_GRACE
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.driver.events import FinishRequested
+from backwave_django.pumps.attempts.interruption import interrupt_system_calls
+from backwave_django.pumps.pump.workers import Workers
+from backwave_django.pumps.sessions.connections import close_connections
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from uuid import UUID
+
+    from backwave_django.core.driver.commands import Execute
+    from backwave_django.core.driver.config import DriverConfig
+    from backwave_django.core.driver.events import AttemptEnded
+    from backwave_django.pumps.attempts.assignment import Assignment
+
+#: How long the main thread may take to return from a job after its pump has stopped.
+_RETURN_SECONDS: Final = 1.0
+
+
+class MainThread:
+    """Runs a worker on the main thread. ``exit_now`` ends the process if a job never returns."""
+
+    def __init__(self, *, exit_now: Callable[[], object]) -> None:
+        self._exit_now = exit_now
+        self._work: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
+        self._has_returned = threading.Event()
+
+    def start(self, work: Callable[[], object]) -> None:
+        """Have the main thread call ``work``. Safe from any thread."""
+        self._work.put(work)
+
+    def serve(self, watch: Callable[[], object]) -> None:
+        """Run workers on this thread, for as long as ``watch`` runs on another."""
+        interrupt_system_calls()
+        close_connections()  # Without this, the first attempt would inherit them.
+        with ThreadPoolExecutor(1, thread_name_prefix="backwave-node") as other:
+            watching = other.submit(self._watch, watch)
+            while (work := self._work.get()) is not None:
+                work()
+            self._has_returned.set()
+            watching.result()
+
+    def _watch(self, watch: Callable[[], object]) -> None:
+        try:
+            watch()
+        finally:
+            self._work.put(None)
+            if not self._has_returned.wait(_RETURN_SECONDS):
+                self._exit_now()
+
+
+class MainThreadWorker(Workers):
+    """The one slot of a pump whose jobs run on the main thread."""
+
+    def __init__(self, main: MainThread, **options: Any) -> None:
+        super().__init__(**options)
+        assert self._size == 1, "a process has one main thread"
+        self._main = main
+        self._has_deadline = False
+
+    def execute(self, command: Execute, *, config: DriverConfig) -> None:
+        """Begin a job, and arrange the end of the process in case it freezes past its timeout."""
+        (job,) = command.jobs
+        timeout = None if command.own_process else config.timeout_of(job)
+        if timeout is not None:
+            # This timer is written in C, so it works while the job holds the interpreter lock.
+            faulthandler.dump_traceback_later(
+                (timeout + SLOT_GRACE).total_seconds(), exit=True, file=2
+            )
+            self._has_deadline = True
+        super().execute(command, config=config)
+
+    def cancel(self, lease_id: UUID, reason: CancelReason) -> None:
+        """Ask the job to stop. If its result no longer counts, stop the pump too."""
+        assignment = self._running.get(lease_id)
+        is_void = reason in {CancelReason.TIMEOUT, CancelReason.LEASE_LOST}
+        if is_void and assignment is not None and assignment.began is None:
+            self._inbox.put(FinishRequested(when_idle=False))
+        super().cancel(lease_id, reason)
+
+    def close(self) -> None:
+        """Let the main thread's worker end."""
+        self._work_queue.put([None] * len(self._threads))
+
+    def _end(self, assignment: Assignment, event: AttemptEnded) -> None:
+        if self._has_deadline:
+            self._has_deadline = False
+            faulthandler.cancel_dump_traceback_later()
+        super()._end(assignment, event)
+
+    def _start_thread(self, work: Callable[[], object]) -> threading.Thread:
+        self._main.start(work)
+        return threading.main_thread()
