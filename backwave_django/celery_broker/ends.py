@@ -1,29 +1,44 @@
 """The ends of tasks that Celery's tracer never sees: cancelled, expired, timed out or lost.
 
-An observer tells Celery of them as a worker's main process would, so that results, errbacks and
-chords follow.
+An observer calls the same methods of the task's ``Request`` as a worker's main process. So Celery
+itself decides, by the task's options, about results, hooks, errbacks, chords and another run.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import signal
+from typing import TYPE_CHECKING, Any, Final
 
 from billiard.einfo import ExceptionInfo
-from celery import exceptions, states
+from celery import VERSION, exceptions, signals, states
 from celery.backends.base import DisabledBackend
+from msgspec.structs import replace
 
-from backwave_django.celery_broker.apps import main_app
+from backwave_django.celery_broker.apps import BrokerOptions, main_app
 from backwave_django.celery_broker.job_type import CeleryJob
 from backwave_django.celery_broker.messages import Message, revocation
-from backwave_django.celery_broker.steps import end_mark, has_next_steps
+from backwave_django.celery_broker.publishing import publish
+from backwave_django.celery_broker.steps import (
+    Step,
+    current_step,
+    end_mark,
+    has_next_steps,
+    insert_jobs,
+)
 from backwave_django.core.errors import BackwaveError, UndecodablePayload
 from backwave_django.core.jobs.states import Cause, JobState
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.runtime.context import current
 from backwave_django.store import celery as tables
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
     from backwave_django.core.jobs.observers import OutcomeEvent
+
+#: The errors that end a process of Celery's pool.
+_EXITS: Final = {"SystemExit", "KeyboardInterrupt"}
 
 
 def settle(event: OutcomeEvent) -> None:
@@ -39,31 +54,77 @@ def settle(event: OutcomeEvent) -> None:
     job_type = registry.find(event.wire_name)
     is_known = isinstance(job_type, CeleryJob)
     task = job_type.task if isinstance(job_type, CeleryJob) else main_app().tasks["celery.map"]
+    retries = (message.headers.get("retries") or 0) + max(event.attempt - 1, 0)
     try:
-        request = message.request(task, event.job_id)
+        request = message.request(task, event.job_id, retries=retries)
     except Exception as error:  # Its body is refused, so only the headers say what it was.
         task.backend.mark_as_failure(message.headers.get("id", str(event.job_id)), error)
         return
+    end = _ENDS.get(event.cause, _fail) if is_known else _unknown
     if event.state is JobState.CANCELLED or event.cause is Cause.EXPIRED:
-        _revoke(request, event)
-    elif not is_known:
-        unknown = exceptions.NotRegistered(request.name)
-        task.backend.mark_as_failure(request.id, unknown, request=request._context)  # noqa: SLF001 - as a worker does
-    elif event.cause is Cause.TIMED_OUT:
-        request.on_timeout(False, request.time_limits[0] or task.time_limit)  # noqa: FBT003 - Celery's
-    else:
-        _fail(request, event)
+        end = _revoke
+    headers = {"id": request.id, "task": task.name} | message.headers | {"retries": retries}
+    _continuing(end, request, event, replace(message, headers=headers))
+
+
+def _continuing(
+    end: Callable[[Any, OutcomeEvent], None], request: Any, event: OutcomeEvent, message: Message
+) -> None:
+    """Call ``end``. If Celery retries or requeues the task, a new job continues it, once."""
+
+    def on_reject(_logger: object, _errors: object, requeue: bool) -> None:  # noqa: FBT001 - Celery's
+        if requeue:
+            again = replace(message, delivery_info=message.delivery_info | {"redelivered": True})
+            publish(
+                again, event.queue, BrokerOptions.read(request.app.conf.broker_transport_options)
+            )
+
+    ctx = current()
+    assert ctx is not None, "an observer has a context"
+    step, request._on_reject = Step(ctx, request), on_reject  # noqa: SLF001 - as a worker does
+    token = current_step.set(step)
+    try:
+        end(request, event)
+    finally:
+        current_step.reset(token)
+        if step.held:
+            with tables.transaction():
+                if tables.mark(end_mark(event.job_id)):
+                    insert_jobs([job for job, _message in step.held])
 
 
 def _revoke(request: Any, event: OutcomeEvent) -> None:
     is_expired = event.cause is Cause.EXPIRED
     is_terminated = event.cause is Cause.OPERATOR and event.run is not None
     reason = "expired" if is_expired else "terminated" if is_terminated else "revoked"
-    request._announce_revoked(reason, is_terminated, None, is_expired)  # noqa: SLF001 - as a worker does
+    signum = signal.SIGTERM if is_terminated else None
+    request._announce_revoked(reason, is_terminated, signum, is_expired)  # noqa: SLF001 - as a worker does
     tables.delete(revocation(request.id))  # Without this, nobody could requeue the job.
+    if is_terminated:
+        request.on_failure(_info(exceptions.Terminated(signum)))
 
 
-def _fail(request: Any, event: OutcomeEvent) -> None:
+def _unknown(request: Any, _event: OutcomeEvent) -> None:
+    error = exceptions.NotRegistered(request.type)
+    request.task.backend.mark_as_failure(request.id, error, request=request._context)  # noqa: SLF001 - as a worker does
+
+
+def _time_out(request: Any, _event: OutcomeEvent) -> None:
+    seconds = request.time_limits[0] or request.task.time_limit
+    info = _info(error := exceptions.TimeLimitExceeded(seconds))
+    # In a worker, both calls store the failure, and so the errbacks are called twice.
+    request.on_failure(info, return_ok=True)
+    request.on_timeout(False, seconds)  # noqa: FBT003 - Celery's
+    if VERSION < (5, 7):
+        _announce_failure(request, error, info)
+
+
+def _lose(request: Any, event: OutcomeEvent) -> None:
+    """End a task whose process has died. With ``acks_late``, its job has run again often enough."""
+    _fail(request, event, is_lost=True)
+
+
+def _fail(request: Any, event: OutcomeEvent, *, is_lost: bool = False) -> None:
     task, backend = request.task, request.task.backend
     has_results = not isinstance(backend, DisabledBackend)
     state = backend.get_state(request.id) if has_results else states.PENDING
@@ -71,16 +132,36 @@ def _fail(request: Any, event: OutcomeEvent) -> None:
         return  # Newer versions of Celery fail a rejected task themselves.
     if state == states.SUCCESS and not has_next_steps(request):
         return  # Only the job's outcome was lost.
-    is_lost = event.cause in {Cause.INTERRUPTED, Cause.LAPSED, Cause.CRASHED}
     text = f"{event.error_class}: {event.message}" if event.error_class else f"job {event.cause}"
     error: Exception = BackwaveError(text)
-    if is_lost:
+    if is_lost or event.error_class in _EXITS:
         error = exceptions.WorkerLostError(f"Worker exited prematurely: job {event.job_id}.")
-    if task.acks_late or state == states.SUCCESS:  # A worker would requeue it, or let it be.
+    if (is_lost and task.acks_late) or state == states.SUCCESS:  # A worker might go on forever.
         context = request._context  # noqa: SLF001 - as a worker does
         backend.mark_as_failure(request.id, error, None, context, request.store_errors)
-        return
+        _announce_failure(request, error, _info(error))
+    else:
+        request.on_failure(_info(error))
+
+
+def _announce_failure(request: Any, error: Exception, info: Any) -> None:
+    about = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs}
+    signals.task_failure.send(
+        sender=request.task, exception=error, traceback=info.traceback, einfo=info, **about
+    )
+
+
+def _info(error: Exception) -> Any:
     try:
         raise error  # noqa: TRY301 - Celery needs a traceback.
     except Exception:
-        request.on_failure(ExceptionInfo())
+        return ExceptionInfo()
+
+
+#: What Celery is told for each cause of a dead letter. Any other cause is a plain failure.
+_ENDS: Final[Mapping[Cause, Callable[[Any, OutcomeEvent], None]]] = {
+    Cause.TIMED_OUT: _time_out,
+    Cause.INTERRUPTED: _lose,
+    Cause.LAPSED: _lose,
+    Cause.CRASHED: _lose,
+}

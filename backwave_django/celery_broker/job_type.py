@@ -11,6 +11,7 @@ from celery.utils.time import rate
 from backwave_django.celery_broker.apps import our_apps, queue_name
 from backwave_django.celery_broker.messages import Message, wire_name_of
 from backwave_django.celery_broker.tracing import Tracer
+from backwave_django.core.jobs.crashes import MAX_CRASHES
 from backwave_django.core.jobs.retries import MAX_ATTEMPTS, Retry
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.options import build_declaration
@@ -90,13 +91,15 @@ def _function(task: Any) -> Callable[..., Any]:
 def _declaration(task: Any) -> Declaration:
     name, retries = wire_name_of(task.name), task.max_retries
     # Further retries get a new job.
-    attempts = min(retries + 1, MAX_ATTEMPTS) if type(retries) is int and retries >= 0 else 1000
+    attempts = retries + 1 if type(retries) is int and retries >= 0 else 1000
+    if task.acks_late:  # A crash uses an attempt, but none of the task's retries.
+        attempts += MAX_CRASHES - 1
     return build_declaration(
         name,
         queue=routed_queue(task.app, task.name, {}),
-        retry=Retry(max_attempts=attempts),
+        retry=Retry(max_attempts=min(attempts, MAX_ATTEMPTS), initial=1),
         retry_on=(),
-        at_most_once=not (task.acks_late or getattr(task, "retry_on_worker_lost", False)),
+        at_most_once=not task.acks_late,
         timeout=task.time_limit or None,
         timeout_mode="raise",
         limit=_rate_limit(task, name),

@@ -51,7 +51,7 @@ class Tracer:
         """Run the task of a message. Returns a note if another job continues it."""
         task = self._task
         request = message.request(task, ctx.job_id, **_headers_of_retry(message, ctx))
-        request.delivery_info["redelivered"] = ctx.lease_token > ctx.attempt
+        request.delivery_info["redelivered"] |= ctx.lease_token > ctx.attempt - ctx.leased.crashed
         marks = self._marks(message, request.id, ctx)
         if end_mark(ctx.job_id) in marks:
             return "an earlier attempt has finished the task"
@@ -110,10 +110,14 @@ class Tracer:
 
 
 def _headers_of_retry(message: Message, ctx: JobContext) -> dict[str, object]:
-    if ctx.attempt == 1:
+    headers, more = message.headers, ctx.attempt - ctx.leased.crashed - 1
+    if more <= 0:
         return {}
-    retries = (message.headers.get("retries") or 0) + ctx.attempt - 1
-    return {"retries": retries, "eta": ctx.due_at.isoformat()}
+    return {
+        "retries": (headers.get("retries") or 0) + more,
+        "eta": ctx.due_at.isoformat(),
+        "parent_id": headers.get("parent_id") or headers.get("id"),
+    }
 
 
 def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
@@ -167,7 +171,9 @@ def _replace_later(task: Any, on_replace: Callable[[Any], Any], signature: Any) 
 def _conclude(step: Step, message: Message, info: Any) -> str | None:
     """Publish what was held, and return or raise so that the job ends as its task did."""
     ctx, state = step.ctx, states.SUCCESS if info is None else info.state
-    if state == states.RETRY and len(step.held) == 1 and ctx.attempt < ctx.max_attempts:
+    # After a redelivery, the job's attempts no longer count the task's retries.
+    may_repeat = ctx.attempt < ctx.max_attempts and not step.request.delivery_info["redelivered"]
+    if state == states.RETRY and len(step.held) == 1 and may_repeat:
         _retry_here(message, step.held[0][1], info.retval, app=step.request.app)
     if state == states.REJECTED and info.retval.requeue:
         raise Snooze(0) from info.retval
