@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from backwave_django.celery_broker.apps import BrokerOptions, main_app
 from backwave_django.celery_broker.job_type import CeleryJob
-from backwave_django.celery_broker.messages import Message, revocation
+from backwave_django.celery_broker.messages import Message, revocation, termination
 from backwave_django.celery_broker.publishing import publish
 from backwave_django.celery_broker.steps import (
     Step,
@@ -97,11 +97,17 @@ def _revoke(request: Any, event: OutcomeEvent) -> None:
     is_expired = event.cause is Cause.EXPIRED
     is_terminated = event.cause is Cause.OPERATOR and event.run is not None
     reason = "expired" if is_expired else "terminated" if is_terminated else "revoked"
-    signum = signal.SIGTERM if is_terminated else None
+    signum = _signal_of(event) if is_terminated else None
     request._announce_revoked(reason, is_terminated, signum, is_expired)  # noqa: SLF001 - as a worker does
     tables.delete(revocation(request.id))  # Without this, nobody could requeue the job.
     if is_terminated:
         request.on_failure(_info(exceptions.Terminated(signum)))
+
+
+def _signal_of(event: OutcomeEvent) -> int:
+    name = termination(event.job_id)
+    asked = tables.read([name]).get(name)
+    return signal.SIGTERM if asked is None else int(asked.split()[0])
 
 
 def _unknown(request: Any, _event: OutcomeEvent) -> None:

@@ -94,15 +94,15 @@ def _is_handled(number: int) -> bool:
     return callable(handler) and not getattr(handler, "__module__", "").startswith("backwave_")
 
 
-def within_soft_limit(call: Callable[[], T], seconds: float) -> T:
+def within_soft_limit(call: Callable[[], T], seconds: float, announce: Callable[[], object]) -> T:
     """Return the result of ``call``. Raises ``SoftTimeLimitExceeded`` in it after ``seconds``.
 
     Only a signal interrupts a call into C, and only the main thread of a process gets signals.
     """
     if threading.current_thread() is threading.main_thread() and hasattr(signal, "SIGUSR1"):
-        return _by_signal(call, seconds)
+        return _by_signal(call, seconds, announce)
     own = Signals()
-    timer = threading.Timer(seconds, own.cancel, [CancelReason.TIMEOUT])
+    timer = threading.Timer(seconds, _ring, [announce, partial(own.cancel, CancelReason.TIMEOUT)])
     timer.daemon = True
     timer.start()
     try:
@@ -111,15 +111,22 @@ def within_soft_limit(call: Callable[[], T], seconds: float) -> T:
         timer.cancel()
 
 
-def _by_signal(call: Callable[[], T], seconds: float) -> T:
+def _ring(announce: Callable[[], object], interrupt: Callable[[], object]) -> None:
+    try:
+        announce()
+    finally:
+        interrupt()
+        connections.close_all()
+
+
+def _by_signal(call: Callable[[], T], seconds: float, announce: Callable[[], object]) -> T:
     """Use the signal of Celery's own pool, because tasks may use alarms themselves."""
 
     def exceed(*_: object) -> NoReturn:
         raise SoftTimeLimitExceeded
 
-    timer = threading.Timer(
-        seconds, partial(signal.pthread_kill, threading.get_ident(), signal.SIGUSR1)
-    )
+    interrupt = partial(signal.pthread_kill, threading.get_ident(), signal.SIGUSR1)
+    timer = threading.Timer(seconds, _ring, [announce, interrupt])
     before = signal.signal(signal.SIGUSR1, exceed)
     timer.start()
     try:

@@ -132,7 +132,8 @@ def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
         call = partial(run, *args, **kwargs)
         seconds = step.request.time_limits[1] or task.soft_time_limit
         if seconds and not in_harness():
-            call = partial(within_soft_limit, call, seconds)
+            announce = partial(step.request.on_timeout, True, seconds)  # noqa: FBT003 - Celery's
+            call = partial(within_soft_limit, call, seconds, announce)
         try:
             value = until_terminated(call, step.ctx)
         except (RetryAfter, Snooze) as error:  # Celery would fail the task, and we would run it.
