@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any, Final
 
+from django.apps import apps
 from django.core import checks
-from django.db import connections
+from django.db import connections, router
 from django.utils.version import get_version_tuple
 
 from backwave_django import conf
@@ -86,6 +87,26 @@ def check_server(
             f"SQLite {'.'.join(map(str, version))} has no RETURNING clause.",
             hint="Use a Python that is built with SQLite 3.35 or newer.",
             id="backwave.E032",
+        )
+    ]
+
+
+@checks.register(checks.Tags.database, SERVER_TAG)
+def check_routers(
+    *, databases: Sequence[str] | None = None, **_kwargs: object
+) -> list[checks.CheckMessage]:
+    """Report a router that lets ``migrate`` record our migrations without making the tables."""
+    if conf.problems() or (alias := conf.get_config().database) not in (databases or ()):
+        return []
+    models = apps.get_app_config("backwave").get_models()
+    if all(router.allow_migrate_model(alias, model) for model in models):
+        return []
+    return [
+        checks.Warning(
+            f'A router keeps migrate from making the tables of Backwave in DATABASES["{alias}"].',
+            hint='Return True from its allow_migrate() for the app "backwave". If migrate has run '
+            "without making the tables, first run: migrate backwave zero --fake, on that database.",
+            id="backwave.W055",
         )
     ]
 

@@ -115,7 +115,7 @@ def grow_chord(name: str) -> None:
     with transaction():
         chord = _lock_chord(name)
         chord.added += 1
-        chord.save()
+        chord.save(using=get_config().database)
 
 
 def add_part(name: str, part: Part) -> list[bytes] | None:
@@ -151,7 +151,7 @@ def add_part(name: str, part: Part) -> list[bytes] | None:
         chord.expires_at = timezone.now() + REMEMBERED_FOR
     if chord.is_done:
         parts.delete()
-    chord.save()
+    chord.save(using=get_config().database)
     return values
 
 
