@@ -54,7 +54,9 @@ def answer(command: dict[str, Any]) -> list[dict[str, Any]]:
             f"backwave:// does not support the remote control command {method!r}: use the admin, "
             f"or one of {', '.join([*_ACTIONS, *_QUESTIONS])}"
         )
-    return [{name: _QUESTIONS[method](pumps)} for name, pumps in _workers(command).items()]
+    is_safe = method == "active" and command["arguments"].get("safe")
+    ask = partial(_active, is_safe=True) if is_safe else _QUESTIONS[method]
+    return [{name: ask(pumps)} for name, pumps in _workers(command).items()]
 
 
 def purge(queue: str) -> int:
@@ -149,13 +151,13 @@ def _running() -> Iterator[tuple[UUID, Message, UUID, datetime]]:
             yield job_id, message, pump_id, began_at
 
 
-def _active(pumps: list[PumpView]) -> list[dict[str, Any]]:
+def _active(pumps: list[PumpView], *, is_safe: bool = False) -> list[dict[str, Any]]:
     by_id, found = {each.pump.pk: each.pump for each in pumps}, []
     for _job_id, message, pump_id, began_at in _running():
         if pump_id in by_id:
             headers = message.headers
             args, kwargs = headers.get("argsrepr"), headers.get("kwargsrepr")
-            if message.content_type == "application/json":
+            if message.content_type == "application/json" and not is_safe:
                 args, kwargs, _embed = message.delivered(["json"]).payload
             found.append(
                 {"id": headers["id"], "name": headers["task"], "type": headers["task"]}

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import kombu
 from celery.utils.imports import symbol_by_name
+from celery.utils.saferepr import saferepr
 from celery.utils.time import maybe_make_aware
 from kombu.serialization import prepare_accept_content
 from kombu.utils import json as kombu_json
@@ -24,6 +25,7 @@ from backwave_django.core.bounds import MAX_ABOUT_CHARS, MAX_WIRE_NAME_CHARS
 from backwave_django.core.errors import UndecodablePayload, UnserializableValue
 from backwave_django.core.texts import is_storable
 from backwave_django.jobs.payload.codec import MESSAGE, call_as_given, decode, encode_call
+from backwave_django.jobs.payload.extended_types import Secret
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -34,6 +36,17 @@ HOSTNAME: Final = f"celery@{socket.gethostname()}"
 ANY_REVOCATION: Final = "revocations"
 #: The headers that each retry changes, and that the next attempt of the same job can do without.
 _OF_ONE_TRY: Final = {"retries", "eta", "origin", "parent_id", "argsrepr", "kwargsrepr"}
+
+
+class _Shown(str):
+    """An ``argsrepr`` or ``kwargsrepr`` that Celery has written itself, and that hides nothing."""
+
+    __slots__ = ()
+
+
+def default_repr(*args: Any, **kwargs: Any) -> str:
+    """Return Celery's text for arguments, so that it can be told from a caller's own."""
+    return _Shown(saferepr(*args, **kwargs))
 
 
 def wire_name_of(task_name: str) -> str:
@@ -87,17 +100,28 @@ class Message(Struct, frozen=True, kw_only=True):
         """Return the payload of the job. ``names`` are the task's positional parameters."""
         envelope = {name: getattr(self, name) for name in self.__struct_fields__ if name != "body"}
         parts = self._plain_body()
+        hides_args, hides_kwargs = self._hides("argsrepr"), self._hides("kwargsrepr")
+        # Pages and reports treat the mask as any secret. The values are in the message.
+        mask, is_hidden = Secret(""), hides_args or hides_kwargs
         if parts is not None:
             args, kwargs, embed = parts
+            args = [mask] * len(args) if hides_args else args
+            kwargs = dict.fromkeys(kwargs, mask) if hides_kwargs else kwargs
             named = dict(zip(names, args, strict=False))
             is_named = len(named) == len(args) and named.keys().isdisjoint(kwargs)
             call = ((), named | kwargs) if is_named else (args, kwargs)
-            text = kombu_json.dumps(envelope | {"embed": json.dumps(embed)})
+            rest = {"body": self.body} if is_hidden else {"embed": json.dumps(embed)}
+            text = kombu_json.dumps(envelope | rest)
             try:
                 return encode_call(*call, positional=len(args), message=text)
             except UnserializableValue:  # JSON has more than every database can store, such as NUL
                 pass
-        return encode_call((), {}, message=kombu_json.dumps(envelope | {"body": self.body}))
+        text = kombu_json.dumps(envelope | {"body": self.body})
+        return encode_call([mask] if is_hidden else (), {}, message=text)
+
+    def _hides(self, header: str) -> bool:
+        """Return whether the sender has given a text to show in place of the arguments."""
+        return not isinstance(self.headers.get(header), _Shown | None)
 
     def _plain_body(self) -> Any:
         """Return the parts of the body, if writing them as JSON gives the same body again."""

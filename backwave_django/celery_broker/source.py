@@ -11,13 +11,14 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final
 
 from celery import signals
+from celery.app import amqp
 from celery.app.backends import BACKEND_ALIASES
 from kombu.transport import TRANSPORT_ALIASES
 
 from backwave_django.celery_broker import beat, ends, worker
 from backwave_django.celery_broker.apps import SCHEME, our_apps
 from backwave_django.celery_broker.job_type import job_type_of
-from backwave_django.celery_broker.messages import PREFIX, wire_name_of
+from backwave_django.celery_broker.messages import PREFIX, default_repr, wire_name_of
 from backwave_django.celery_broker.tracing import HANDLED
 from backwave_django.conf import get_config, problems
 from backwave_django.core.bounds import MAX_PRIORITY
@@ -44,6 +45,7 @@ def install() -> None:
     """Let Celery find the transport and the backend, and the registry find Celery's tasks."""
     TRANSPORT_ALIASES[SCHEME] = f"{_HERE}.transport:Transport"
     BACKEND_ALIASES[SCHEME] = f"{_HERE}.backend:Backend"
+    amqp.saferepr = default_repr  # A message does not say who has written its argsrepr.
     signals.beat_init.connect(beat.refuse_second_beat)
     settle = _own_job_type(ends.settle, "backwave.celery_end")
     registry.built_in[settle.wire_name] = settle
