@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from django.conf import settings
 from django.core.signals import request_finished, setting_changed
 from django.db import connections
-from django.db.models.signals import post_migrate
+from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import import_string
 
 from backwave_django import (
@@ -32,9 +32,11 @@ from backwave_django.store import default_store
 from backwave_django.trials import REQUEUE_REST
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from typing import TextIO
 
     from django.apps import AppConfig
+    from django.db.migrations import Migration
 
 
 #: The prefixes of Django's own backends, which need not be imported to rule them out.
@@ -48,6 +50,7 @@ def wire(app: AppConfig) -> None:
     if _stores_tasks():
         registry.resolver = task_at
     import_job_modules(besides=app)
+    pre_migrate.connect(_migrate_first, sender=app)
     post_migrate.connect(_fit_tables, sender=app)
     post_migrate.connect(_sync_schedules, sender=app)
     _wire_settings()
@@ -56,6 +59,14 @@ def wire(app: AppConfig) -> None:
         from backwave_django.celery_broker.source import install  # noqa: PLC0415 - It needs Celery.
 
         install()
+
+
+def _migrate_first(*, plan: Sequence[tuple[Migration, bool]] = (), **_: object) -> None:
+    """Apply our migrations before the others of a plan, because a data migration may enqueue."""
+    if any(each.app_label == "backwave" and not is_backwards for each, is_backwards in plan):
+        from backwave_django.migrations._order import put_first  # noqa: PLC0415 - Few need it.
+
+        put_first()
 
 
 def _fit_tables(*, using: str, **_: object) -> None:

@@ -101,7 +101,8 @@ def test_message_names_the_state_on_one_line() -> None:
     error = psycopg.errors.lookup("42P01")('relation "x"\ndoes not exist')
     assert (
         str(translate_error(error))
-        == 'relation "x" does not exist [42P01]; run `manage.py migrate`'
+        == 'relation "x" does not exist [42P01]; run `manage.py migrate backwave`, '
+        "with --database if jobs have their own"
     )
 
 

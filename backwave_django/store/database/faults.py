@@ -99,7 +99,7 @@ _PREPARED: Final = (
     'and BACKWAVE["DIRECT_DATABASE"]'
 )
 _ALTERED: Final = "; a table was altered: statements are prepared again"
-_MIGRATE: Final = "; run `manage.py migrate`"
+_MIGRATE: Final = "; run `manage.py migrate backwave`, with --database if jobs have their own"
 _ADVICE: Final = {
     "0A000": _ALTERED,
     "26000": _PREPARED,
