@@ -1,0 +1,49 @@
+"""The program ``celery``, which imports this module through an entry point.
+
+Only its worker and its beat start Django, but each command on ``backwave://`` needs the tables.
+Commands of apps with another broker and backend stay as they are.
+"""
+
+from __future__ import annotations
+
+from functools import wraps
+from typing import Any, Final
+
+import click
+import django
+from celery.bin.call import call
+from celery.bin.control import control, inspect, status
+from celery.bin.events import events
+from celery.bin.graph import workers
+from celery.bin.purge import purge
+from celery.bin.result import result
+from celery.bin.worker import worker
+
+from backwave_django.celery_broker.apps import is_ours
+
+__all__ = ["inspect"]
+
+_REFUSED: Final = {
+    worker: "celery worker cannot consume from backwave://. Run: python manage.py runpumps",
+    events: "backwave:// has no events. Use the admin, or run: python manage.py backwave_status",
+}
+
+
+def _adapt(command: Any) -> None:
+    callback = command.callback
+
+    @wraps(callback)
+    def run(*args: object, **kwargs: object) -> object:
+        conf = click.get_current_context().obj.app.conf
+        if command in _REFUSED:
+            if is_ours(conf.broker_read_url):
+                raise click.ClickException(_REFUSED[command])
+        elif is_ours(conf.broker_write_url) or is_ours(conf.result_backend):
+            django.setup()
+        return callback(*args, **kwargs)
+
+    command.callback = run
+
+
+for _command in (call, control, inspect, purge, result, status, workers, *_REFUSED):
+    _adapt(_command)
