@@ -39,6 +39,16 @@ app.autodiscover_tasks()
 @app.task(name="total")
 def total(numbers):
     return sum(numbers)
+
+@app.task(name="report", bind=True)
+def report(self):
+    from django.db import transaction
+    from django_celery_results.models import TaskResult
+    self.update_state(state="BEGUN")
+    with transaction.atomic():
+        locked = TaskResult.objects.filter(task_id=self.request.id).update(worker="mine")
+        self.update_state(state="PROGRESS", meta={"current": 1, "total": 2})
+    return [locked, self.AsyncResult(self.request.id).state]
 """
 
 USE = """
@@ -48,7 +58,7 @@ from django_celery_beat.models import IntervalSchedule, PeriodicTask
 from django_celery_results.models import TaskResult
 from post_office import mail
 from post_office.models import STATUS, Email
-from site_settings import total
+from site_settings import report, total
 from tests.pumps.waiting import until
 
 mail.send("ada@example.com", "shop@example.com", subject="Your receipt", message="Thanks")
@@ -60,6 +70,7 @@ processes = [subprocess.Popen([sys.executable, "-m", *each]) for each in command
 try:
     until(lambda: Email.objects.get().status == STATUS.sent, what="the mail")
     until(TaskResult.objects.filter(result="42").exists, what="a run of beat")
+    assert report.delay().get(timeout=60) == [1, "PROGRESS"], "a task that locks its own result"
     print("chord:", result.get(timeout=60))
 finally:
     for each in processes:
@@ -108,7 +119,8 @@ def test_each_older_version_of_celery_passes(tmp_path, version):
     assert shown.startswith(version)
     # Two runs that end together would both clean pytest's shared directory.
     own = f"--basetemp={tmp_path / 'temporary'}"
-    python("-m", "pytest", "-q", own, "tests/celery/test_broker.py", cwd=ROOT, environ=environ)
+    tests = [f"tests/celery/test_{each}.py" for each in ("broker", "privacy", "zones")]
+    python("-m", "pytest", "-q", own, *tests, cwd=ROOT, environ=environ)
 
 
 GUIDE_SITE = """

@@ -1,0 +1,30 @@
+"""Celery's calls in transactions that are open at the same time."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from celery import chord
+from django.db import connections, transaction
+
+from backwave_django.models import Job
+from tests.celery.mill.work import add, letter, total
+
+pytestmark = pytest.mark.vendor("postgresql", "mysql")
+
+
+def test_transactions_that_revoke_different_tasks_never_wait_for_each_other(app, transactional_db):
+    members = chord([add.s(1, 1), add.s(2, 2)], total.s()).delay().parent.results
+    pairs = [members, [letter.delay("ada"), letter.delay("bob")]]
+    block = transaction.atomic()
+    with ThreadPoolExecutor(1) as other:
+        other.submit(block.__enter__).result()
+        try:
+            with transaction.atomic():
+                for mine, theirs in pairs:
+                    mine.revoke()
+                    other.submit(theirs.revoke).result(timeout=60)
+        finally:
+            other.submit(block.__exit__, None, None, None).result()
+            other.submit(connections.close_all).result()
+    assert [each.state for pair in pairs for each in pair] == ["REVOKED"] * 4
+    assert Job.objects.filter(state="cancelled").count() == 4
