@@ -13,7 +13,11 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.settings.validators import one_of
 
 SCHEME: Final = "backwave"
-OPTIONS: Final = ("priorities", "outside_transaction", "pool")
+OPTIONS: Final = ("priorities", "outside_transaction", "pool", "llen")
+NO_REDIS: Final = (
+    "backwave:// has no Redis client: this code needs Redis itself. If it only counts waiting "
+    'tasks with channel.client.llen, set "llen": True in CELERY_BROKER_TRANSPORT_OPTIONS'
+)
 
 
 def is_ours(url: object) -> bool:
@@ -42,10 +46,7 @@ class NoRedis:
     """Stands where Celery on Redis has the attribute ``client``, and says why there is none."""
 
     def __get__(self, _instance: object, _owner: type) -> NoReturn:
-        raise AttributeError(
-            "backwave:// has no Redis client: this code needs Redis itself. To count waiting "
-            "tasks, use channel.queue_declare(name).message_count"
-        )
+        raise AttributeError(NO_REDIS)
 
 
 class BrokerOptions(Struct, frozen=True, kw_only=True):
@@ -54,6 +55,7 @@ class BrokerOptions(Struct, frozen=True, kw_only=True):
     priorities: str | None
     pool: str | None
     outside_transaction: tuple[str, ...]
+    llen: bool
 
     @classmethod
     def read(cls, given: dict[str, Any]) -> BrokerOptions:
@@ -65,7 +67,9 @@ class BrokerOptions(Struct, frozen=True, kw_only=True):
             order = one_of("low_first", "high_first")(order, "priorities")
         if (pool := given.get("pool")) is not None:
             pool = one_of("prefork", "threads")(pool, "pool")
-        return cls(priorities=order, pool=pool, outside_transaction=tuple(names))
+        if not isinstance(llen := given.get("llen", False), bool):
+            raise InvalidOption("llen", llen, "must be True or False")
+        return cls(priorities=order, pool=pool, outside_transaction=tuple(names), llen=llen)
 
     def is_outside(self, task_name: str) -> bool:
         """Return whether a task is published outside the caller's transaction."""

@@ -34,9 +34,12 @@ _OF_PREFORK: Final = (
     "worker_concurrency",
     "worker_max_tasks_per_child",
     "worker_max_memory_per_child",
+    "worker_redirect_stdouts",
+    "worker_redirect_stdouts_level",
 )
+_SENT_BY_PREFORK: Final = ("after_setup_logger", "after_setup_task_logger")
 _UNSENT: Final = (
-    *("setup_logging", "after_setup_logger", "after_setup_task_logger", "heartbeat_sent"),
+    *("setup_logging", "heartbeat_sent"),
     *("task_unknown", "task_rejected", "worker_before_create_process"),
 )
 
@@ -153,7 +156,7 @@ def _ignored(app: Any) -> Iterator[str]:
             yield name
     for name in sorted(app.conf.broker_transport_options.keys() - set(OPTIONS)):
         yield f"transport option {name}"
-    for name in _UNSENT:
+    for name in (*_UNSENT, *(() if is_prefork else _SENT_BY_PREFORK)):
         if getattr(signals, name).receivers:
             yield f"receivers of {name}"
     for step in boot_steps(app):

@@ -5,17 +5,18 @@ from __future__ import annotations
 from collections import deque
 from functools import cached_property, partial
 from queue import Empty
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from amqp.protocol import queue_declare_ok_t
+from django.db import DatabaseError
 from kombu import serialization
 from kombu.transport import virtual
 from kombu.utils import json as kombu_json
 from kombu.utils import uuid
 
-from backwave_django.celery_broker import control
-from backwave_django.celery_broker.apps import SCHEME, BrokerOptions, NoRedis, main_app
-from backwave_django.celery_broker.connections import here
+from backwave_django.celery_broker import broadcasts, control
+from backwave_django.celery_broker.apps import NO_REDIS, SCHEME, BrokerOptions, main_app
+from backwave_django.celery_broker.connections import here, jobs_connection
 from backwave_django.celery_broker.messages import Message
 from backwave_django.celery_broker.publishing import publish
 from backwave_django.core.errors import UsageError
@@ -36,10 +37,37 @@ def _is_json(value: object) -> bool:
     return True
 
 
+def _count_due(queue: str) -> int:
+    """Return the length of a queue. A project's own check may ask before the first ``migrate``."""
+    connection = jobs_connection()
+    try:
+        return control.count_due(queue)
+    except DatabaseError:
+        if connection.in_atomic_block or "backwave_job" in connection.introspection.table_names():
+            raise
+        return 0
+
+
+class _Lengths:
+    """As much of a Redis client as code needs that only counts waiting tasks."""
+
+    def llen(self, name: str) -> int:
+        """Return the number of due tasks in a queue."""
+        return here(partial(_count_due, name))
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(f"backwave:// has only llen: client.{name} needs Redis itself")
+
+
 class Channel(virtual.Channel):
     """Turns the messages of tasks into jobs, answers remote control, and refuses all else."""
 
-    client = NoRedis()
+    @property
+    def client(self) -> _Lengths:
+        """Absent by default, because projects that find it take the broker for Redis."""
+        if not self._options.llen:
+            raise AttributeError(NO_REDIS)
+        return _Lengths()
 
     @cached_property
     def _options(self) -> BrokerOptions:
@@ -80,6 +108,9 @@ class Channel(virtual.Channel):
 
     def _answer(self, sent: Message) -> None:
         command = sent.delivered([str(sent.content_type)]).payload
+        if here(partial(broadcasts.is_own, command["method"])):
+            here(partial(broadcasts.broadcast, sent, command))
+            return
         replies = here(partial(control.answer, command))
         serializer = serialization.registry.type_to_name[sent.content_type]
         for reply in replies:
@@ -103,7 +134,7 @@ class Channel(virtual.Channel):
         return queue_declare_ok_t(queue or f"amq.gen-{uuid()}", count, 0)
 
     def _size(self, queue: str) -> int:
-        return here(partial(control.count_due, queue))
+        return here(partial(_count_due, queue))
 
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:  # noqa: ARG002 - Kombu's
         if not _replies.get(queue):

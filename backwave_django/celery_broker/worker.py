@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import logging
 import os
-from contextlib import contextmanager, nullcontext
+import sys
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
 from functools import cache
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from celery import signals
+from celery.app.log import TaskFormatter
 from celery.result import denied_join_result
 from celery.utils.imports import symbol_by_name
+from celery.utils.log import LoggingProxy, mlevel
 from django.db import connections
 
+from backwave_django.celery_broker import broadcasts
 from backwave_django.celery_broker.apps import BrokerOptions
 from backwave_django.celery_broker.messages import HOSTNAME
 from backwave_django.jobs.declare.registry import Prefork
@@ -32,6 +37,7 @@ class Worker:
     def __init__(self, app: Any) -> None:
         self.app = app
         self.steps: list[object] = []
+        self.task_consumer = SimpleNamespace(queues=list(app.amqp.queues.values()))
 
 
 def import_tasks(app: Any) -> None:
@@ -56,10 +62,48 @@ def prepare(app: Any) -> Worker:
     signals.celeryd_init.send(sender=HOSTNAME, instance=worker, conf=app.conf, options={})
     app.loader.init_worker()
     signals.worker_init.send(sender=worker)
+    if _owns_logging(app):
+        _set_up_logging(app)
     # Steps connect receivers when they are made, and Celery holds receivers weakly.
     worker.steps = [step(worker) for step in boot_steps(app)]
     signals.celeryd_after_setup.send(sender=HOSTNAME, instance=worker, conf=app.conf)
     return worker
+
+
+def _owns_logging(app: Any) -> bool:
+    return prefork_of(app) is not None and not signals.setup_logging.receivers
+
+
+def _set_up_logging(app: Any) -> None:
+    """Give Celery's loggers a handler unless ``LOGGING`` does, and let the project add its own."""
+    root, base = logging.getLogger(), logging.getLogger("celery")
+    level, conf = base.getEffectiveLevel(), app.conf
+    if all(isinstance(each, logging.NullHandler) for each in (*root.handlers, *base.handlers)):
+        handler = logging.StreamHandler(sys.__stderr__)
+        handler.setLevel(level)
+        handler.setFormatter(TaskFormatter(conf.worker_log_format, use_color=False))
+        base.addHandler(handler)
+    for signal, logger, layout in (
+        (signals.after_setup_logger, root, conf.worker_log_format),
+        (
+            signals.after_setup_task_logger,
+            logging.getLogger("celery.task"),
+            conf.worker_task_log_format,
+        ),
+    ):
+        signal.send(
+            None, logger=logger, loglevel=level, logfile=None, format=layout, colorize=False
+        )
+
+
+def _redirect_output(app: Any, stack: ExitStack) -> None:
+    """Log what tasks print until ``stack`` ends, unless the logger would drop it."""
+    logger = logging.getLogger("celery.redirected")
+    level = mlevel(app.conf.worker_redirect_stdouts_level)
+    if app.conf.worker_redirect_stdouts and _owns_logging(app) and logger.isEnabledFor(level):
+        proxy = LoggingProxy(logger, level)
+        stack.enter_context(redirect_stdout(proxy))
+        stack.enter_context(redirect_stderr(proxy))
 
 
 def prefork_of(app: Any) -> Prefork | None:
@@ -72,6 +116,21 @@ def prefork_of(app: Any) -> Prefork | None:
         max_jobs=int(conf.worker_max_tasks_per_child or 0) or None,
         max_memory=int(conf.worker_max_memory_per_child or 0) * 1024 or None,
     )
+
+
+@contextmanager
+def _surroundings(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[None]:
+    """Arrange what holds for as long as this process is part of a worker."""
+    with ExitStack() as stack:
+        if is_main:
+            stack.enter_context(broadcasts.listening(app))
+        elif prefork_of(app) is not None:
+            # With one slot, a task that waits for another may wait forever. Celery refuses.
+            stack.enter_context(denied_join_result())
+        if runs_tasks:
+            _redirect_output(app, stack)
+        connections.close_all()  # None may stay open while this thread only waits.
+        yield
 
 
 @contextmanager
@@ -92,11 +151,8 @@ def running(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[Notice]:
         signals.worker_process_init.send(sender=None)
     if is_main:
         signals.worker_ready.send(sender=worker)
-    connections.close_all()  # No receiver's connection may stay open while this thread only waits.
-    # With one slot, a task that waits for another may wait forever. Celery refuses the call.
-    is_in_pool = runs_tasks and not is_main and prefork_of(app) is not None
     try:
-        with denied_join_result() if is_in_pool else nullcontext():
+        with _surroundings(app, is_main=is_main, runs_tasks=runs_tasks):
             yield announce_shutdown
     finally:
         announce_shutdown()

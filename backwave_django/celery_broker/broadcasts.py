@@ -1,0 +1,110 @@
+"""The project's own commands of remote control, which it declares with ``@control_command``.
+
+A command is a row in the sender's transaction. Each worker's main process looks for new rows, and
+runs each once. Like Celery's, a worker that starts later does not get it.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import threading
+import time
+from contextlib import contextmanager
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Final
+
+from celery.utils.collections import AttributeDict
+from celery.worker import control
+from django.db import connections
+from kombu import serialization
+from kombu.matcher import match
+from kombu.utils import json as kombu_json
+
+from backwave_django.celery_broker.messages import HOSTNAME, Message
+from backwave_django.conf import get_config
+from backwave_django.core.errors import UsageError
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.models.celery import CeleryValue
+from backwave_django.store import celery as tables
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+logger: Final = logging.getLogger("backwave")
+
+#: The names have no punctuation, so that each collation sorts them between these two.
+_FIRST, _LAST = "command0", "command1"
+_KEPT_FOR: Final = timedelta(hours=1)
+_LOOK_SECONDS: Final = 1.0
+
+
+def is_own(method: str) -> bool:
+    """Return whether the project has added a command to those of Celery."""
+    if method not in control.Panel.data:
+        registry.load()  # Only workers may have imported its module so far.
+    handler = control.Panel.data.get(method)
+    return not (
+        handler is None or handler.__module__ == control.__name__ or hasattr(control, method)
+    )
+
+
+def broadcast(sent: Message, command: dict[str, Any]) -> None:
+    """Store a command for the running workers. Raises ``UsageError`` if it asks for replies."""
+    if "reply_to" in command:
+        raise UsageError(
+            f"backwave:// has no replies to your own command {command['method']!r}: "
+            "send it with reply=False"
+        )
+    body = [sent.body, sent.content_type, sent.content_encoding]
+    name = f"{_FIRST}{time.time_ns():020}{secrets.token_hex(8)}"
+    tables.write(name, kombu_json.dumps(body).encode(), is_final=True, keep_for=_KEPT_FOR)
+
+
+@contextmanager
+def listening(app: Any) -> Iterator[None]:
+    """Run the commands that are sent during the block, if the project has any."""
+    if not any(map(is_own, tuple(control.Panel.data))):
+        yield
+        return
+    seen, has_ended = set(_stored()), threading.Event()
+
+    def listen() -> None:
+        while not has_ended.wait(_LOOK_SECONDS):
+            try:
+                _run_new(app, seen)
+            except Exception:  # The project's handler has failed, or the database is away.
+                logger.exception("a command of remote control was not carried out")
+                connections.close_all()
+        connections.close_all()
+
+    thread = threading.Thread(target=listen, name="backwave-celery-commands", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+        thread.join(_LOOK_SECONDS)
+
+
+def _stored() -> list[str]:
+    values = CeleryValue.objects.using(get_config().database)
+    return list(values.filter(name__range=(_FIRST, _LAST)).values_list("name", flat=True))
+
+
+def _run_new(app: Any, seen: set[str]) -> None:
+    names = _stored()
+    seen.intersection_update(names)
+    accepted = serialization.prepare_accept_content(app.conf.accept_content)
+    for name, value in sorted(tables.read([each for each in names if each not in seen]).items()):
+        seen.add(name)
+        command = serialization.loads(*kombu_json.loads(value), accept=accepted)
+        if _is_for_this_host(command):
+            state = AttributeDict(app=app, hostname=HOSTNAME, consumer=None)
+            control.Panel.data[command["method"]](state, **command["arguments"])
+
+
+def _is_for_this_host(command: dict[str, Any]) -> bool:
+    if command.get("destination"):
+        return HOSTNAME in command["destination"]
+    return not command.get("pattern") or match(HOSTNAME, command["pattern"], command["matcher"])
