@@ -22,10 +22,8 @@ from kombu.matcher import match
 from kombu.utils import json as kombu_json
 
 from backwave_django.celery_broker.messages import HOSTNAME, Message
-from backwave_django.conf import get_config
 from backwave_django.core.errors import UsageError
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.models.celery import CeleryValue
 from backwave_django.store import celery as tables
 
 if TYPE_CHECKING:
@@ -67,7 +65,7 @@ def listening(app: Any) -> Iterator[None]:
     if not any(map(is_own, tuple(control.Panel.data))):
         yield
         return
-    seen, has_ended = set(_stored()), threading.Event()
+    seen, has_ended = set(tables.names_between(_FIRST, _LAST)), threading.Event()
 
     def listen() -> None:
         while not has_ended.wait(_LOOK_SECONDS):
@@ -87,13 +85,8 @@ def listening(app: Any) -> Iterator[None]:
         thread.join(_LOOK_SECONDS)
 
 
-def _stored() -> list[str]:
-    values = CeleryValue.objects.using(get_config().database)
-    return list(values.filter(name__range=(_FIRST, _LAST)).values_list("name", flat=True))
-
-
 def _run_new(app: Any, seen: set[str]) -> None:
-    names = _stored()
+    names = tables.names_between(_FIRST, _LAST)
     seen.intersection_update(names)
     accepted = serialization.prepare_accept_content(app.conf.accept_content)
     for name, value in sorted(tables.read([each for each in names if each not in seen]).items()):

@@ -34,7 +34,7 @@ from backwave_django.monitor.pumps import ENDED, pump_views
 from backwave_django.store import celery as tables
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Collection, Iterator, Mapping
     from datetime import datetime
     from uuid import UUID
 
@@ -54,8 +54,11 @@ def answer(command: dict[str, Any]) -> list[dict[str, Any]]:
             f"backwave:// does not support the remote control command {method!r}: use the admin, "
             f"or one of {', '.join([*_ACTIONS, *_QUESTIONS])}"
         )
-    is_safe = method == "active" and command["arguments"].get("safe")
-    ask = partial(_active, is_safe=True) if is_safe else _QUESTIONS[method]
+    ask, arguments = _QUESTIONS[method], command["arguments"]
+    if method == "active" and arguments.get("safe"):
+        ask = partial(_active, is_safe=True)
+    elif method == "query_task":
+        ask = partial(_query_task, ids=maybe_list(arguments.get("ids")) or ())
     return [{name: ask(pumps)} for name, pumps in _workers(command).items()]
 
 
@@ -168,6 +171,10 @@ def _active(pumps: list[PumpView], *, is_safe: bool = False) -> list[dict[str, A
     return found
 
 
+def _query_task(pumps: list[PumpView], *, ids: Collection[str] = ()) -> dict[str, Any]:
+    return {each["id"]: ["active", each] for each in _active(pumps) if each["id"] in ids}
+
+
 def _active_queues(pumps: list[PumpView]) -> list[dict[str, str]]:
     default = main_app().conf.task_default_queue
     queues = {default if name == "default" else name for each in pumps for name in each.pump.queues}
@@ -200,6 +207,7 @@ _QUESTIONS: Final[Mapping[str, Callable[[list[PumpView]], object]]] = {
     "ping": lambda _pumps: {"ok": "pong"},
     "active": _active,
     "active_queues": _active_queues,
+    "query_task": _query_task,
     "registered": _registered,
     "reserved": lambda _pumps: [],  # Jobs wait in the database until a slot is free.
     "stats": _stats,

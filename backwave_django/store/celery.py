@@ -67,6 +67,12 @@ def read(names: Sequence[str]) -> dict[str, bytes]:
     return found
 
 
+def names_between(first: str, last: str) -> list[str]:
+    """Return the names in a range of the primary key."""
+    values = CeleryValue.objects.using(get_config().database)
+    return list(values.filter(name__range=(first, last)).values_list("name", flat=True))
+
+
 def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None) -> bool:
     """Store a value. Return false, and change nothing, if the name has a final value."""
     expires_at = None if keep_for is None else timezone.now() + keep_for

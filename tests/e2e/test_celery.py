@@ -62,6 +62,9 @@ def test_a_pump_is_a_worker(mill, database_vendor):
     assert inspect.ping() == {name: {"ok": "pong"}}
     assert [each["name"] for each in inspect.active_queues()[name]] == ["celery", "mail"]
     assert [(each["id"], each["args"]) for each in inspect.active()[name]] == [(running.id, [gate])]
+    found = inspect.query_task(running.id, "unknown")[name]
+    assert [(key, state) for key, (state, _) in found.items()] == [(running.id, "active")]
+    assert inspect.query_task(["unknown"]) == {name: {}}
     stats = inspect.stats()[name]
     assert (stats["pid"], stats["pool"]["max-concurrency"]) == (pump.pid, 8)
     assert stats["uptime"] >= 0
