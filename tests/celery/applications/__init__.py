@@ -1,0 +1,1 @@
+"""Published applications, moved to ``backwave://`` by the guide."""

@@ -1,0 +1,63 @@
+"""What the applications' scripts share. It runs in their environments, in their own folder."""
+
+import mailbox
+import os
+import re
+import signal
+import subprocess
+import sys
+from collections import Counter
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+from tests.pumps import waiting
+
+until = partial(waiting.until, seconds=240)
+
+
+def say(text):
+    print(f"  {text}", flush=True)  # noqa: T201 - the command's output
+
+
+def named_by_check(manage):
+    """Run ``check``, and return the IDs of our messages and the whole text."""
+    done = subprocess.run(
+        [sys.executable, "-m", manage, "check"], capture_output=True, text=True, check=False
+    )
+    text = done.stdout + done.stderr
+    assert done.returncode == 0, text
+    return set(re.findall(r"\(backwave\.(\w+)\)", text)), text
+
+
+@contextmanager
+def running(manage, *arguments):
+    """Run a command with its output in a file, and expect that SIGTERM ends it well."""
+    log = Path(f"{arguments[0]}.log")
+    with log.open("w") as output:
+        command = [sys.executable, "-m", manage, *arguments]
+        process = subprocess.Popen(command, stdout=output, stderr=output, start_new_session=True)
+    try:
+        yield log
+        process.terminate()
+        assert process.wait(120) == 0
+    except BaseException:
+        say(f"the end of {log}:\n{log.read_text()[-5000:]}")
+        raise
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+def mails():
+    """Return the recipient and subject of each mail in the sink."""
+    return sorted((each["To"], each["Subject"]) for each in mailbox.Maildir("mails"))
+
+
+def until_all_jobs_have_ended():
+    """Wait for each job of a task, and return how many ended in each state."""
+    from backwave_django.models import Job  # noqa: PLC0415 - after django.setup()
+
+    jobs = Job.objects.filter(wire_name__startswith="celery:")
+    until(lambda: not jobs.filter(terminal_at=None).exists(), what="the end of all jobs")
+    return Counter(jobs.values_list("state", flat=True))
