@@ -162,9 +162,14 @@ def _active(pumps: list[PumpView], *, is_safe: bool = False) -> list[dict[str, A
             args, kwargs = headers.get("argsrepr"), headers.get("kwargsrepr")
             if message.content_type == "application/json" and not is_safe:
                 args, kwargs, _embed = message.delivered(["json"]).payload
+            delivery = {"priority": message.properties.get("priority"), "redelivered": False}
             found.append(
                 {"id": headers["id"], "name": headers["task"], "type": headers["task"]}
-                | {"args": args, "kwargs": kwargs, "delivery_info": message.delivery_info}
+                | {
+                    "args": args,
+                    "kwargs": kwargs,
+                    "delivery_info": delivery | message.delivery_info,
+                }
                 | {"time_start": began_at.timestamp(), "worker_pid": by_id[pump_id].pid}
                 | {"hostname": f"celery@{by_id[pump_id].hostname}", "acknowledged": True}
             )
@@ -175,10 +180,12 @@ def _query_task(pumps: list[PumpView], *, ids: Collection[str] = ()) -> dict[str
     return {each["id"]: ["active", each] for each in _active(pumps) if each["id"] in ids}
 
 
-def _active_queues(pumps: list[PumpView]) -> list[dict[str, str]]:
+def _active_queues(pumps: list[PumpView]) -> list[dict[str, Any]]:
     default = main_app().conf.task_default_queue
     queues = {default if name == "default" else name for each in pumps for name in each.pump.queues}
-    return [{"name": name, "routing_key": name} for name in sorted(queues)]
+    declared = main_app().amqp.queues
+    found = (declared.get(name) or declared.new_missing(name) for name in sorted(queues))
+    return [queue.as_dict(recurse=True) for queue in found]
 
 
 def _registered(pumps: list[PumpView]) -> list[str]:

@@ -121,7 +121,8 @@ def _time_out(request: Any, _event: OutcomeEvent) -> None:
     # In a worker, both calls store the failure, and so the errbacks are called twice.
     request.on_failure(info, return_ok=True)
     request.on_timeout(False, seconds)  # noqa: FBT003 - Celery's
-    if VERSION < (5, 7):
+    is_requeued = request.task.acks_late and not request.task.acks_on_failure_or_timeout
+    if VERSION < (5, 7) and not is_requeued:  # Later versions send the signal in on_timeout.
         _announce_failure(request, error, info)
 
 

@@ -8,9 +8,9 @@ import sys
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
 from functools import cache
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
-from celery import signals
+from celery import VERSION, signals
 from celery.app.log import TaskFormatter
 from celery.result import denied_join_result
 from celery.utils.imports import symbol_by_name
@@ -26,6 +26,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from backwave_django.jobs.declare.registry import Notice
+
+#: The sender of the signals of a pool's process.
+_PROCESS: Final = HOSTNAME if VERSION >= (5, 7) else None
 
 
 class Worker:
@@ -148,7 +151,7 @@ def running(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[Notice]:
 
     if runs_tasks:
         app.loader.init_worker_process()
-        signals.worker_process_init.send(sender=None)
+        signals.worker_process_init.send(sender=_PROCESS)
     if is_main:
         signals.worker_ready.send(sender=worker)
     try:
@@ -157,6 +160,6 @@ def running(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[Notice]:
     finally:
         announce_shutdown()
         if runs_tasks:
-            signals.worker_process_shutdown.send(sender=None, pid=os.getpid(), exitcode=0)
+            signals.worker_process_shutdown.send(sender=_PROCESS, pid=os.getpid(), exitcode=0)
         if is_main:
             signals.worker_shutdown.send(sender=worker)
