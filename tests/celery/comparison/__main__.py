@@ -1,0 +1,35 @@
+"""``record`` writes the answers of Celery on a private Redis. ``check`` compares ours with them."""
+
+import argparse
+import sys
+import tempfile
+from contextlib import closing
+from importlib.metadata import version
+from pathlib import Path
+
+from tests.broker.brokers import Redis
+from tests.celery.comparison import sides
+from tests.celery.comparison.differences import unexplained
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.celery.comparison", description=__doc__)
+    parser.add_argument("command", choices=["record", "check"])
+    parser.add_argument("cases", nargs="*", default=["*"], help="what to check, as 'end:killed:*'")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as place:
+        if options.command == "check":
+            ours = sides.answers("backwave://", Path(place), options.cases)
+            found = unexplained(sides.recorded(), ours)
+            print(*found, f"{len(ours)} cases, {len(found)} unexplained differences", sep="\n")  # noqa: T201
+            return 1 if found else 0
+        if not Redis.program:
+            parser.error("record needs the program redis-server")
+        with closing(Redis(Path(place))) as redis:
+            redis.start()
+            sides.record(version("celery"), sides.answers(redis.url, Path(place)))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

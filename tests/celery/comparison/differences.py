@@ -1,0 +1,92 @@
+"""The differences that we accept. Each one says exactly what we answer in Celery's place."""
+
+import re
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+
+class Difference(NamedTuple):
+    #: Words of the sentence in the guide.
+    guide: str
+    cases: tuple[str, ...]
+    #: The option under which Celery ends the task as we do.
+    like: str = ""
+    #: Patterns in Celery's lines, and our text. An empty line is dropped.
+    changes: dict[str, str] = {}
+    more: tuple[str, ...] = ()
+
+
+DIFFERENCES = (
+    Difference(
+        "even without `reject_on_worker_lost`",
+        ("end:*killed*:acks_late", "end:*killed*:no_ack_on_failure"),
+        like="reject_on_worker_lost",
+    ),
+    Difference(
+        "`Reject(requeue=True)` works without `acks_late`",
+        ("end:reject_requeue:*",),
+        like="acks_late",
+    ),
+    Difference(
+        "`Reject(requeue=True)` works without `acks_late`",
+        ("end:reject_requeue:own_request",),
+        more=("Request.on_accepted (2 times)", "Request.on_failure"),
+    ),
+    Difference(
+        "calls errbacks and `task_failure` once, not twice",
+        ("end:hard_limit:*",),
+        changes={r"(TimeLimitExceeded) \(2 times\)": r"\1"},
+    ),
+    Difference(
+        "calls its errbacks, but sends no `task_unknown`",
+        ("end:unknown_task:*",),
+        changes={"task_unknown": "link_error NotRegistered"},
+    ),
+    Difference(
+        "`request.properties` lacks the keys of the transport",
+        ("call:*",),
+        changes={r"\d property (body_encoding|delivery_info|delivery_tag)": ""},
+    ),
+    Difference(
+        "each one gets `worker_init`",
+        ("signal:celeryd_init", "signal:celeryd_after_setup", "signal:worker_init"),
+        changes={"$": " (4 times)"},
+    ),
+    Difference(
+        "`worker_before_create_process`",
+        ("signal:worker_before_create_process",),
+        changes={".+": ""},
+    ),
+    Difference(
+        "`stats` lacks `broker`, `clock`, `rusage` and `total`",
+        ("ask:stats",),
+        changes={"(broker|clock|rusage|total) .+": ""},
+    ),
+    Difference(
+        "other commands raise an error",
+        ("ask:scheduled", "ask:revoked", "ask:conf", "ask:clock", "ask:report"),
+        changes={".+": "raises UsageError"},
+    ),
+)
+
+
+def expected(case, theirs):
+    """Return the lines that we should answer."""
+    lines = theirs.get(case, [])
+    for each in DIFFERENCES:
+        if any(fnmatchcase(case, pattern) for pattern in each.cases):
+            lines = theirs[f"{case.rpartition(':')[0]}:{each.like}"] if each.like else lines
+            for pattern, text in each.changes.items():
+                lines = [re.sub(pattern, text, line) for line in lines]
+            lines = [*lines, *each.more]
+    return set(filter(None, lines))
+
+
+def unexplained(theirs, ours):
+    """Return a text for each case in which we answer something else."""
+    found = []
+    for case in sorted({*ours, *(each for each in theirs if each.startswith(("signal:", "ask:")))}):
+        wanted, given = expected(case, theirs), set(ours.get(case, ()))
+        if wanted != given:
+            found.append(f"{case}: lacks {sorted(wanted - given)}, has {sorted(given - wanted)}")
+    return found

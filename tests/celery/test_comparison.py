@@ -1,0 +1,29 @@
+"""``runpumps`` answers as ``celery worker`` did on Redis, except where the guide says otherwise."""
+
+import celery
+import pytest
+
+from tests.celery.comparison import sides
+from tests.celery.comparison.differences import DIFFERENCES, unexplained
+
+GUIDE = sides.ROOT / "docs" / "how-to" / "come-from-celery.md"
+#: ``python -m tests.celery.comparison check`` also runs the others, which each need a new process.
+CASES = (
+    *("*", "!end:*killed*", "!end:*_limit:*", "!end:terminated:*", "!end:*:own_process"),
+    *("end:killed:own_process", "end:retry_killed_retry:retry_on_worker_lost"),
+    *("end:soft_limit:own_request", "end:hard_limit:no_ack_on_failure", "end:terminated:acks_late"),
+)
+
+
+@pytest.mark.slow
+@pytest.mark.vendor("sqlite")
+def test_a_pump_answers_as_a_worker_on_redis(tmp_path):
+    assert celery.VERSION[:2] == (5, 7), "run: python -m tests.celery.comparison record"
+    ours = sides.answers("backwave://", tmp_path, CASES)
+    assert unexplained(sides.recorded(), ours) == []
+    assert {"end:killed:own_process", "end:success:default", "call:00"} <= ours.keys()
+
+
+def test_each_accepted_difference_is_in_the_guide():
+    guide = " ".join(GUIDE.read_text().split())
+    assert [each.guide for each in DIFFERENCES if each.guide not in guide] == []
