@@ -13,12 +13,14 @@ from typing import TYPE_CHECKING, Any, Final
 from celery import signals
 from celery.app import amqp
 from celery.app.backends import BACKEND_ALIASES
+from django.db import router
 from kombu.transport import TRANSPORT_ALIASES
 
 from backwave_django.celery_broker import beat, ends, worker
 from backwave_django.celery_broker.apps import SCHEME, our_apps
 from backwave_django.celery_broker.job_type import job_type_of
 from backwave_django.celery_broker.messages import PREFIX, default_repr, wire_name_of
+from backwave_django.celery_broker.steps import current_step
 from backwave_django.celery_broker.tracing import HANDLED
 from backwave_django.conf import get_config, problems
 from backwave_django.core.bounds import MAX_PRIORITY
@@ -51,6 +53,22 @@ def install() -> None:
     registry.built_in[settle.wire_name] = settle
     observers.add(DeclaredObserver(REQUEUEABLE, (f"{PREFIX}*",), settle, _is_unseen))
     registry.source = Tasks()
+    if router.routers:
+        router.routers = [_OwnResults(), *router.routers]
+
+
+class _OwnResults:
+    """A router that keeps ``django-db`` from asking a replica while a task ends.
+
+    The last member of a chord reads all results, and its own is not committed yet.
+    """
+
+    def db_for_read(self, model: Any, **hints: Any) -> str | None:
+        step = current_step.get()
+        if step is None or not step.is_ending:
+            return None
+        is_result = model is getattr(step.request.task.backend, "TaskModel", None)
+        return router.db_for_write(model, **hints) if is_result else None
 
 
 def _own_job_type(function: Callable[..., None], name: str) -> JobType[..., Any]:

@@ -32,6 +32,16 @@ CELERY_BROKER_URL = "backwave://"
 CELERY_RESULT_BACKEND = "django-db"
 CELERY_BEAT_SCHEDULER = "django_celery_beat.schedulers:DatabaseScheduler"
 
+class Replica:
+    def db_for_read(self, model, **hints):
+        return "replica" if model._meta.app_label in {"backwave", "django_celery_results"} else None
+
+    def db_for_write(self, model, **hints):
+        return "default"
+
+DATABASES["replica"] = dict(DATABASES["default"])
+DATABASE_ROUTERS = [Replica()]
+
 app = Celery("site")
 app.config_from_object("django.conf:settings", namespace="CELERY")
 app.autodiscover_tasks()
