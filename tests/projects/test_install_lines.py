@@ -1,7 +1,8 @@
 """Each install line of the docs gives what its section needs, with only the extras that it names.
 
 By default, this takes the installed Django and leaves out the extras that take long to install.
-``INSTALL_LINES=all`` takes each line on each supported Django, and needs Python 3.12.
+``INSTALL_LINES=all`` takes each line on each supported Django, and needs Python 3.12, MariaDB
+and its driver.
 """
 
 import ast
@@ -11,9 +12,11 @@ import shlex
 import sys
 
 import django
+import environ
 import pytest
 from django.core.management import call_command
 
+from tests.__main__ import _url_of
 from tests.projects.projects import ROOT, Project, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.vendor("sqlite"), pytest.mark.timeout(900)]
@@ -29,7 +32,6 @@ LINE = re.compile(
     r"pip install ((?:[^`&#\n.]|\.(?! [A-Z]|$))+)|`('\.\[\w+\]')`|[Ii]nstall the extra `(\w+)`",
     flags=re.MULTILINE,
 )
-ENGINES = {"postgres": "postgresql", "psycopg": "postgresql", "mysql": "mysql"}
 CELERY_APP = """
 from celery import Celery
 
@@ -87,8 +89,26 @@ def install(request, tmp_path_factory, wheel):
     return install
 
 
+@pytest.fixture(scope="module")
+def mariadb():
+    """A private server, because the checks of Django 6.1 ask MySQL for its version."""
+    with _url_of("mariadb") as url:
+        yield environ.Env.db_url_config(url)
+
+
+@pytest.fixture
+def database(request, words, tmp_path):
+    """The database whose driver a line installs, or ``None`` for SQLite."""
+    if "mysql" in str(words):
+        return request.getfixturevalue("mariadb")
+    unused = {"ENGINE": "django.db.backends.postgresql", "NAME": "shop", "HOST": str(tmp_path)}
+    return unused if re.search("postgres|psycopg", str(words)) else None
+
+
 @pytest.mark.parametrize(("page", "section", "words"), list(lines()))
-def test_the_line_installs_what_its_section_needs(install, tmp_path, page, section, words):
+def test_the_line_installs_what_its_section_needs(  # noqa: PLR0917 - fixtures
+    install, database, tmp_path, page, section, words
+):
     settings, imports = code_of(section)
     if "django.tasks" in imports and not install.has_tasks:
         assert "the extra `tasks`" in page.read_text()
@@ -102,14 +122,12 @@ def test_the_line_installs_what_its_section_needs(install, tmp_path, page, secti
     if "CELERY_" in settings:
         project.append("shop/__init__.py", CELERY_APP)
     project.append("shop/settings.py", f'import os; os.environ["JOB_KEY"] = "{"A" * 43}="')
-    engine = next((ENGINES[each] for each in ENGINES if each in " ".join(words)), "sqlite3")
     project.append(
         "shop/settings.py",
         f"{settings.replace('[..., ', '[*INSTALLED_APPS, ')}\n"
         'INSTALLED_APPS = list(dict.fromkeys([*INSTALLED_APPS, "backwave_django", "notes"]))',
     )
-    if engine != "sqlite3":
-        database = {"ENGINE": f"django.db.backends.{engine}", "NAME": "shop"}
+    if database is not None:
         project.append("shop/settings.py", f'DATABASES["default"] = {database}')
     project.manage("check")
 
