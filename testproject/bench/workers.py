@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+import psutil
+
 from testproject.bench.machine import context_switches, cpu_seconds
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -95,8 +97,11 @@ class Workers:
 
     def _signal(self, number: signal.Signals) -> None:
         for process in self._processes:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, number)
+            with contextlib.suppress(ProcessLookupError, psutil.Error):
+                # The children of a supervisor have process groups of their own.
+                children = psutil.Process(process.pid).children()
+                for group in {process.pid, *(os.getpgid(each.pid) for each in children)}:
+                    os.killpg(group, number)
 
 
 @contextmanager

@@ -14,6 +14,7 @@ MODULES = {
     "dramatiq": "dramatiq",
     "celery": "celery",
     "celery-on-backwave": "celery_on_backwave",
+    "celery-prefork-on-backwave": "celery_on_backwave",
 }
 PEERS = [name for name in MODULES if name != "backwave"]
 
@@ -57,6 +58,9 @@ def settings_of(name: str) -> dict[str, Any]:
             "DRAMATIQ_TASKS_DATABASE": "default",
             "DRAMATIQ_AUTODISCOVER_MODULES": ["contestants.dramatiq"],
         },
+    }
+    extra["celery-prefork-on-backwave"] = extra["celery-on-backwave"] | {
+        "CELERY_BROKER_TRANSPORT_OPTIONS": {"pool": "prefork"}
     }
     return extra.get("backwave" if name == "limit" else name, {})
 

@@ -68,7 +68,7 @@ class Command(BaseCommand):
         )
         parser.add_argument(
             "--ours",
-            choices=["backwave", "celery-on-backwave"],
+            choices=["backwave", "celery-on-backwave", "celery-prefork-on-backwave"],
             default="backwave",
             help="whose figures the ratios compare with the peers' (default: backwave)",
         )
