@@ -3,6 +3,7 @@
 # ruff: noqa: PLC0415 - Only the environment of the application has its modules.
 
 import io
+import shutil
 import zipfile
 from datetime import date
 
@@ -63,6 +64,16 @@ def create_event(user):
     return made
 
 
+def collect_static_files():
+    """Do what ``rebuild`` does with the frontend in the package, and never call npm."""
+    from django.conf import settings
+    from django.core.management import call_command
+    from pretalx.common.management.commands.rebuild import MANIFEST_DIST
+
+    call_command("collectstatic", interactive=False, verbosity=0)
+    shutil.copytree(MANIFEST_DIST, settings.STATIC_ROOT, dirs_exist_ok=True)
+
+
 def use():
     from django.test import Client
     from pretalx.common.models.settings import GlobalSettings
@@ -70,12 +81,13 @@ def use():
     from pretalx.person.models import User
 
     GlobalSettings().settings.update_check_enabled = False
+    collect_static_files()
     names, text = named_by_check(MANAGE)
     assert not names, text
     user = User.objects.create_superuser(email="ada@example.com", password=None)
     event, browser = create_event(user), Client(HTTP_HOST="localhost")
     browser.force_login(user)
-    wanted = sorted((f"guest{number}@example.com", "[meeting] Hello") for number in range(100))
+    wanted = sorted((f"guest{number}@club.test", "Hello") for number in range(100))
     drafts = [event.queued_mails.create(to=to, subject=title, text="Hi") for to, title in wanted]
     task_send_outbox_mails.delay(event_id=event.pk, mail_pks=[each.pk for each in drafts])
     page = browser.get("/orga/admin/").text
