@@ -20,7 +20,7 @@ PAGES = [
         ROOT / "docs" / "reference" / f"{name}.md"
         for name in ("api", "settings", "commands", "checks", "permissions")
     ),
-    ROOT / "docs" / "how-to" / "take-messages.md",
+    ROOT / "docs/how-to/integrate/take-messages.md",
 ]
 TABLE = re.compile(r"(<!-- table: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
@@ -162,7 +162,7 @@ def checks() -> str:
                 if number.startswith("backwave.") and "…" not in number and node.args:
                     found[number] = [_text(node.args[0]), _text(values.get("hint"))]
     # These texts are not literals in the call.
-    found["backwave.I001"][0] = "A setting has a [deprecated form](../how-to/upgrade.md)."
+    found["backwave.I001"][0] = "A setting has a [deprecated form](../how-to/operate/upgrade.md)."
     found["backwave.E035"][1] = atomic.ONE_PUMP
     found["backwave.W001"][0] = _warn_of_unserved("…", ["…"]).replace("'…'", "…")
     return "\n".join(f"- `{key}`: {' '.join(found[key])}".rstrip() for key in sorted(found))

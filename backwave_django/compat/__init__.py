@@ -1,4 +1,4 @@
 """Forms that earlier releases had. Each is translated here, with a warning that names the new one.
 
-``docs/how-to/upgrade.md`` lists them. Start with ``deprecation``.
+``docs/how-to/operate/upgrade.md`` lists them. Start with ``deprecation``.
 """

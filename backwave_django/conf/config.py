@@ -119,7 +119,7 @@ class Config(StoreSettings, JobDefaults):
         None,
         check="E026",
         meaning="The alias in `DATABASES` that reaches the same database past a "
-        "[transaction pooler](../how-to/pgbouncer.md). Pumps listen there for new jobs.",
+        "[transaction pooler](../how-to/operate/pgbouncer.md). Pumps listen there for new jobs.",
     )
     groups: Mapping[str, GroupSettings] = setting(
         NestedByName(GroupSettings, named=text(maximum=MAX_GROUP_CHARS), example='{"default": {}}'),
@@ -132,7 +132,7 @@ class Config(StoreSettings, JobDefaults):
         None,
         check="E021",
         meaning="The dotted path of a function that registers "
-        "[services](../how-to/give-jobs-services.md).",
+        "[services](../how-to/write/inside-a-job.md).",
     )
     middleware: tuple[DottedPath, ...] = setting(
         dotted_paths,
@@ -151,7 +151,8 @@ class Config(StoreSettings, JobDefaults):
         queues.limits,
         {},
         check="E037",
-        meaning="[Limits](../how-to/limits.md) by queue: how many jobs run at the same time, how "
+        meaning="[Limits](../how-to/write/limits.md) by queue: how many jobs run at the same "
+        "time, how "
         'many start in a period, or both. `{"mail": 20, "crawl": {"LIMIT": 5, "RATE": '
         '"10/second"}}`. An operator\'s limit takes precedence.',
     )
@@ -168,49 +169,52 @@ class Config(StoreSettings, JobDefaults):
         ),
         {},
         check="E050",
-        meaning="[Options for job types and tasks](../how-to/jobs-of-packages.md) by name or "
-        'pattern: `{"wagtail.*": {"timeout": 60}}`. They take precedence over the decorator.',
+        meaning="[Options for job types and tasks](../how-to/integrate/jobs-of-packages.md) by "
+        'name or pattern: `{"wagtail.*": {"timeout": 60}}`. They take precedence over the '
+        "decorator.",
     )
     carry: Mapping[str, tuple[DottedPath, DottedPath]] = setting(
         by_name(_functions, named=text(maximum=100), example='{"tenant": ("a.read", "a.apply")}'),
         {},
         check="E051",
-        meaning="[Values that follow a job](../how-to/carry-context.md), by name: the dotted paths "
-        "of a function that reads one, and of a context manager that applies it.",
+        meaning="[Values that follow a job](../how-to/integrate/carry-context.md), by name: the "
+        "dotted paths of a function that reads one, and of a context manager that applies it.",
     )
     secret_keys: tuple[bytes, ...] = setting(
         _keys,
         (),
         check="E052",
-        meaning="Fernet keys for [secret arguments](../how-to/secret-arguments.md) and mail. The "
-        "first one encrypts, and all decrypt.",
+        meaning="Fernet keys for [secret arguments](../how-to/integrate/secret-arguments.md) and "
+        "mail. The first one encrypts, and all decrypt.",
     )
     alerts: str | None = setting(
         optional(_recipient),
         None,
         check="E053",
-        meaning='Who [hears of problems](../how-to/get-alerts.md): `"admins"`, or the dotted path '
-        "of a function that gets a list of alerts.",
+        meaning='Who [hears of problems](../how-to/operate/monitor.md): `"admins"`, or the dotted '
+        "path of a function that gets a list of alerts.",
     )
     max_wait: Mapping[str, timedelta] = setting(
         queues.waits,
         {},
         check="E075",
-        meaning="How long jobs may be due before the [health check](../how-to/monitor.md#health) "
-        'fails: one duration, or one for each queue, as in `{"mail": "5m", "*": "2h"}`.',
+        meaning="How long jobs may be due before the "
+        "[health check](../how-to/operate/monitor.md#health) fails: one duration, or one for each "
+        'queue, as in `{"mail": "5m", "*": "2h"}`.',
     )
     mail: MailSettings = setting(
         Nested(MailSettings),
         MailSettings(),
         check="E054",
-        meaning="The `BACKEND` and `QUEUE` for [mail through jobs](../how-to/send-mail.md).",
+        meaning="The `BACKEND` and `QUEUE` for "
+        "[mail through jobs](../how-to/integrate/send-mail.md).",
     )
     schedule_owner: str = setting(
         text(maximum=MAX_OWNER_CHARS),
         "default",
         check="E029",
         meaning="The name of this project among those that share the database. `migrate` changes "
-        "only the [schedules](../how-to/schedules.md) of its own project.",
+        "only the [schedules](../how-to/write/schedules.md) of its own project.",
     )
 
     # Keys of earlier releases set these fields. See ``compat.settings``.

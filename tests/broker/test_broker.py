@@ -1,4 +1,4 @@
-"""The example of ``docs/how-to/take-messages.md`` against brokers that are killed as they deliver.
+"""The example of the guide to taking messages, with brokers that are killed as they deliver.
 
 They are tested where they are installed, with kombu: ``apt-get install redis-server
 rabbitmq-server``, ``pip install kombu[redis]``. ``BROKER_MESSAGES`` and ``BROKER_KILLS`` make the

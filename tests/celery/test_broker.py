@@ -37,7 +37,7 @@ from tests.celery.mill import work
 from tests.celery.mill.work import NOTES, Jam, add, echo, jam, total
 
 pytestmark = pytest.mark.usefixtures("app")
-GUIDE = Path(__file__).parents[2] / "docs" / "how-to" / "come-from-celery.md"
+GUIDE = Path(__file__).parents[2] / "docs/how-to/integrate/come-from-celery.md"
 ACTOR = backwave.Actor(name="maria")
 
 

@@ -6,7 +6,7 @@ import pytest
 from tests.celery.comparison import sides
 from tests.celery.comparison.differences import DIFFERENCES, unexplained
 
-GUIDE = sides.ROOT / "docs" / "how-to" / "come-from-celery.md"
+GUIDE = sides.ROOT / "docs/how-to/integrate/come-from-celery.md"
 #: ``python -m tests.celery.comparison check`` also runs the others, which each need a new process.
 CASES = (
     *("*", "!end:*killed*", "!end:*_limit:*", "!end:terminated:*", "!end:*:own_process"),

@@ -45,7 +45,8 @@ def names(monkeypatch, transactional_db):
 
 
 @pytest.mark.parametrize(
-    ("guide", "lines"), [("reference/celery-bridge", 7), ("how-to/come-from-other-queues", 11)]
+    ("guide", "lines"),
+    [("reference/celery-bridge", 7), ("how-to/integrate/come-from-other-queues", 11)],
 )
 def test_the_code_of_the_guide_works(guide, lines, names):
     page = (GUIDES / f"{guide}.md").read_text()

@@ -153,7 +153,7 @@ def double(number):
 
 @pytest.mark.vendor("sqlite")
 def test_the_guide_works_with_only_the_extras_that_it_names(tmp_path):
-    guide = (ROOT / "docs" / "how-to" / "come-from-celery.md").read_text()
+    guide = (ROOT / "docs/how-to/integrate/come-from-celery.md").read_text()
     extras = re.search(r"pip install '\.(\[.*?\])'", guide)[1]
     settings = re.search(r"```python\n(.*?)```", guide, flags=re.DOTALL)[1]
     (tmp_path / "site_settings.py").write_text(GUIDE_SITE % settings)

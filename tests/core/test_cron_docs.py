@@ -30,7 +30,7 @@ DAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
 
 
 def expressions():
-    pages = ("how-to/schedules.md", "reference/cron.md")
+    pages = ("how-to/write/schedules.md", "reference/cron.md")
     found = {text for page in pages for text in EXPRESSION.findall((DOCS / page).read_text())}
     return sorted(found - IMPOSSIBLE)
 

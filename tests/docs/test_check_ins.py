@@ -14,7 +14,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import ObserverRegistry, observers
 from backwave_django.testing import Harness
 
-GUIDE = Path(__file__).parents[2] / "docs" / "how-to" / "monitor.md"
+GUIDE = Path(__file__).parents[2] / "docs/how-to/operate/monitor.md"
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from tests.docs.test_tutorial import ROOT
 from tests.pumps.running import RunningNode
 from tests.pumps.waiting import PATIENCE_SECONDS
 
-GUIDE = (ROOT / "docs" / "how-to" / "follow-a-job.md").read_text()
+GUIDE = (ROOT / "docs/how-to/write/follow-a-job.md").read_text()
 VIEW, SCRIPT = re.findall(r"```\w+\n(.*?)```", GUIDE.split("## Show a progress bar")[1], re.S)[:2]
 guide: dict[str, Any] = {"__name__": __name__, "backwave": backwave, "JsonResponse": JsonResponse}
 exec(VIEW, guide)  # noqa: S102 - our own documentation

@@ -17,7 +17,7 @@ TASKS = {"default": {"BACKEND": "backwave_django.tasks.BackwaveBackend"}}
 
 @pytest.mark.slow
 def test_each_test_of_the_guide_passes(tmp_path):
-    page = (ROOT / "docs" / "how-to" / "test-jobs.md").read_text()
+    page = (ROOT / "docs/how-to/write/test-jobs.md").read_text()
     if django.VERSION < (6, 0):
         page = page.replace("django.tasks", "django_tasks")
     (tmp_path / "notes").mkdir()

@@ -10,7 +10,7 @@ from backwave_django.testing import Harness
 from tests.docs.test_tutorial import FENCE, ROOT
 
 JOBS, TEST, BATCHES, DECIDE = (
-    code for _, code in FENCE.findall((ROOT / "docs/how-to/wait.md").read_text())
+    code for _, code in FENCE.findall((ROOT / "docs/how-to/write/wait.md").read_text())
 )
 
 

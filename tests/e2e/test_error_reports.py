@@ -12,7 +12,7 @@ from sentry_sdk.envelope import Envelope
 from tests.e2e import jobs
 from tests.e2e.processes import ROOT
 
-GUIDE = ROOT / "docs" / "how-to" / "monitor.md"
+GUIDE = ROOT / "docs/how-to/operate/monitor.md"
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from tests.pumps.waiting import until
 
 pytestmark = pytest.mark.vendor("postgresql")
 
-#: What Django needs behind such a pooler, and what ``docs/how-to/pgbouncer.md`` says.
+#: What Django needs behind such a pooler, and what ``docs/how-to/operate/pgbouncer.md`` says.
 ADVISED = {"DISABLE_SERVER_SIDE_CURSORS": True}
 #: So that only a hint can be what woke a pump.
 HINTED = {"POLL_INTERVAL": 600, "LEASE_DURATION": 60, "HEARTBEAT_INTERVAL": 19}

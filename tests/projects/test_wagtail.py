@@ -19,7 +19,7 @@ DATABASES["default"]["OPTIONS"] = {
     "init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;",
 }
 """
-GUIDE = Path(__file__).parents[2] / "docs" / "how-to" / "jobs-of-packages.md"
+GUIDE = Path(__file__).parents[2] / "docs/how-to/integrate/jobs-of-packages.md"
 DELETE_AN_IMAGE = """
 from wagtail.images.models import Image
 Image.objects.create(title="Heron", file="heron.png", width=1, height=1).delete()

@@ -1,6 +1,6 @@
 """Reports of Sentry's SDK, in processes that have set it up: each is about one attempt alone.
 
-The project decides what is sent, as ``docs/how-to/monitor.md`` shows.
+The project decides what is sent, as ``docs/how-to/operate/monitor.md`` shows.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ from testproject.devpostgres import PrivatePostgres, free_port
 from tests.broker.brokers import Redis
 
 ROOT = Path(__file__).resolve().parents[3]
-GUIDE = (ROOT / "docs" / "how-to" / "come-from-celery.md").read_text()
+GUIDE = (ROOT / "docs/how-to/integrate/come-from-celery.md").read_text()
 NAMES = ("nautobot", "pretalx", "pretix")
 
 

@@ -81,7 +81,7 @@ MAKERS = {
     # Celery's tasks declare no options of ours, and enqueue through ``BoundOptions``.
     "celery_broker/publishing.py": "enqueue",
 }
-PAGE = Path(__file__).parents[3] / "docs/how-to/declare-and-enqueue.md"
+PAGE = Path(__file__).parents[3] / "docs/how-to/write/declare-and-enqueue.md"
 
 gathered = {}
 
