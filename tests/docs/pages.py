@@ -11,6 +11,7 @@ A test names an example by a text that only this example contains::
 ``test_examples.py`` looks for these calls of ``block`` and ``command``, so pass them a literal.
 """
 
+import doctest
 import io
 import re
 import shlex
@@ -29,6 +30,8 @@ FENCE = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 #: The first line of a block may name its file: ``# orders/jobs.py`` or ``# orders/jobs.py: add``.
 FILE = re.compile(r"# ([\w/]+)\.py(: add)?\n")
 MANAGE = "python manage.py "
+#: What differs from run to run in an output: IDs, clock times and durations.
+VARYING = re.compile(r"\b[0-9a-f]{8}-[\w…-]+|\d\d:\d\d(:\d\d)?|\b\d+(\.\d+)? m?s\b( \(.*?\))?")
 
 
 @dataclass(frozen=True)
@@ -93,6 +96,18 @@ def manage(command, *more, replace=None):
     return output.getvalue()
 
 
+def assert_shows(shown, output):
+    """Assert that ``output`` has each line that the page shows, in the same order.
+
+    A line that ends with "…" only needs to match up to there.
+    """
+    assert shown.strip()
+    rest = VARYING.sub("*", output)
+    for line in VARYING.sub("*", shown).splitlines():
+        _, found, rest = rest.partition(line.removesuffix("…"))
+        assert found, f"{line!r} is not in:\n{output}"
+
+
 class Project:
     """The reader's project. Its modules and apps exist until the test ends."""
 
@@ -135,6 +150,16 @@ class Project:
         module.__file__ = str(path)
         exec(compile(block, path, "exec"), vars(module))  # noqa: S102 - our own documentation
         return module
+
+    def type_in(self, block, /, **names):
+        """Type a ``pycon`` block into the shell, and compare the answers. Return its names."""
+        session = doctest.DocTestParser().get_doctest(block, names, "shell", None, 0)
+        report = io.StringIO()
+        runner = doctest.DocTestRunner(verbose=False)
+        failed, attempted = runner.run(session, out=report.write, clear_globs=False)
+        assert attempted
+        assert not failed, report.getvalue()
+        return session.globs
 
     def _install(self, package):
         config = AppConfig(package.__name__, package)

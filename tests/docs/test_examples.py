@@ -8,7 +8,7 @@ import pytest
 from tests.docs.pages import GUIDES, ROOT, Guide
 
 #: The folders of docs/how-to/ to which the rule applies.
-FOLDERS = ()
+FOLDERS = ("write",)
 
 
 @cache
@@ -38,7 +38,8 @@ def claims_in(nodes):
 def unclaimed(page):
     guide = Guide(page)
     claimed = [getattr(guide, how)(*what) for name, how, what in claims() if name == page]
-    return [each for each in (*guide.blocks("python"), *guide.commands()) if each not in claimed]
+    examples = (*guide.blocks("python", "pycon"), *guide.commands())
+    return [each for each in examples if each not in claimed]
 
 
 def test_each_example_has_a_test():

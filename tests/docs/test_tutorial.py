@@ -12,6 +12,8 @@ from pathlib import Path
 import django
 import pytest
 
+from tests.docs.pages import assert_shows
+
 ROOT = Path(__file__).resolve().parent.parent.parent
 PAGE = ROOT / "docs" / "tutorial" / "first-job.md"
 FENCE = re.compile(r"^```(console|python)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -70,9 +72,11 @@ def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path) -> None:
         if kind == "python":
             write(block, place)
             continue
-        for command, _shown in commands(block):
+        for command, shown in commands(block):
             if not ENDLESS.search(command):
                 said.append(run(command, place=place, environ=environ))
+                if shown:
+                    assert_shows(shown, said[-1])
     output = "\n".join(said)
     print(output)  # noqa: T201 - shown with -s
     assert "(notes.count_words) succeeded: attempt 1" in output

@@ -1,23 +1,21 @@
 """The progress bar of the guide moves in a real browser, while a real pump runs the job."""
 
-import re
 import threading
-from typing import Any
 
 import pytest
-from django.http import HttpResponse, JsonResponse
+from django.http import HttpResponse
 from django.urls import path
 
 import backwave_django as backwave
 from tests.browser import browser
-from tests.docs.test_tutorial import ROOT
+from tests.docs.pages import Guide
 from tests.pumps.running import RunningNode
 from tests.pumps.waiting import PATIENCE_SECONDS
 
-GUIDE = (ROOT / "docs/how-to/write/follow-a-job.md").read_text()
-VIEW, SCRIPT = re.findall(r"```\w+\n(.*?)```", GUIDE.split("## Show a progress bar")[1], re.S)[:2]
-guide: dict[str, Any] = {"__name__": __name__, "backwave": backwave, "JsonResponse": JsonResponse}
-exec(VIEW, guide)  # noqa: S102 - our own documentation
+GUIDE = Guide("write/follow-a-job.md")
+SCRIPT = GUIDE.block("setInterval", "js")
+guide = {"__name__": __name__}
+exec(GUIDE.block("def import_progress"), guide)  # noqa: S102 - our own documentation
 seen = threading.Event()
 
 

@@ -1,0 +1,82 @@
+from datetime import datetime
+from unittest.mock import Mock
+from zoneinfo import ZoneInfo
+
+import pytest
+
+import backwave_django as backwave
+from backwave_django.testing import Harness
+from tests.docs.pages import Guide, assert_shows, manage
+
+GUIDE = Guide("write/limits.md")
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def charge(project):
+    project.module("orders", gateway=Mock())
+    return project.run(GUIDE.block("def charge")).charge
+
+
+@pytest.fixture
+def imports(project):
+    project.module("imports", files=Mock())
+    project.run(GUIDE.block("def import_file"))
+    return project.run(GUIDE.block("def import_row"))
+
+
+@pytest.fixture
+def plain(project):
+    return backwave.job("docs.plain")(lambda: None)
+
+
+def test_ten_start_immediately_and_then_ten_a_second(charge, harness):
+    *_, last = charge.enqueue_many([(pk,) for pk in range(30)])
+    assert harness.run_until_idle() == 10
+    command = GUIDE.command("backwave_why")
+    assert_shows(command.shown, manage(command, replace={"JOB_ID": last.id}))
+    assert harness.advance(seconds=1) == 10
+
+
+def test_limit_of_the_code_applies_again_after_none(charge, harness):
+    manage(GUIDE.command("--key payment-gateway"), replace={"none --rate none": "0"})
+    charge.enqueue_many([(pk,) for pk in range(6)])
+    assert harness.run_until_idle() == 0
+    manage(GUIDE.command("--key payment-gateway"))
+    assert harness.crash_pump() == 5
+
+
+def test_each_tenant_runs_two_imports_under_an_operators_rate(imports, harness):
+    assert "100/minute" in manage(GUIDE.command("tenant:*"))
+    imports.import_file.enqueue_many([(1, "a.csv"), (2, "b.csv")] * 3)
+    assert harness.crash_pump() == 4
+
+
+def test_limits_of_queues(project, settings, plain):
+    settings.BACKWAVE = project.run(GUIDE.block('"LIMITS"')).BACKWAVE
+    with Harness() as harness:
+        manage(GUIDE.command("--queue mail"))
+        for queue in ("mail", "crawl"):
+            plain.options(queue=queue).enqueue_many([()] * 11)
+        assert harness.crash_pump() == 10 + 5
+
+
+def test_window_and_an_operators_window(project, settings, plain):
+    settings.BACKWAVE = project.run(GUIDE.block('"WINDOWS"')).BACKWAVE
+    saturday = datetime(2025, 3, 1, 19, tzinfo=ZoneInfo("Europe/Zurich"))
+    with Harness(now=saturday) as harness:
+        plain.options(queue="reports").enqueue()
+        assert (harness.advance(minutes=59), harness.advance(minutes=1)) == (0, 1)
+        harness.advance(hours=16)
+        plain.options(queue="reports").enqueue()
+        assert harness.run_until_idle() == 0
+        manage(GUIDE.command("backwave_window"))
+        assert harness.run_until_idle() == 1
+
+
+def test_small_customer_does_not_wait_for_the_large_one(imports, harness):
+    imports.import_row.enqueue_many([(1, row) for row in range(40)] + [(2, 0)])
+    harness.run_until_idle()
+    customers = [each.args[0] for each in imports.files.load_row.mock_calls]
+    assert customers.index(2) < 20
