@@ -4,9 +4,6 @@
 this package imports no models.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING
-
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor, WorkflowAnswer
 from backwave_django.core.errors import (
     BackwaveError,
@@ -46,6 +43,7 @@ from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle
 from backwave_django.jobs.observers import on_outcome
+from backwave_django.jobs.operators import QueueHandle, find_jobs, status
 from backwave_django.jobs.ports import Alert, JobHistory, JobRecord, PastAttempt, Reason
 from backwave_django.jobs.runtime.context import JobContext, current
 from backwave_django.jobs.runtime.injection import context, service
@@ -123,13 +121,3 @@ __all__ = [
     "status",
     "workflow",
 ]
-
-if TYPE_CHECKING:
-    from backwave_django.jobs.operators import QueueHandle, find_jobs, status
-else:
-
-    def __getattr__(name: str) -> object:
-        """Load the API for operators at its first use, because most processes never need it."""
-        if name not in __all__:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(import_module(f"{__name__}.jobs.operators"), name)

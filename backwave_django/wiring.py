@@ -25,7 +25,9 @@ from backwave_django.conf import get_config, problems
 from backwave_django.core.schedules.schedule import DeclareResult
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.discovery import import_job_modules
+from backwave_django.jobs.declare.overrides import Overrides
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.runtime import carried
 from backwave_django.jobs.tags import carrier
 from backwave_django.jobs.tasks.adapter import task_at
 from backwave_django.store import default_store
@@ -97,14 +99,10 @@ def _wire_settings(*, setting: str = "BACKWAVE", **_: object) -> None:
         return
     overrides = None
     if _is_set("JOB_OPTIONS"):
-        from backwave_django.jobs.declare.overrides import Overrides  # noqa: PLC0415
-
         overrides = Overrides(get_config().job_options)
     registry.override(overrides)
     carrier.read = carrier.read_tenant = carrier.guard = None
     if _is_set("CARRY"):
-        from backwave_django.jobs.runtime import carried  # noqa: PLC0415
-
         carrier.read = carried.read_values
         if tenants := carried.load_tenants():
             from backwave_django.store.enqueue.tenant_keys import insert_apart  # noqa: PLC0415

@@ -14,7 +14,9 @@ from backwave_django import conf
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.settings.fields import settings_of
 from backwave_django.core.settings.validators import DottedPath
+from backwave_django.jobs.declare.overrides import matches
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
+from backwave_django.jobs.payload.encryption import cipher
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -103,8 +105,6 @@ def check_job_options(**_kwargs: object) -> list[checks.CheckMessage]:
     """Report entries of ``JOB_OPTIONS`` that match no job type."""
     if conf.problems() or not conf.get_config().job_options:
         return []
-    from backwave_django.jobs.declare.overrides import matches  # noqa: PLC0415
-
     names = [MAIL_TYPE, *(name for name, _version in registry.known())]
     return [
         checks.Warning(
@@ -172,8 +172,6 @@ def check_secrets(**_kwargs: object) -> list[checks.CheckMessage]:
     if conf.problems():
         return []
     if conf.get_config().secret_keys or any(job_type.secret for job_type in registry.all()):
-        from backwave_django.jobs.payload.encryption import cipher  # noqa: PLC0415
-
         try:
             cipher()
         except ConfigurationError:

@@ -10,6 +10,7 @@ from backwave_django.core.durations import ABOVE_ZERO
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import Cap
 from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.windows import Window
 from backwave_django.core.settings.validators import by_name, duration, refusal, text, whole
 
 if TYPE_CHECKING:
@@ -23,8 +24,6 @@ _QUEUE: Final = text(maximum=MAX_QUEUE_CHARS)
 
 
 def _window(value: object, name: str) -> str:
-    from backwave_django.core.limits.windows import Window  # noqa: PLC0415 - Few need it.
-
     try:
         return str(Window.parse(value))
     except InvalidOption as error:

@@ -6,6 +6,7 @@ PostgreSQL refuses a NUL, and half of a surrogate pair is no text in any encodin
 from __future__ import annotations
 
 import re
+import shlex
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -39,8 +40,6 @@ def printable(text: str) -> str:
 
 def shell_word(text: str) -> str:
     """Return ``text`` as one word of a command that people copy, without control characters."""
-    import shlex  # noqa: PLC0415 - Most processes never need it.
-
     if printable(text) == text:
         return shlex.quote(text)
     quoted = text.replace("\\", "\\\\").replace("'", "\\'")

@@ -32,6 +32,7 @@ from backwave_django.jobs.payload.codec import (
     encode_call,
     encode_output,
 )
+from backwave_django.jobs.payload.encryption import NoKey, decrypt, encrypt
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
 from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.direct_call import local_attempt
@@ -380,15 +381,11 @@ class JobType(Generic[P, R]):
         return encode_call(call.args, call.kwargs, names=parameters.ordered, positional=positional)
 
     def _encrypt(self, call: Call) -> Call:
-        from backwave_django.jobs.payload.encryption import encrypt  # noqa: PLC0415 - Few need it.
-
         return self.parameters.changed(
             call, self.secret, lambda name, value: encrypt(value, where=f"argument {name!r}")
         )
 
     def _decrypt(self, args: tuple[object, ...], kwargs: dict[str, object]) -> Call:
-        from backwave_django.jobs.payload.encryption import NoKey, decrypt  # noqa: PLC0415 - as above
-
         try:
             return Call(tuple(map(decrypt, args)), {key: decrypt(kwargs[key]) for key in kwargs})
         except NoKey as error:  # Another pump may have the key.

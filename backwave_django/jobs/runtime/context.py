@@ -19,6 +19,8 @@ from backwave_django.core.durations import as_timeout
 from backwave_django.core.signals import Cancelled
 from backwave_django.core.texts import object_in
 from backwave_django.jobs.payload.codec import encode_output
+from backwave_django.jobs.runtime import ancestors
+from backwave_django.jobs.runtime.steps import Steps
 from backwave_django.jobs.tags import encode_tags, validate_tags
 
 if TYPE_CHECKING:
@@ -335,16 +337,12 @@ class JobContext:
 
     @cached_property
     def _ancestors(self) -> StoredAncestors | NoAncestors:
-        from backwave_django.jobs.runtime import ancestors  # noqa: PLC0415
-
         kind = ancestors.StoredAncestors if self._is_stored else ancestors.NoAncestors
         return kind(self._job)
 
     @property
     def _steps(self) -> Steps:
         if self.begun_steps is None:
-            from backwave_django.jobs.runtime.steps import Steps  # noqa: PLC0415
-
             checkpoints = self._open_checkpoints()
             self.begun_steps = Steps(checkpoints, self._signals, wire_name=self.wire_name)
         return self.begun_steps

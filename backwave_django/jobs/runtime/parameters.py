@@ -16,6 +16,7 @@ from backwave_django.jobs.runtime.injection import (
     parameters_of,
     wants_context,
 )
+from backwave_django.jobs.runtime.wrappers import shifts_arguments, unseen_parameters
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
@@ -103,8 +104,6 @@ class Parameters:
         """Whether a decorator is known to pass arguments on at other positions."""
         if not self._wrappers:
             return False
-        from backwave_django.jobs.runtime.wrappers import shifts_arguments  # noqa: PLC0415 - Few need it.
-
         return any(map(shifts_arguments, self._wrappers))
 
     @cached_property
@@ -114,8 +113,6 @@ class Parameters:
         has_more = any(p.kind is Parameter.VAR_POSITIONAL for p in listed)
         if hasattr(self._function, "__signature__") or not (self._wrappers or has_more):
             return {}
-        from backwave_django.jobs.runtime.wrappers import unseen_parameters  # noqa: PLC0415 - as above
-
         found = [(n - self._is_bound, p) for n, p in unseen_parameters(self._function)]
         return {p.name: (place, p.default) for place, p in reversed(found) if place >= 0}
 

@@ -19,6 +19,7 @@ from django.db import connections
 from django.db.utils import Error as DatabaseError
 from msgspec.structs import replace
 
+from backwave_django.alerting import checking
 from backwave_django.compat.deprecation import warn
 from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.conf.reference import listing
@@ -28,7 +29,7 @@ from backwave_django.core.settings.validators import whole
 from backwave_django.core.texts import same_word, trim
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
-from backwave_django.management import preload  # noqa: F401 - see there
+from backwave_django.monitor import queries  # noqa: F401 - A deploy may replace its files later.
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import memory_bytes
@@ -332,8 +333,6 @@ class Command(BaseCommand):
 def _check_for_alerts(runner: object, config: Config, stack: ExitStack) -> None:
     """Let a supervisor check for alerts until ``stack`` ends. A node does so by itself."""
     if config.alerts is not None and isinstance(runner, Supervisor):
-        from backwave_django.alerting import checking  # noqa: PLC0415 - Few need it.
-
         stack.enter_context(checking())
 
 

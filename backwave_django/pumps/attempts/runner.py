@@ -18,6 +18,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.jobs.outcomes import OutcomeKind, Unroutable
 from backwave_django.core.jobs.retries import Retry
 from backwave_django.jobs.declare.registry import CannotRun, registry, route
+from backwave_django.jobs.runtime.carried import NoEntry, aapplied, applied
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.tags import CARRIED, OBSERVING, causes, causes_in
@@ -250,8 +251,6 @@ class AttemptRunner:
         self, assignment: Assignment, services: Services, *, started_at: datetime
     ) -> e.AttemptEnded:
         """Run an attempt with the values that its job carries, or fail it before it starts."""
-        from backwave_django.jobs.runtime.carried import applied  # noqa: PLC0415 - Few need it.
-
         with ExitStack() as stack:
             try:
                 stack.enter_context(applied(assignment.job.tags))
@@ -263,8 +262,6 @@ class AttemptRunner:
     async def _arun_carrying(
         self, assignment: Assignment, services: Services, *, started_at: datetime
     ) -> e.AttemptEnded:
-        from backwave_django.jobs.runtime.carried import aapplied  # noqa: PLC0415 - as above
-
         async with AsyncExitStack() as stack:
             try:
                 await stack.enter_async_context(aapplied(assignment.job.tags))
@@ -275,8 +272,6 @@ class AttemptRunner:
 
     def _refuse(self, job: LeasedJob, error: Exception, *, started_at: datetime) -> e.AttemptEnded:
         """Return the event for a job whose carried values cannot be applied."""
-        from backwave_django.jobs.runtime.carried import NoEntry  # noqa: PLC0415 - as above
-
         if not isinstance(error, NoEntry):
             return self._fail(job, error, started_at=started_at)
         return e.AttemptUnroutable(  # Another pump may have the entry.

@@ -13,6 +13,7 @@ from django.conf import settings
 from django.db import connections
 from django.db.utils import Error as DatabaseError
 
+from backwave_django.alerting import checking
 from backwave_django.compat.health_file import HealthFile
 from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
 from backwave_django.core.jobs.leases import PumpInfo
@@ -170,8 +171,6 @@ class Node:
         if self._config.hints:
             stack.enter_context(HintSource(self._config, self.pumps))
         if self._config.alerts is not None and self._plan.checks_alerts:
-            from backwave_django.alerting import checking  # noqa: PLC0415 - Few need it.
-
             stack.enter_context(checking())
 
     @property

@@ -8,6 +8,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from backwave_django.pumps.sessions.session import ServerSession
+from backwave_django.pumps.sessions.sqlite import open_sqlite
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -142,8 +143,6 @@ def _new_source(wrapper: Any) -> Source:
     # Sessions are connections of a driver, on any of the project's databases.
     driver = getattr(getattr(wrapper, "Database", None), "__name__", "")
     if driver == "sqlite3.dbapi2" and not wrapper.is_in_memory_db():
-        from backwave_django.pumps.sessions.sqlite import open_sqlite  # noqa: PLC0415 - as below
-
         return SessionPool(open_sqlite)
     # MySQL has no safe reset: change_user() of MariaDB's client library writes to freed memory if
     # the connection is lost, and mysqlclient lacks the protocol's own command.

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from backwave_django.core.jobs.job import Enqueued, IfDuplicate
 from backwave_django.core.jobs.states import JobState
 from backwave_django.store.enqueue.dependencies import enqueue_related
+from backwave_django.store.enqueue.lines import enqueue_in_line
 from backwave_django.store.hints import announce
 from backwave_django.store.insert import insert_plain
 
@@ -42,7 +43,5 @@ def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
 
 def _enqueue_keyed(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     if any(job.if_duplicate is IfDuplicate.WAIT and job.unique_key for job in jobs):
-        from backwave_django.store.enqueue.lines import enqueue_in_line  # noqa: PLC0415
-
         return enqueue_in_line(session, jobs)
     return enqueue_related(session, jobs)

@@ -11,6 +11,7 @@ from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.core.jobs.states import CANCELLABLE, Cause, JobState
 from backwave_django.store.database.statements import Statement
 from backwave_django.store.database.steps import in_turn, lock_found
+from backwave_django.store.enqueue.lines import cancel_in_line
 from backwave_django.store.hints import announce, announce_cancel
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.report.dependents import cancel_rows, settle_dependents
@@ -138,8 +139,6 @@ def _cancel_each(
         raise _ClaimedMeanwhile
     waiting = [job.id for job in found.values() if job.state in CANCELLABLE]
     if any(job.state is JobState.AWAITING and job.unique_key for job in found.values()):
-        from backwave_django.store.enqueue.lines import cancel_in_line  # noqa: PLC0415
-
         cancel_in_line(session, waiting, cause=Cause.OPERATOR, now=now)
     else:
         cancel_rows(session, waiting, cause=Cause.OPERATOR, now=now)
