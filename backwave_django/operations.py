@@ -24,7 +24,6 @@ from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor, ScheduleAnswer
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.checkpoints import INPUT_PREFIX
 from backwave_django.core.jobs.states import CANCELLABLE, REQUEUEABLE, TERMINAL, JobState
 from backwave_django.core.limits.keys import queue_key, queue_of
 from backwave_django.core.texts import trim
@@ -33,7 +32,7 @@ from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.validators import check_key, check_wait_name, validate_instant
-from backwave_django.models import Checkpoint, FailureGroup, Limit, OperatorAction, Queue
+from backwave_django.models import FailureGroup, Limit, OperatorAction, Queue
 from backwave_django.store import default_store
 from backwave_django.store.database.pauses import give_way
 
@@ -364,30 +363,6 @@ def run_job_type(
             result=ActionResult.DONE,
         )
     return job_id
-
-
-def store_input(job_id: UUID, parts: Sequence[str], *, label: str = "", now: datetime) -> None:
-    """Store encoded values beside a job, as long as the job. Each call needs its own ``label``."""
-    rows = (
-        Checkpoint(
-            job_id=job_id,
-            name=f"{INPUT_PREFIX}{label}{number:05}",
-            value=part,
-            version=1,
-            run=0,
-            saves=1,
-            saved_at=now,
-        )
-        for number, part in enumerate(parts)
-    )
-    Checkpoint.objects.using(get_config().database).bulk_create(rows, batch_size=4)
-
-
-def read_input(job_id: UUID, *, label: str = "") -> list[str]:
-    """Return the values whose label begins with ``label``, or those without a label, in order."""
-    rows = Checkpoint.objects.using(get_config().database).filter(job_id=job_id)
-    found = rows.filter(name__startswith=INPUT_PREFIX + label).values_list("name", "value")
-    return [value for name, value in sorted(found) if label or name[len(INPUT_PREFIX) :].isdigit()]
 
 
 def purge(*, now: datetime) -> int:

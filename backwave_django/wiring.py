@@ -26,7 +26,7 @@ from backwave_django.core.schedules.schedule import DeclareResult
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.discovery import import_job_modules
 from backwave_django.jobs.declare.overrides import Overrides
-from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.declare.registry import MAIL_TYPE, AnyJobType, registry
 from backwave_django.jobs.runtime import carried
 from backwave_django.jobs.tags import carrier
 from backwave_django.jobs.tasks.adapter import task_at
@@ -49,8 +49,8 @@ def wire(app: AppConfig) -> None:
     """Connect the ports and receivers, and import the project's jobs."""
     ports.wire(ports.Ports(store=default_store, operations=operations, monitor=monitor))
     registry.built_in[REQUEUE_REST.wire_name] = REQUEUE_REST
-    if _stores_tasks():
-        registry.resolver = task_at
+    registry.uses_django_tasks = _stores_tasks()
+    registry.finders[1:] = [_find_mail_job, *([task_at] if registry.uses_django_tasks else [])]
     import_job_modules(besides=app)
     pre_migrate.connect(_migrate_first, sender=app)
     post_migrate.connect(_fit_tables, sender=app)
@@ -61,6 +61,14 @@ def wire(app: AppConfig) -> None:
         from backwave_django.celery_broker.source import install  # noqa: PLC0415 - It needs Celery.
 
         install()
+
+
+def _find_mail_job(wire_name: str) -> AnyJobType | None:
+    if wire_name != MAIL_TYPE:
+        return None
+    from backwave_django.mail.backend import send_mail  # noqa: PLC0415
+
+    return send_mail
 
 
 def _migrate_first(*, plan: Sequence[tuple[Migration, bool]] = (), **_: object) -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from celery import signals
 from celery.app import amqp
 from celery.app.backends import BACKEND_ALIASES
+from django.apps import apps
 from django.db import router
 from kombu.transport import TRANSPORT_ALIASES
 
@@ -52,7 +53,8 @@ def install() -> None:
     settle = _own_job_type(ends.settle, "backwave.celery_end")
     registry.built_in[settle.wire_name] = settle
     observers.add(DeclaredObserver(REQUEUEABLE, (f"{PREFIX}*",), settle, _is_unseen))
-    registry.source = Tasks()
+    tasks = registry.source = Tasks()
+    registry.finders.insert(1, tasks.find)
     if router.routers:
         router.routers = [_OwnResults(), *router.routers]
 
@@ -131,6 +133,8 @@ class Tasks:
 
     def find(self, name: str) -> JobType[..., Any] | None:
         """Return the job type of a task by its wire name, or by its name in Celery."""
+        if not apps.ready:
+            return None
         self.load()
         names = (each for app in our_apps() for each in tuple(app.tasks))
         found = next((each for each in names if name in {each, wire_name_of(each)}), None)

@@ -20,7 +20,7 @@ BACKPORT = "django_tasks"
 def check_backport(**_kwargs: object) -> list[checks.CheckMessage]:
     """Report a backport of Django's tasks that uses our backend, but is not an installed app."""
     # From Django 6 on, Django itself checks TASKS.
-    is_needed = django.VERSION < (6, 0) and registry.resolver is not None
+    is_needed = django.VERSION < (6, 0) and registry.uses_django_tasks
     if not is_needed or BACKPORT not in sys.modules or apps.is_installed(BACKPORT):
         return []
     return [

@@ -17,7 +17,6 @@ from django.core.mail.backends.smtp import EmailBackend as SMTPBackend
 from django.db import Error as DatabaseError
 from django.db import transaction
 
-from backwave_django import operations
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, InvalidOption, StoreError
 from backwave_django.core.signals import GiveUp
@@ -33,6 +32,7 @@ from backwave_django.logs import SafeLogger
 from backwave_django.mail import providers, smtp
 from backwave_django.mail.messages import MAX_MAIL_BYTES, fields_of, message_of, suits_old_pumps
 from backwave_django.mail.replies import Replies, hidden
+from backwave_django.store import inputs
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -114,7 +114,7 @@ class EmailBackend(BaseEmailBackend):
         parts = [encode(hidden(text[at : at + _PART_CHARS]), where="the mail") for at in starts]
         # The number is encrypted too, so that a pump without the key leaves the job to another.
         handle = enqueue(self.using, hidden(len(parts)), **more)
-        operations.store_input(handle.id, parts, now=ports.get_ports().now())
+        inputs.store_input(handle.id, parts, now=ports.get_ports().now())
 
 
 def _is_logging() -> bool:
@@ -160,7 +160,7 @@ def send_mail(using: str | None, message: dict[str, Any] | int, *, packed: bool 
     assert ctx is not None, "a job function has a context"
     fields: Any = message
     if isinstance(message, int):
-        parts = operations.read_input(ctx.job_id)
+        parts = inputs.read_input(ctx.job_id)
         if len(parts) != message:
             raise GiveUp("the stored parts of this mail were deleted")
         fields = decode("".join(decrypt(decode(part)) for part in parts))

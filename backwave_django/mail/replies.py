@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
-from backwave_django import operations
 from backwave_django.conf import get_config
 from backwave_django.core.errors import BackwaveError
 from backwave_django.core.signals import GiveUp
@@ -14,6 +13,7 @@ from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.payload.encryption import decrypt, encrypt
 from backwave_django.logs import SafeLogger
 from backwave_django.mail.messages import MAX_MAIL_BYTES
+from backwave_django.store import inputs
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -56,7 +56,7 @@ class Replies:
     """
 
     def __init__(self, ctx: JobContext) -> None:
-        stored = operations.read_input(ctx.job_id, label=_LABEL) if ctx.lease_token > 1 else []
+        stored = inputs.read_input(ctx.job_id, label=_LABEL) if ctx.lease_token > 1 else []
         self._ctx = ctx
         self._saves = 0
         self._last = {
@@ -82,7 +82,7 @@ class Replies:
         if replies and not succeeds:
             self._saves += 1
             rows = hidden([[address, *each] for address, each in replies.items()])
-            operations.store_input(
+            inputs.store_input(
                 self._ctx.job_id,
                 [encode(rows, where="the replies", limit=2 * MAX_MAIL_BYTES)],
                 label=f"{_LABEL}{self._ctx.lease_token:09} {self._saves:09} ",

@@ -198,7 +198,7 @@ def test_tasks_module_for_another_queue_is_passed_over(tmp_path, monkeypatch, ca
     app = SimpleNamespace(name="with_huey", module=__import__("with_huey"))
     with pytest.raises(ModuleNotFoundError):
         discovery._import_jobs(app)
-    monkeypatch.setattr(registry, "resolver", None)
+    monkeypatch.setattr(registry, "uses_django_tasks", False)
     discovery._import_jobs(app)
     assert "skipped with_huey.tasks" in caplog.text
 

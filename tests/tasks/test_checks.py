@@ -71,7 +71,7 @@ def test_a_backport_that_is_no_app_is_a_warning(monkeypatch):
 def test_a_backport_with_another_backend_is_not_our_business(monkeypatch):
     monkeypatch.setitem(sys.modules, "django_tasks", sys)
     monkeypatch.setattr(apps, "is_installed", lambda name: name != "django_tasks")
-    monkeypatch.setattr(registry, "resolver", None)
+    monkeypatch.setattr(registry, "uses_django_tasks", False)
     assert check_backport() == []
 
 

@@ -33,7 +33,7 @@ def _import_jobs(app: AppConfig) -> None:
             try:
                 import_module(f"{app.name}.{name}")
             except ModuleNotFoundError as error:
-                if name != "tasks" or (registry.resolver is not None and error.name != "celery"):
+                if name != "tasks" or (registry.uses_django_tasks and error.name != "celery"):
                     raise
                 # Many packages have tasks for another queue, which the project does not use.
                 if error.name != "celery":

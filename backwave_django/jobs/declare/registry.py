@@ -5,7 +5,6 @@ from __future__ import annotations
 import difflib
 import threading
 from contextlib import nullcontext
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from django.apps import apps
@@ -55,9 +54,6 @@ class Source(Protocol):
     def load(self) -> None:
         """Declare all job types and schedules, once."""
 
-    def find(self, name: str) -> AnyJobType | None:
-        """Return the job type of a task by its wire name, or by its name in Celery."""
-
     def prepare(self) -> None:
         """Prepare a process whose forks will run tasks."""
 
@@ -77,8 +73,10 @@ class Registry:
         self._unnamed: list[AnyJobType] = []
         #: Backwave's own job types. Every process has them, so no list of a project names them.
         self.built_in: dict[str, AnyJobType] = {}
-        #: Looks up names that are not declared, because a task may be found by its dotted path.
-        self.resolver: Callable[[str], AnyJobType | None] | None = None
+        #: Each looks up a name that is not declared, and may import a module for that.
+        self.finders: list[Callable[[str], AnyJobType | None]] = [self.built_in.get]
+        #: Whether ``TASKS`` names Backwave's backend.
+        self.uses_django_tasks = False
         #: The names of all job types that have had a limit. Jobs of the others need no check.
         self.limited: set[str] = set()
         self._overrides: Callable[[AnyJobType], None] | None = None
@@ -138,14 +136,7 @@ class Registry:
 
     def resolve(self, wire_name: str) -> AnyJobType | None:
         """Return the job type that any process finds by this name alone, or ``None``."""
-        if wire_name in self.built_in:
-            return self.built_in[wire_name]
-        if self.source is not None and apps.ready and (task := self.source.find(wire_name)):
-            return task
-        if wire_name == MAIL_TYPE:
-            import_module("backwave_django.mail")
-            return self._by_name.get(wire_name)
-        return None if self.resolver is None else self.resolver(wire_name)
+        return next(filter(None, (find(wire_name) for find in self.finders)), None)
 
     def declared(self, wire_name: str) -> AnyJobType | None:
         """Return the job type that was declared under this wire name or alias, or ``None``."""

@@ -1,0 +1,35 @@
+"""Values that are too large for a job's arguments, such as the parts of a mail."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from uuid import UUID
+
+from backwave_django.conf import get_config
+from backwave_django.core.jobs.checkpoints import INPUT_PREFIX
+from backwave_django.models import Checkpoint
+
+
+def store_input(job_id: UUID, parts: Sequence[str], *, label: str = "", now: datetime) -> None:
+    """Store encoded values beside a job, as long as the job. Each call needs its own ``label``."""
+    rows = (
+        Checkpoint(
+            job_id=job_id,
+            name=f"{INPUT_PREFIX}{label}{number:05}",
+            value=part,
+            version=1,
+            run=0,
+            saves=1,
+            saved_at=now,
+        )
+        for number, part in enumerate(parts)
+    )
+    Checkpoint.objects.using(get_config().database).bulk_create(rows, batch_size=4)
+
+
+def read_input(job_id: UUID, *, label: str = "") -> list[str]:
+    """Return the values whose label begins with ``label``, or those without a label, in order."""
+    rows = Checkpoint.objects.using(get_config().database).filter(job_id=job_id)
+    found = rows.filter(name__startswith=INPUT_PREFIX + label).values_list("name", "value")
+    return [value for name, value in sorted(found) if label or name[len(INPUT_PREFIX) :].isdigit()]
