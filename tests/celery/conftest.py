@@ -14,7 +14,7 @@ from tests.celery.mill import work
 def app(monkeypatch):
     """The app, as the start of Django would have connected it."""
     for owner, names in (
-        (registry, ("_by_name", "built_in", "source")),
+        (registry, ("_by_name", "built_in", "finders", "source")),
         (observers, ("_declared", "_states", "_matching")),
         (schedules, ("_declared",)),
         (_state, ("default_app",)),

@@ -74,7 +74,7 @@ class Registry:
         #: Backwave's own job types. Every process has them, so no list of a project names them.
         self.built_in: dict[str, AnyJobType] = {}
         #: Each looks up a name that is not declared, and may import a module for that.
-        self.finders: list[Callable[[str], AnyJobType | None]] = [self.built_in.get]
+        self.finders: list[Callable[[str], AnyJobType | None]] = [self._find_built_in]
         #: Whether ``TASKS`` names Backwave's backend.
         self.uses_django_tasks = False
         #: The names of all job types that have had a limit. Jobs of the others need no check.
@@ -137,6 +137,9 @@ class Registry:
     def resolve(self, wire_name: str) -> AnyJobType | None:
         """Return the job type that any process finds by this name alone, or ``None``."""
         return next(filter(None, (find(wire_name) for find in self.finders)), None)
+
+    def _find_built_in(self, wire_name: str) -> AnyJobType | None:
+        return self.built_in.get(wire_name)
 
     def declared(self, wire_name: str) -> AnyJobType | None:
         """Return the job type that was declared under this wire name or alias, or ``None``."""

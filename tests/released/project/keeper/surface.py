@@ -112,6 +112,14 @@ def python_names():
     yield from (f"job option {name}" for name in job_options())
 
 
+def operations():
+    module = import_module("backwave_django.operations")
+    old_forms = [name for name in vars(module) if name.startswith(("limit_", "rate_"))]
+    for name in (*defined_in(module), *old_forms):
+        if not name.endswith("_input"):  # Only mail used these.
+            yield from describe(f"operations.{name}", getattr(module, name))
+
+
 def job_options():
     if find_spec(DECLARE) and find_spec(f"{DECLARE}.options"):
         return list(import_module(f"{DECLARE}.options").OPTIONS)
@@ -159,6 +167,6 @@ def settings():
 def main():
     models = apps.get_app_config("backwave").get_models()
     permissions = [code for model in models for code, _ in _get_all_permissions(model._meta)]
-    lines = [*python_names(), *commands(), *routes(), *settings()]
+    lines = [*python_names(), *operations(), *commands(), *routes(), *settings()]
     lines += [f"permission {code}" for code in permissions]
     Path("surface.txt").write_text("".join(f"{line}\n" for line in sorted(set(lines))))
