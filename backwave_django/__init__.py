@@ -30,10 +30,10 @@ from backwave_django.core.errors import (
     WorkflowGone,
     WrongArguments,
 )
-from backwave_django.core.jobs.observers import OutcomeEvent
-from backwave_django.core.jobs.retries import Retry
-from backwave_django.core.jobs.states import Cause, JobState
-from backwave_django.core.jobs.workflows import RetryScope, WorkflowStatus
+from backwave_django.core.lifecycle.observers import OutcomeEvent
+from backwave_django.core.lifecycle.retries import Retry
+from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.lifecycle.workflows import RetryScope, WorkflowStatus
 from backwave_django.core.signals import Cancelled, GiveUp, RetryAfter, Snooze
 from backwave_django.jobs.declare.decorators import job
 from backwave_django.jobs.declare.job_type import JobType

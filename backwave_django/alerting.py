@@ -35,7 +35,7 @@ from backwave_django.jobs import ports
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.store import notices
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

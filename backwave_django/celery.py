@@ -20,7 +20,7 @@ from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django.core.durations import MAX_DURATION, as_delay
-from backwave_django.core.jobs.retries import MAX_ATTEMPTS
+from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode

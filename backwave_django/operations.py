@@ -24,7 +24,7 @@ from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor, ScheduleAnswer
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.states import CANCELLABLE, REQUEUEABLE, TERMINAL, JobState
+from backwave_django.core.lifecycle.states import CANCELLABLE, REQUEUEABLE, TERMINAL, JobState
 from backwave_django.core.limits.keys import queue_key, queue_of
 from backwave_django.core.texts import trim
 from backwave_django.jobs.declare.registry import registry
@@ -34,7 +34,7 @@ from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.validators import check_key, check_wait_name, validate_instant
 from backwave_django.models import FailureGroup, Limit, OperatorAction, Queue
 from backwave_django.store import default_store
-from backwave_django.store.database.pauses import give_way
+from backwave_django.store.sql.pauses import give_way
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from django.db.models import QuerySet
 
     from backwave_django.core.actions import WorkflowAnswer
-    from backwave_django.core.jobs.workflows import RetryScope
+    from backwave_django.core.lifecycle.workflows import RetryScope
     from backwave_django.core.limits.keys import CapChange
     from backwave_django.core.schedules.schedule import ScheduleSpec
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from opentelemetry.context import Context
     from opentelemetry.trace import Span, Tracer, TracerProvider
 
-    from backwave_django.core.jobs.job import Enqueued, LeasedJob, NewJob
+    from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
 
 logger = SafeLogger("backwave.job")
 

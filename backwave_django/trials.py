@@ -17,7 +17,7 @@ from django.db import transaction
 from backwave_django import monitor, operations
 from backwave_django.conf import get_config
 from backwave_django.core.actions import Actor
-from backwave_django.core.jobs.workflows import TRIAL_TYPE
+from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.options import build_declaration
 

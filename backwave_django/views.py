@@ -18,7 +18,7 @@ from backwave_django.core.texts import trim
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.health.metrics import metrics_text
 from backwave_django.monitor.health.openmetrics import CONTENT_TYPE
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -140,7 +140,7 @@ def _sync_schedules(
     """
     if using != get_config().database or monitor.find_unapplied(connections[using]):
         return
-    from backwave_django.store.sync import sync_schedules  # noqa: PLC0415 - Only migrate needs it.
+    from backwave_django.store.declared_schedules import sync_schedules  # noqa: PLC0415 - Only migrate needs it.
 
     store = default_store()
     for row in sync_schedules(store, now=store.clock()):

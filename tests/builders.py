@@ -10,12 +10,12 @@ from uuid import UUID
 
 from backwave_django.core.actions import Actor
 from backwave_django.core.contract import ClaimRequest
-from backwave_django.core.jobs.checkpoints import Checkpoint
-from backwave_django.core.jobs.job import EdgeMode, LeasedJob, NewJob
-from backwave_django.core.jobs.leases import Beat, PumpInfo
-from backwave_django.core.jobs.outcomes import Failure, Outcome, OutcomeKind, Unroutable
-from backwave_django.core.jobs.retries import Retry, RetryTable
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.checkpoints import Checkpoint
+from backwave_django.core.lifecycle.job import EdgeMode, LeasedJob, NewJob
+from backwave_django.core.lifecycle.leases import Beat, PumpInfo
+from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind, Unroutable
+from backwave_django.core.lifecycle.retries import Retry, RetryTable
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.limits.keys import Cap, Declared, Limits
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec

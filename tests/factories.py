@@ -12,7 +12,7 @@ from factory.declarations import LazyAttribute, LazyFunction, SelfAttribute, Seq
 from factory.django import DjangoModelFactory
 
 from backwave_django import models
-from backwave_django.core.jobs.attempt_counts import ALL_TIME, PERIOD
+from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, PERIOD
 from backwave_django.core.limits.keys import NO_LIMIT, source_of
 
 #: Long ago, so that what is due at ``T0`` is due by any real clock too.

@@ -70,7 +70,7 @@ def concepts() -> Iterator[tuple[str, int]]:
     from backwave_django import models  # noqa: PLC0415 - as above
     from backwave_django.conf import Config, GroupSettings  # noqa: PLC0415 - as above
     from backwave_django.core.contract import Store  # noqa: PLC0415 - as above
-    from backwave_django.core.jobs.outcomes import OutcomeKind  # noqa: PLC0415 - as above
+    from backwave_django.core.lifecycle.outcomes import OutcomeKind  # noqa: PLC0415 - as above
 
     settings = {*Config.__dataclass_fields__, *GroupSettings.__dataclass_fields__}
     yield "settings", len(settings)

@@ -47,8 +47,8 @@ def settings() -> dict[str, str]:
     """Return a table for each section of the settings."""
     from backwave_django.conf import Config, GroupSettings  # noqa: PLC0415 - after Django's setup
     from backwave_django.conf.reference import table  # noqa: PLC0415 - as above
-    from backwave_django.core.jobs.retention import Retention  # noqa: PLC0415 - as above
-    from backwave_django.core.jobs.retries import Retry  # noqa: PLC0415 - as above
+    from backwave_django.core.lifecycle.retention import Retention  # noqa: PLC0415 - as above
+    from backwave_django.core.lifecycle.retries import Retry  # noqa: PLC0415 - as above
 
     tables = {section.__name__: table(section) for section in (Config, Retry, Retention)}
     return {**tables, "GroupSettings": table(GroupSettings, around=Config)}

@@ -33,7 +33,7 @@ NOT_AT_SETUP = (
     "backwave_django.monitor.queries",
     "backwave_django.pumps.attempts",
     "backwave_django.pumps.pump",
-    "backwave_django.store.databases",
+    "backwave_django.store.backends",
     "celery",
     "cryptography",
     "psycopg",

@@ -7,8 +7,8 @@ from django.test import override_settings
 
 from backwave_django import conf
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.core.jobs.retention import Retention
-from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.lifecycle.retention import Retention
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.limits.keys import Cap
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.settings.fields import settings_of

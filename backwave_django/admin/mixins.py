@@ -19,7 +19,7 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.enqueue.about import about_text
 from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

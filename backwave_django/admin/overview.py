@@ -15,10 +15,10 @@ from backwave_django import monitor
 from backwave_django.admin.base.permissions import APP, has_perm, sees_sensitive
 from backwave_django.admin.display import cells
 from backwave_django.admin.display.charts import activity_chart, hours_chart, runs_chart
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.remedies import group_for
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -22,7 +22,7 @@ from backwave_django.celery_broker.messages import shorten
 from backwave_django.celery_broker.results import adopt
 from backwave_django.jobs import ports
 from backwave_django.logs import SafeLogger
-from backwave_django.store import celery as tables
+from backwave_django.store import celery_results as tables
 from backwave_django.store.celery_successes import Success
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from backwave_django.core.errors import InvalidOption, UsageError
 from backwave_django.core.signals import GiveUp
 from backwave_django.jobs.runtime.context import current
 from backwave_django.jobs.schedules import add_schedule
-from backwave_django.store import celery as tables
+from backwave_django.store import celery_results as tables
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

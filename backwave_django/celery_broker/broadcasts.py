@@ -24,7 +24,7 @@ from kombu.utils import json as kombu_json
 from backwave_django.celery_broker.messages import HOSTNAME, Message
 from backwave_django.core.errors import UsageError
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.store import celery as tables
+from backwave_django.store import celery_results as tables
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

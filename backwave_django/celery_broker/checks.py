@@ -22,7 +22,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.declare.overrides import matches
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.store.databases import behind
+from backwave_django.store.backends import behind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -14,8 +14,8 @@ from django.db import connections
 from backwave_django.conf import get_config
 from backwave_django.jobs import ports
 from backwave_django.jobs.runtime.context import current
-from backwave_django.store.database.faults import is_transient
-from backwave_django.store.databases import database_of
+from backwave_django.store.backends import database_of
+from backwave_django.store.sql.faults import is_transient
 
 if TYPE_CHECKING:
     from collections.abc import Callable

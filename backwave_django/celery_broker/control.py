@@ -27,11 +27,11 @@ from backwave_django.celery_broker.messages import (
 )
 from backwave_django.core.actions import Actor
 from backwave_django.core.errors import InvalidOption, UndecodablePayload, UsageError
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import new_id
 from backwave_django.monitor.pumps import ENDED, pump_views
-from backwave_django.store import celery as tables
+from backwave_django.store import celery_results as tables
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Mapping

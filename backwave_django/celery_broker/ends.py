@@ -26,16 +26,16 @@ from backwave_django.celery_broker.steps import (
     insert_jobs,
 )
 from backwave_django.core.errors import BackwaveError, UndecodablePayload
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.context import current
-from backwave_django.store import celery as tables
+from backwave_django.store import celery_results as tables
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from backwave_django.core.jobs.observers import OutcomeEvent
+    from backwave_django.core.lifecycle.observers import OutcomeEvent
 
 #: The errors that end a process of Celery's pool.
 _EXITS: Final = {"SystemExit", "KeyboardInterrupt"}

@@ -11,8 +11,8 @@ from celery.utils.time import rate
 from backwave_django.celery_broker.apps import our_apps, queue_name
 from backwave_django.celery_broker.messages import Message, wire_name_of
 from backwave_django.celery_broker.tracing import Tracer
-from backwave_django.core.jobs.crashes import MAX_CRASHES
-from backwave_django.core.jobs.retries import MAX_ATTEMPTS, Retry
+from backwave_django.core.lifecycle.crashes import MAX_CRASHES
+from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.options import build_declaration
 from backwave_django.jobs.declare.registry import registry

@@ -18,7 +18,7 @@ from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.signals import Cancelled
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.pumps.attempts.interruption import Interruption
-from backwave_django.store import celery as tables
+from backwave_django.store import celery_results as tables
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from backwave_django.celery_broker.apps import BrokerOptions
     from backwave_django.celery_broker.messages import Message
-    from backwave_django.core.jobs.job import NewJob
+    from backwave_django.core.lifecycle.job import NewJob
 
 logger = SafeLogger("backwave.job")
 

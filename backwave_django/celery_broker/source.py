@@ -26,19 +26,19 @@ from backwave_django.celery_broker.tracing import HANDLED
 from backwave_django.conf import get_config, problems
 from backwave_django.core.bounds import MAX_PRIORITY
 from backwave_django.core.errors import UsageError
-from backwave_django.core.jobs.states import REQUEUEABLE
+from backwave_django.core.lifecycle.states import REQUEUEABLE
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import DeclaredObserver, observers
 from backwave_django.jobs.schedules import add_schedule
-from backwave_django.store import celery as tables
+from backwave_django.store import celery_results as tables
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from contextlib import AbstractContextManager
 
-    from backwave_django.core.jobs.observers import OutcomeEvent
+    from backwave_django.core.lifecycle.observers import OutcomeEvent
     from backwave_django.jobs.declare.registry import Notice, Prefork
 
 _HERE: Final = "backwave_django.celery_broker"

@@ -19,14 +19,14 @@ from django.db.transaction import TransactionManagementError
 from backwave_django import telemetry
 from backwave_django.celery_broker.connections import jobs_connection, reconnecting
 from backwave_django.jobs import ports
-from backwave_django.store import celery as tables
+from backwave_django.store import celery_results as tables
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from uuid import UUID
 
     from backwave_django.celery_broker.messages import Message
-    from backwave_django.core.jobs.job import NewJob
+    from backwave_django.core.lifecycle.job import NewJob
     from backwave_django.jobs.runtime.context import JobContext
 
 

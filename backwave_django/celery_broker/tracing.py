@@ -24,7 +24,7 @@ from backwave_django.celery_broker.steps import Step, current_step, end_mark, st
 from backwave_django.celery_broker.worker import Worker
 from backwave_django.core.errors import UsageError
 from backwave_django.core.signals import Cancelled, RetryAfter, Snooze
-from backwave_django.store import celery as tables
+from backwave_django.store import celery_results as tables
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 from django.apps import apps
 from django.core import checks
 
-from backwave_django.store.database.mysql import isolation_problem
-from backwave_django.store.databases import DATABASES
+from backwave_django.store.backends import DATABASES
+from backwave_django.store.backends.mysql.connection import isolation_problem
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from backwave_django.core.jobs.outcomes import Outcome
+    from backwave_django.core.lifecycle.outcomes import Outcome
 
 
 def without_details(outcomes: Sequence[Outcome], *, history: str) -> Sequence[Outcome]:

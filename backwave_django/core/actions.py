@@ -11,7 +11,7 @@ from msgspec import Struct
 if TYPE_CHECKING:
     from uuid import UUID
 
-    from backwave_django.core.jobs.states import JobState
+    from backwave_django.core.lifecycle.states import JobState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

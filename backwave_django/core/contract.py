@@ -33,7 +33,7 @@ from backwave_django.core.actions import (
 )
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.errors import StoreError
-from backwave_django.core.jobs.retries import RetryTable
+from backwave_django.core.lifecycle.retries import RetryTable
 from backwave_django.core.limits.keys import Declared
 
 if TYPE_CHECKING:
@@ -41,11 +41,11 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.checkpoints import Checkpoint, SavedValue, Setbacks
-    from backwave_django.core.jobs.job import Enqueued, LeasedJob, NewJob
-    from backwave_django.core.jobs.leases import Beat, BeatAnswer, PumpInfo
-    from backwave_django.core.jobs.outcomes import Outcome, Reported
-    from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
+    from backwave_django.core.lifecycle.checkpoints import Checkpoint, SavedValue, Setbacks
+    from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
+    from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, PumpInfo
+    from backwave_django.core.lifecycle.outcomes import Outcome, Reported
+    from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
     from backwave_django.core.limits.keys import CapChange
     from backwave_django.core.schedules.schedule import (
         Decision,
@@ -246,7 +246,7 @@ class Store(Protocol):
     def expire_leases(self, *, limit: int, now: datetime) -> SweepAnswer:
         """End each expired lease exactly once, using no attempt; reschedule jobs without a lease.
 
-        ``core.jobs.crashes`` decides what follows from an expired lease: the job keeps its due
+        ``core.lifecycle.crashes`` decides what follows from an expired lease: the job keeps its due
         time, waits after several losses in a row, and ends after many (cause ``lapsed``), or with
         the first if it must not start twice (cause ``interrupted``). A requested cancellation wins
         (``cancelled``, cause ``operator``). The leases that expired earliest go first. A lease

@@ -12,8 +12,8 @@ from msgspec import Struct
 
 from backwave_django.core.bounds import LARGEST_DERIVED_BATCH, MAX_BATCH, MAX_QUEUE_CHARS
 from backwave_django.core.durations import ABOVE_ZERO, in_words
-from backwave_django.core.jobs.retention import JobRetention
-from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.lifecycle.retention import JobRetention
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.settings.fields import Derived, Nested, Section, setting
 from backwave_django.core.settings.validators import (
     duration,

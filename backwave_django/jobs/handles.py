@@ -20,8 +20,8 @@ from backwave_django.core.errors import (
     WaitTimeout,
     WorkflowGone,
 )
-from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
-from backwave_django.core.jobs.workflows import RetryScope, status_of
+from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.workflows import RetryScope, status_of
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import read_id
 from backwave_django.jobs.payload.codec import decode, encode
@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 
     from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
     from backwave_django.core.durations import Duration
-    from backwave_django.core.jobs.job import Enqueued
-    from backwave_django.core.jobs.workflows import WorkflowStatus
+    from backwave_django.core.lifecycle.job import Enqueued
+    from backwave_django.core.lifecycle.workflows import WorkflowStatus
     from backwave_django.jobs.ports import (
         JobHistory,
         JobProgress,

@@ -21,9 +21,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
-from backwave_django.core.jobs.observers import OutcomeEvent
-from backwave_django.core.jobs.states import TERMINAL, JobState
-from backwave_django.core.jobs.workflows import TRIAL_TYPE
+from backwave_django.core.lifecycle.observers import OutcomeEvent
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
 from backwave_django.core.texts import make_storable, object_in
 from backwave_django.jobs.declare.decorators import job
 from backwave_django.jobs.declare.job_type import JobType, is_reloaded
@@ -33,8 +33,8 @@ from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.jobs.validators import is_task
 
 if TYPE_CHECKING:
-    from backwave_django.core.jobs.job import NewJob
-    from backwave_django.core.jobs.observers import Ended
+    from backwave_django.core.lifecycle.job import NewJob
+    from backwave_django.core.lifecycle.observers import Ended
     from backwave_django.jobs.framework import Task
 
     Observed: TypeAlias = str | JobType[..., Any] | Task[..., Any]
@@ -59,7 +59,7 @@ class DeclaredObserver(Struct, frozen=True):
 class ObserverRegistry:
     """Every observer that this process's code declares. Safe to use from any thread.
 
-    Implements ``core.jobs.observers.Observers``.
+    Implements ``core.lifecycle.observers.Observers``.
     """
 
     def __init__(self) -> None:

@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
-    from backwave_django.core.jobs.job import Enqueued, NewJob
-    from backwave_django.core.jobs.outcomes import Failure, OutcomeKind
-    from backwave_django.core.jobs.states import Cause, JobState
-    from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
+    from backwave_django.core.lifecycle.job import Enqueued, NewJob
+    from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
+    from backwave_django.core.lifecycle.states import Cause, JobState
+    from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
     from backwave_django.core.limits.keys import CapChange
 
 

@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 from backwave_django.core.bounds import MAX_TAGS_BYTES
 from backwave_django.core.errors import InvalidOption, PayloadTooLarge
-from backwave_django.core.jobs.job import Enqueued, NewJob
+from backwave_django.core.lifecycle.job import Enqueued, NewJob
 from backwave_django.core.texts import object_in
 from backwave_django.jobs.payload.codec import encode
 

@@ -18,7 +18,7 @@ from backwave_django.core.bounds import (
     MAX_WIRE_NAME_CHARS,
 )
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
-from backwave_django.core.jobs.retries import MAX_ATTEMPTS, Retry
+from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry
 from backwave_django.core.settings.validators import whole
 from backwave_django.core.texts import is_storable, trim
 

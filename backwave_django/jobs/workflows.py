@@ -24,8 +24,8 @@ from msgspec.structs import replace
 from backwave_django import telemetry
 from backwave_django.core.bounds import MAX_STEP_CHARS, MAX_WORKFLOW_CHARS
 from backwave_django.core.errors import InvalidOption, UsageError, WorkflowClosed
-from backwave_django.core.jobs.job import EdgeMode
-from backwave_django.core.jobs.workflows import NewWorkflow
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.options import validate_after
 from backwave_django.jobs.enqueue.signatures import Signature
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from types import TracebackType
     from uuid import UUID
 
-    from backwave_django.core.jobs.job import NewJob
+    from backwave_django.core.lifecycle.job import NewJob
     from backwave_django.jobs.framework import Task
     from backwave_django.jobs.tags import TagValue
 

@@ -17,7 +17,7 @@ from backwave_django.core.errors import InvalidOption, StoreError
 from backwave_django.core.texts import printable, same_word, trim
 from backwave_django.jobs.ids import read_id
 from backwave_django.management.terminal import TerminalCommand
-from backwave_django.store.database.faults import translate_errors
+from backwave_django.store.sql.faults import translate_errors
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser

@@ -10,7 +10,7 @@ from django.core.management.base import CommandError
 
 from backwave_django import monitor, operations
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.states import CANCELLABLE, TERMINAL, JobState
+from backwave_django.core.lifecycle.states import CANCELLABLE, TERMINAL, JobState
 from backwave_django.management.base import actor_from, add_actor_arguments, assume_utc, job_id
 from backwave_django.management.results import act_and_report, check_changed, format_job_count
 

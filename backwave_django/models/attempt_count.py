@@ -7,7 +7,7 @@ from django.utils.translation import gettext_lazy as _
 
 
 class AttemptCount(models.Model):
-    """The attempts of one period with the same outcome. See ``core.jobs.attempt_counts``."""
+    """The attempts of one period with the same outcome. See ``core.lifecycle.attempt_counts``."""
 
     id = models.BigAutoField(primary_key=True)
     period = models.DateTimeField()

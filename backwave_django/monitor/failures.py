@@ -11,22 +11,22 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.states import JobState
-from backwave_django.core.jobs.workflows import TRIAL_TYPE
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
 from backwave_django.models import Dependency, FailureGroup, Job, OperatorAction
 from backwave_django.models.choices import FAILING_STATES
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.labels import kind_label
 from backwave_django.monitor.stats.counts import CAP, Capped
 from backwave_django.store import default_store
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import for_each
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import for_each
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from datetime import datetime
 
-    from backwave_django.store.database.executor import Executor
+    from backwave_django.store.sql.executor import Executor
 
 #: The maximum number of groups that are read, most recent first.
 MAX_GROUPS: Final = 200

@@ -8,9 +8,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django.core.durations import stored_duration
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.retries import Retry
-from backwave_django.core.jobs.states import Cause
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.retries import Retry
+from backwave_django.core.lifecycle.states import Cause
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.formats import format_duration
 

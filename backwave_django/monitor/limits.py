@@ -30,7 +30,7 @@ from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.models import Bucket, Job, Lease, Limit, Queue
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_instant
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from django.db.models import Min, Q
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import keys_of
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.models import Job, Lease, Queue, Schedule

@@ -11,7 +11,7 @@ from django.utils.translation import gettext_lazy as _
 
 from backwave_django.conf import get_config
 from backwave_django.core.durations import stored_duration
-from backwave_django.core.jobs.leases import DIED, FINISHING, PumpHealth, can_run, is_running
+from backwave_django.core.lifecycle.leases import DIED, FINISHING, PumpHealth, can_run, is_running
 from backwave_django.models import Pump
 
 if TYPE_CHECKING:

@@ -20,8 +20,8 @@ from backwave_django.monitor.limits import (
 from backwave_django.monitor.pumps import PumpView, pump_views
 from backwave_django.monitor.stats.counts import NOTHING, LaneCounts, lane_counts
 from backwave_django.store import default_store
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import SkipScan
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import SkipScan
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence

@@ -15,8 +15,8 @@ from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import UsageError
-from backwave_django.core.jobs.states import TERMINAL, JobState
-from backwave_django.core.jobs.workflows import FAILURES
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.workflows import FAILURES
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
 from backwave_django.core.schedules.transitions import differences
@@ -24,8 +24,8 @@ from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Schedule
 from backwave_django.monitor.labels import state_label
 from backwave_django.store import default_store
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import for_each
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import for_each
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -12,9 +12,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.job import EdgeMode
-from backwave_django.core.jobs.states import REQUEUEABLE, Cause, JobState
-from backwave_django.core.jobs.workflows import WorkflowStatus, status_of
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.states import REQUEUEABLE, Cause, JobState
+from backwave_django.core.lifecycle.workflows import WorkflowStatus, status_of
 from backwave_django.jobs.ports import WorkflowRecord
 from backwave_django.models import Dependency, Job, OperatorAction, Workflow
 from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB

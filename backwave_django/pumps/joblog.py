@@ -27,8 +27,8 @@ from backwave_django.pumps.reporting.tracebacks import cut
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.core.jobs.leases import PumpInfo
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.core.lifecycle.leases import PumpInfo
     from backwave_django.pumps.reporting.progress import ProgressBoard
 
 #: A log is read next to the outcome. Longer logs belong in a logging system.

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from backwave_django.core.durations import as_wait
 from backwave_django.core.errors import JobTimedOut
-from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.signals import GiveUp, RetryAfter, Snooze, Suspended
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
@@ -18,7 +18,7 @@ from backwave_django.pumps.exception_groups import leaves
 if TYPE_CHECKING:
     from datetime import timedelta
 
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.jobs.declare.registry import AnyJobType
 
 logger = SafeLogger("backwave.job")

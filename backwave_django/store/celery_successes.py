@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 from django.utils import timezone
 
 from backwave_django.conf import get_config
-from backwave_django.store.celery import transaction, write
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.celery_results import transaction, write
 from backwave_django.store.opening import DjangoExecutor
+from backwave_django.store.sql.statements import Statement
 
 
 class Success(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.core.jobs.checkpoints import (
+from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS,
     WAITING,
     Checkpoint,
@@ -12,15 +12,15 @@ from backwave_django.core.jobs.checkpoints import (
     Wait,
     decode_waits,
 )
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.jobs.checkpoints import Setbacks
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.checkpoints import Setbacks
+    from backwave_django.store.sql.session import Session
 
 _READ: Final = """
 SELECT c.id, c.name, VALUE AS value, length(c.value) AS size, c.version, c.saves, c.run, c.saved_at

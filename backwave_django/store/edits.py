@@ -10,14 +10,14 @@ from functools import wraps
 from typing import TYPE_CHECKING, Concatenate, Final, ParamSpec, TypeVar
 
 from backwave_django.logs import SafeLogger
-from backwave_django.store.database.faults import database_errors, is_duplicate
-from backwave_django.store.database.statements import Id, Statement
-from backwave_django.store.database.steps import in_turn, lock_found
+from backwave_django.store.sql.faults import database_errors, is_duplicate
+from backwave_django.store.sql.statements import Id, Statement
+from backwave_django.store.sql.steps import in_turn, lock_found
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.session import Session
 
 logger = SafeLogger("backwave.store")
 

@@ -7,7 +7,7 @@ from datetime import datetime
 from uuid import UUID
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.checkpoints import INPUT_PREFIX
+from backwave_django.core.lifecycle.checkpoints import INPUT_PREFIX
 from backwave_django.models import Checkpoint
 
 

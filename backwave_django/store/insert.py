@@ -6,16 +6,16 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.core.bounds import ENQUEUE_CHUNK
-from backwave_django.core.jobs.states import Cause, JobState
-from backwave_django.store.database.statements import Statement
+from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping, Sequence
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.job import NewJob
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.job import NewJob
+    from backwave_django.store.sql.session import Session
 
     NewRow = Mapping[str, Any]
 

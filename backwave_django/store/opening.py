@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
     from backwave_django.conf import Config
     from backwave_django.core.store_settings import StoreSettings
-    from backwave_django.store.database.executor import Executor, Query
-    from backwave_django.store.database.statements import Dialect, Statement
-    from backwave_django.store.databases import Database
+    from backwave_django.store.backends.base import Database
+    from backwave_django.store.sql.executor import Executor, Query
+    from backwave_django.store.sql.statements import Dialect, Statement
     from backwave_django.store.store import DatabaseStore
 
 R = TypeVar("R", bound=tuple[Any, ...])
@@ -143,7 +143,7 @@ class DjangoExecutor:
 @contextmanager
 def _watched_cursor(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
     """Tell Django if a fault may have ended the caller's transaction, so that no rest commits."""
-    from backwave_django.store.database.faults import is_outage  # noqa: PLC0415 - see above
+    from backwave_django.store.sql.faults import is_outage  # noqa: PLC0415 - see above
 
     try:
         with wrapper.cursor() as cursor:
@@ -178,7 +178,7 @@ PumpStore: TypeAlias = "DatabaseStore"
 
 def load_database(using: str) -> Database:
     """Return the database behind an alias. Raises ``ConfigurationError`` if it is unsupported."""
-    from backwave_django.store.databases import database_of  # noqa: PLC0415 - see above
+    from backwave_django.store.backends import database_of  # noqa: PLC0415 - see above
 
     return database_of(using)
 

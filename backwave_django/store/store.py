@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from backwave_django.store import attempt_counts, checkpoints, pumps
+from backwave_django.store import checkpoints, pumps
 from backwave_django.store.claim import claim, turn
-from backwave_django.store.database.faults import translate_errors
-from backwave_django.store.database.session import Session
 from backwave_django.store.enqueue import dependencies, enqueue
 from backwave_django.store.operators import (
     delete,
@@ -17,8 +15,10 @@ from backwave_django.store.operators import (
     steps,
     workflows,
 )
-from backwave_django.store.report import atomic, report, unroutable
+from backwave_django.store.report import atomic, attempt_counts, report, unroutable
 from backwave_django.store.schedules import actions, runs
+from backwave_django.store.sql.faults import translate_errors
+from backwave_django.store.sql.session import Session
 from backwave_django.store.upkeep import deadlines, expired, heartbeat, purge
 
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from types import TracebackType
     from uuid import UUID
 
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
 
 logger = SafeLogger("backwave")
 

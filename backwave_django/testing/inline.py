@@ -40,9 +40,9 @@ if TYPE_CHECKING:
 
     from django.db.backends.base.base import BaseDatabaseWrapper
 
-    from backwave_django.core.jobs.checkpoints import Setbacks
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.core.jobs.outcomes import Failure
+    from backwave_django.core.lifecycle.checkpoints import Setbacks
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.core.lifecycle.outcomes import Failure
     from backwave_django.pumps.retries import RetryDecision
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock

@@ -13,7 +13,7 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.groups import StopRule
-from backwave_django.core.jobs.leases import PumpInfo, PumpStatus
+from backwave_django.core.lifecycle.leases import PumpInfo, PumpStatus
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import new_id
 from backwave_django.pumps.identity import this_process
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.conf import GroupSettings
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.core.jobs.retries import Retry
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.core.lifecycle.retries import Retry
     from backwave_django.pumps.reporting.progress import ProgressBoard
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock

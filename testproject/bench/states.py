@@ -16,14 +16,14 @@ from backwave_django.conf import get_config
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.driver.events import AttemptSucceeded
 from backwave_django.core.driver.verdicts import judge
-from backwave_django.core.jobs.checkpoints import WAITING, WaitKind
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.outcomes import Outcome
-from backwave_django.core.jobs.retries import Retry, RetryTable
+from backwave_django.core.lifecycle.checkpoints import WAITING, WaitKind
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.lifecycle.retries import Retry, RetryTable
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import PumpStore, open_pump_store
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 from testproject.bench.ledger import END, START
 from testproject.bench.workers import wait_until
 from testproject.bench.workloads import Bench

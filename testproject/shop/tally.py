@@ -10,7 +10,7 @@ from django.db import connection
 from django.db.models import Count, Max, Sum
 
 from backwave_django import JobHandle
-from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.models import Job, Outcome
 from testproject.shop.models import Invoice, Order
 

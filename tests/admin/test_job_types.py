@@ -14,7 +14,7 @@ from msgspec.structs import astuple
 import backwave_django as backwave
 from backwave_django import monitor
 from backwave_django.admin import job_types
-from backwave_django.core.jobs.attempt_counts import ALL_TIME
+from backwave_django.core.lifecycle.attempt_counts import ALL_TIME
 from backwave_django.models import Job, OperatorAction
 from testproject.shop.models import Order
 from tests.admin.conftest import confirm, text_of, told

@@ -11,7 +11,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from backwave_django import monitor
-from backwave_django.core.jobs.attempt_counts import PERIOD
+from backwave_django.core.lifecycle.attempt_counts import PERIOD
 from backwave_django.models import OperatorAction, Queue
 from tests.admin.conftest import VIEW, confirm, text_of, told
 from tests.factories import (

@@ -31,7 +31,7 @@ from backwave_django.jobs.validators import check_wire_name
 from backwave_django.models import Job, Outcome
 from backwave_django.models.celery import CeleryChord, CeleryPart, CeleryValue
 from backwave_django.store import default_store
-from backwave_django.store.sync import sync_schedules
+from backwave_django.store.declared_schedules import sync_schedules
 from backwave_django.testing import Harness
 from tests.celery.mill import work
 from tests.celery.mill.work import NOTES, Jam, add, echo, jam, total

@@ -10,7 +10,7 @@ import backwave_django as backwave
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models.celery import CeleryChord, CeleryValue
 from backwave_django.store import default_store
-from backwave_django.store.sync import sync_schedules
+from backwave_django.store.declared_schedules import sync_schedules
 from backwave_django.testing import Harness
 from tests.celery.mill.work import NOTES, add, jam, total
 

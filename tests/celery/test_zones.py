@@ -9,7 +9,7 @@ from celery.schedules import crontab
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job
 from backwave_django.store import default_store
-from backwave_django.store.sync import sync_schedules
+from backwave_django.store.declared_schedules import sync_schedules
 from backwave_django.testing import Harness
 
 SUNDAY = datetime(2026, 11, 1, 12, tzinfo=UTC)

@@ -10,7 +10,7 @@ from django.core.management.base import CommandError
 from django.utils import timezone
 
 import backwave_django as backwave
-from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.models import Job, OperatorAction
 from backwave_django.testing import Harness
 from tests.commands.test_operator_commands import run

@@ -4,8 +4,8 @@ from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.jobs.job import Enqueued, LeasedJob
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.job import Enqueued, LeasedJob
+from backwave_django.core.lifecycle.states import JobState
 from tests.builders import uid
 from tests.memory import Snapshot
 

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import precondition, rule
 
 from backwave_django import models
-from backwave_django.core.jobs.job import NewJob
-from backwave_django.core.jobs.observers import Ended
-from backwave_django.core.jobs.states import TERMINAL, JobState
-from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
+from backwave_django.core.lifecycle.job import NewJob
+from backwave_django.core.lifecycle.observers import Ended
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
 from tests import builders as b
 from tests.conformance.machine import Differential, new_jobs
 from tests.values import replace

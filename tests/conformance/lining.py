@@ -1,6 +1,6 @@
 """Jobs in line, and a pump that works them off."""
 
-from backwave_django.core.jobs.job import Debounce, IfDuplicate
+from backwave_django.core.lifecycle.job import Debounce, IfDuplicate
 from tests.builders import DAY, HOUR, T0, claim_request, new_job, succeeded
 from tests.conformance.facts import numbers
 

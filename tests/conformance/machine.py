@@ -22,16 +22,16 @@ from hypothesis.stateful import (
 
 from backwave_django import models
 from backwave_django.core.contract import ClaimRequest, Store
-from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
-from backwave_django.core.jobs.job import EdgeMode, IfDuplicate, NewJob
-from backwave_django.core.jobs.leases import PumpHealth, PumpStatus
-from backwave_django.core.jobs.outcomes import Unroutable
-from backwave_django.core.jobs.retries import Retry, RetryTable
-from backwave_django.core.jobs.states import Cause
+from backwave_django.core.lifecycle.checkpoints import Checkpoint, Setbacks
+from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.leases import PumpHealth, PumpStatus
+from backwave_django.core.lifecycle.outcomes import Unroutable
+from backwave_django.core.lifecycle.retries import Retry, RetryTable
+from backwave_django.core.lifecycle.states import Cause
 from backwave_django.core.limits.keys import Cap, CapChange, Declared, Limits
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.store_settings import StoreSettings
-from backwave_django.store.database.executor import Executor
+from backwave_django.store.sql.executor import Executor
 from tests import builders as b
 from tests.conformance.rivals import MakeOutcome, Pair, Rivals, decided, swept
 

@@ -8,11 +8,11 @@ from typing import Any
 from uuid import UUID
 
 from backwave_django import models
-from backwave_django.core.jobs.checkpoints import Checkpoint
-from backwave_django.core.jobs.job import EdgeMode
-from backwave_django.core.jobs.leases import PumpInfo
-from backwave_django.core.jobs.outcomes import Failure
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.checkpoints import Checkpoint
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.leases import PumpInfo
+from backwave_django.core.lifecycle.outcomes import Failure
+from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.core.limits.keys import Cap, source_of
 from backwave_django.core.limits.rates import stored_rate
 from backwave_django.core.schedules.rules import Rule

@@ -18,13 +18,13 @@ from uuid import UUID
 from backwave_django.core.actions import ScheduleAnswer
 from backwave_django.core.contract import ClaimRequest, Store
 from backwave_django.core.errors import UsageError
-from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
-from backwave_django.core.jobs.job import LeasedJob, NewJob
-from backwave_django.core.jobs.leases import Beat, Progress
-from backwave_django.core.jobs.outcomes import Outcome, Reported, Verdict
+from backwave_django.core.lifecycle.checkpoints import Checkpoint, Setbacks
+from backwave_django.core.lifecycle.job import LeasedJob, NewJob
+from backwave_django.core.lifecycle.leases import Beat, Progress
+from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
 from backwave_django.core.schedules.schedule import Decision
 from backwave_django.core.store_settings import StoreSettings
-from backwave_django.store.database.executor import Executor
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.store import DatabaseStore
 from tests.builders import T0, load_checkpoint, uid
 from tests.conformance.observing import observe_database

@@ -7,10 +7,10 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs.checkpoints import POSITION, Checkpoint, Setbacks
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.leases import LeaseHealth
-from backwave_django.core.jobs.retention import Retention
+from backwave_django.core.lifecycle.checkpoints import POSITION, Checkpoint, Setbacks
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.leases import LeaseHealth
+from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.store import DatabaseStore
 from tests.builders import (

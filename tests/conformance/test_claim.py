@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.retries import Retry, RetryTable
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.retries import Retry, RetryTable
+from backwave_django.core.lifecycle.states import JobState
 from tests.builders import (
     ACTOR,
     HOUR,

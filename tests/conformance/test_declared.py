@@ -6,7 +6,7 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.limits.keys import Cap, Declared
 from backwave_django.core.limits.rates import Rate
 from tests.builders import (

@@ -3,9 +3,9 @@
 import pytest
 from django.db import connection
 
-from backwave_django.core.jobs.job import EdgeMode
-from backwave_django.core.jobs.outcomes import Verdict
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.outcomes import Verdict
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.limits.keys import Cap, Declared, Limits
 from tests.builders import PUMP, SECOND, T0, after, claim_request, new_job, succeeded, uid
 from tests.conformance.facts import Facts, facts, states

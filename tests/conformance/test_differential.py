@@ -14,8 +14,8 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from backwave_django.core.store_settings import StoreSettings
-from backwave_django.store.database.executor import Executor
 from backwave_django.store.opening import DjangoExecutor, open_pump_store
+from backwave_django.store.sql.executor import Executor
 from tests.builders import MINUTE
 from tests.conformance.clockwork import Clockwork
 from tests.conformance.flows import Flows

@@ -4,7 +4,7 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import UnknownParent
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from tests.builders import DAY, HOUR, ONCE, T0, after, claim_request, new_job, uid
 from tests.conformance.facts import Facts, column, facts, history, made, states
 from tests.memory import Snapshot

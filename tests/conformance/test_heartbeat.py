@@ -3,7 +3,13 @@ from collections.abc import Callable
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.leases import LeaseHealth, Progress, PumpHealth, PumpStatus, Renewal
+from backwave_django.core.lifecycle.leases import (
+    LeaseHealth,
+    Progress,
+    PumpHealth,
+    PumpStatus,
+    Renewal,
+)
 from tests.builders import (
     ACTOR,
     HOUR,

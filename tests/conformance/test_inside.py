@@ -8,9 +8,9 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.outcomes import Outcome, Reported, Verdict
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
+from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.builders import (
     ACTOR,
     HOUR,

@@ -5,7 +5,7 @@ import pytest
 from backwave_django import models
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.lifecycle.job import NewJob
 from tests.builders import (
     ACTOR,
     HOUR,

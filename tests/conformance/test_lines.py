@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from backwave_django.core.jobs.job import IfDuplicate
+from backwave_django.core.lifecycle.job import IfDuplicate
 from tests.builders import (
     ACTOR,
     HOUR,

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import Decision, RunResult, RunRow, ScheduleRow, decide
 from tests.builders import (

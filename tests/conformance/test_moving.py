@@ -1,8 +1,8 @@
 """Jobs that operators move to another queue or priority, or delete."""
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.states import JobState
-from backwave_django.core.jobs.workflows import NewWorkflow
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.workflows import NewWorkflow
 from tests.builders import ACTOR, HOUR, T0, after, claim_request, new_job, uid
 from tests.conformance.facts import column
 from tests.conformance.test_operators import (

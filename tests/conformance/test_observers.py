@@ -4,12 +4,12 @@ from uuid import UUID
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.job import IfDuplicate, NewJob
-from backwave_django.core.jobs.observers import Ended
-from backwave_django.core.jobs.outcomes import Outcome
-from backwave_django.core.jobs.retries import RetryTable
-from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
-from backwave_django.core.jobs.workflows import NewWorkflow
+from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
+from backwave_django.core.lifecycle.observers import Ended
+from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.lifecycle.retries import RetryTable
+from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.core.store_settings import StoreSettings
 from tests.builders import (
     ACTOR,

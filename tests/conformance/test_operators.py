@@ -4,10 +4,10 @@ import pytest
 
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.job import EdgeMode
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.states import Cause, JobState
-from backwave_django.core.jobs.workflows import TRIAL_TYPE
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
 from backwave_django.core.limits.keys import Cap
 from tests.builders import (
     ACTOR,

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.limits.keys import Cap
 from backwave_django.core.limits.rates import Rate
 from tests.builders import ACTOR, MINUTE, T0, claim_request, declared, new_job

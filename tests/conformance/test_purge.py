@@ -4,9 +4,9 @@ from datetime import timedelta
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.outcomes import Outcome
-from backwave_django.core.jobs.retention import JobRetention, Retention
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.lifecycle.retention import JobRetention, Retention
 from backwave_django.core.store_settings import StoreSettings
 from tests.builders import (
     ACTOR,

@@ -8,12 +8,12 @@ from typing import Any, TypeVar
 import pytest
 
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.outcomes import Verdict
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Verdict
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.store_settings import StoreSettings
-from backwave_django.store.database.statements import Statement
 from backwave_django.store.opening import PumpStore, open_pump_store
+from backwave_django.store.sql.statements import Statement
 from tests.builders import ACTOR, MINUTE, T0, after, claim_request, new_job, succeeded, uid
 from tests.conformance.facts import states
 from tests.conformance.observing import observe_database

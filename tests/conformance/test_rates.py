@@ -7,7 +7,7 @@ import pytest
 
 from backwave_django import models
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.limits.keys import Cap
 from backwave_django.core.limits.rates import Rate
 from tests.builders import ACTOR, HOUR, MINUTE, SECOND, T0, claim_request, failed, new_job, released

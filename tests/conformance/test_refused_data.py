@@ -5,9 +5,9 @@ from collections.abc import Callable
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.outcomes import OutcomeKind, Verdict
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, Verdict
+from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.builders import (
     FAILURE,
     HOUR,

@@ -7,7 +7,7 @@ import pytest
 
 from backwave_django.core.actions import ActionResult, ScheduleAnswer
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import (
     DeclareResult,

@@ -4,9 +4,9 @@ from datetime import timedelta
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.job import EdgeMode
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.builders import (
     HOUR,
     MINUTE,

@@ -4,7 +4,7 @@ import pytest
 
 from backwave_django.core.bounds import MAX_KEYS_PER_CLAIM
 from backwave_django.core.contract import ClaimRequest, Store
-from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.lifecycle.job import NewJob
 from tests.builders import ACTOR, HOUR, MINUTE, SECOND, T0, claim_request, new_job, succeeded
 from tests.conformance.facts import numbers
 from tests.values import replace

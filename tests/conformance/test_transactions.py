@@ -7,8 +7,8 @@ import pytest
 from django.db import transaction
 
 from backwave_django.core.errors import UnknownParent
-from backwave_django.core.jobs.job import IfDuplicate
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.store_settings import StoreSettings
 from tests.builders import ACTOR, T0, after, claim_request, new_job, succeeded, uid
 from tests.conformance.facts import made, met, numbers, states

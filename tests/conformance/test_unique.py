@@ -3,9 +3,9 @@ from collections.abc import Callable
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.job import IfDuplicate, NewJob
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.builders import (
     ACTOR,
     HOUR,

@@ -4,9 +4,15 @@ from datetime import datetime
 import pytest
 
 from backwave_django.core.contract import Store
-from backwave_django.core.jobs.leases import PumpInfo
-from backwave_django.core.jobs.outcomes import Outcome, OutcomeKind, Reported, Unroutable, Verdict
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.leases import PumpInfo
+from backwave_django.core.lifecycle.outcomes import (
+    Outcome,
+    OutcomeKind,
+    Reported,
+    Unroutable,
+    Verdict,
+)
+from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.builders import (
     ACTOR,
     HOUR,

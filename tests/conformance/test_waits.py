@@ -3,8 +3,8 @@
 import pytest
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.checkpoints import TIMED_OUT, WAITING, Wait, WaitKind, event_key
-from backwave_django.core.jobs.job import IfDuplicate
+from backwave_django.core.lifecycle.checkpoints import TIMED_OUT, WAITING, Wait, WaitKind, event_key
+from backwave_django.core.lifecycle.job import IfDuplicate
 from tests.builders import (
     ACTOR,
     DAY,

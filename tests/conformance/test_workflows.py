@@ -7,10 +7,10 @@ import pytest
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
 from backwave_django.core.contract import Store
 from backwave_django.core.errors import UnknownParent
-from backwave_django.core.jobs.job import EdgeMode, IfDuplicate, NewJob
-from backwave_django.core.jobs.retention import Retention
-from backwave_django.core.jobs.states import Cause, JobState
-from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
+from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.retention import Retention
+from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
 from backwave_django.core.store_settings import StoreSettings
 from tests.builders import (
     ACTOR,

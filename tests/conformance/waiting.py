@@ -3,14 +3,14 @@
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
-from backwave_django.core.jobs.checkpoints import (
+from backwave_django.core.lifecycle.checkpoints import (
     Checkpoint,
     Wait,
     WaitKind,
     encode_end,
     encode_waits,
 )
-from backwave_django.core.jobs.job import Debounce, IfDuplicate
+from backwave_django.core.lifecycle.job import Debounce, IfDuplicate
 from tests import builders as b
 from tests.builders import load_checkpoint
 from tests.conformance.machine import RivalMachine, some

@@ -14,9 +14,9 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.leases import LeaseHealth
-from backwave_django.core.jobs.outcomes import OutcomeKind, Verdict
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.leases import LeaseHealth
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, Verdict
 from tests.core.drivers import SECOND, T0
 
 ZERO = timedelta(0)

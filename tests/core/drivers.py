@@ -11,11 +11,11 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.leases import BeatAnswer, LeaseHealth, Renewal
-from backwave_django.core.jobs.outcomes import Failure, Outcome, OutcomeKind, Reported, Verdict
-from backwave_django.core.jobs.retries import Retry
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.leases import BeatAnswer, LeaseHealth, Renewal
+from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind, Reported, Verdict
+from backwave_django.core.lifecycle.retries import Retry
+from backwave_django.core.lifecycle.states import Cause, JobState
 
 T0 = datetime(2030, 1, 1, 12, tzinfo=UTC)
 SECOND = timedelta(seconds=1)

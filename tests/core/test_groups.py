@@ -4,7 +4,7 @@ import pytest
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.groups import GroupSettings, StopRule
-from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.lifecycle.retries import Retry
 from tests.builders import MINUTE, SECOND
 from tests.core.drivers import config
 

@@ -5,8 +5,8 @@ from itertools import count
 import pytest
 
 from backwave_django.core.errors import UnknownParent
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.builders import (
     ACTOR,
     PUMP,

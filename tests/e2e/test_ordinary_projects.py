@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode_call

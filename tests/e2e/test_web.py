@@ -7,7 +7,7 @@ import urllib.request
 
 import pytest
 
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Pump
 from tests.e2e.processes import Field, Process
 from tests.fieldapp import jobs

@@ -7,7 +7,7 @@ from uuid import UUID
 from django.db import connection
 from django.db.models import Count, F, Q
 
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.health.doctor import examine

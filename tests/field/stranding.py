@@ -6,7 +6,7 @@ from uuid import UUID
 from backwave_django import operations
 from backwave_django.core.actions import Actor
 from backwave_django.core.contract import ClaimRequest
-from backwave_django.core.jobs.retries import Retry, RetryTable
+from backwave_django.core.lifecycle.retries import Retry, RetryTable
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.jobs.ids import new_id

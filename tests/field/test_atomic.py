@@ -6,7 +6,7 @@ import pytest
 from django.contrib.auth.models import Group
 
 import backwave_django as backwave
-from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.models import Job, Lease, Outcome

@@ -13,7 +13,7 @@ from django.db import connection, transaction
 import backwave_django as backwave
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.errors import InsideTransaction, InvalidOption, JobGone, WaitTimeout
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.models import Job, OperatorAction
 from backwave_django.monitor.database import database_clock
 from backwave_django.store import default_store

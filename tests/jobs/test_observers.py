@@ -8,8 +8,8 @@ import pytest
 from django.db import transaction
 
 import backwave_django as backwave
-from backwave_django.core.jobs.observers import Ended
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.observers import Ended
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import MARK, ObserverRegistry, observers
 from backwave_django.jobs.payload.codec import decode, encode

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs.checkpoints import SavedValue
+from backwave_django.core.lifecycle.checkpoints import SavedValue
 from tests.memory.rows import CheckpointRow
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
+    from backwave_django.core.lifecycle.checkpoints import Checkpoint, Setbacks
     from tests.memory.tables import Tables
 
 

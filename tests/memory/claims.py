@@ -8,8 +8,8 @@ from itertools import groupby, islice
 from typing import TYPE_CHECKING
 
 from backwave_django.core.contract import ClaimAnswer
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import keys_of, own_key
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import stored_window

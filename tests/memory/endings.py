@@ -6,10 +6,16 @@ from collections import deque
 from typing import TYPE_CHECKING, NamedTuple
 
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
-from backwave_django.core.jobs.crashes import Loss, after_loss
-from backwave_django.core.jobs.dependencies import due_after_release, is_dead
-from backwave_django.core.jobs.outcomes import LOST, NOT_STARTED, SPENDING, SURVIVED, OutcomeKind
-from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.crashes import Loss, after_loss
+from backwave_django.core.lifecycle.dependencies import due_after_release, is_dead
+from backwave_django.core.lifecycle.outcomes import (
+    LOST,
+    NOT_STARTED,
+    SPENDING,
+    SURVIVED,
+    OutcomeKind,
+)
+from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
 from tests.memory.rows import OutcomeRow
 from tests.memory.waits import after_snooze, has_ended_part
 
@@ -18,7 +24,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.outcomes import Failure
+    from backwave_django.core.lifecycle.outcomes import Failure
     from tests.memory.rows import EdgeRow, JobRow, LeaseRow
     from tests.memory.tables import Tables
 

@@ -6,15 +6,15 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from backwave_django.core.errors import UnknownParent
-from backwave_django.core.jobs.dependencies import (
+from backwave_django.core.lifecycle.dependencies import (
     initial_state_of,
     is_over,
     parents_first,
     resolve_edges,
 )
-from backwave_django.core.jobs.job import Enqueued, IfDuplicate
-from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
-from backwave_django.core.jobs.workflows import FAILURES
+from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate
+from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.workflows import FAILURES
 from tests.memory.lines import is_in_line, join_line
 from tests.memory.rows import EdgeRow, JobRow
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.job import EdgeMode, NewJob
+    from backwave_django.core.lifecycle.job import EdgeMode, NewJob
     from tests.memory.tables import Tables
 
 

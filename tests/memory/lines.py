@@ -2,9 +2,9 @@
 
 from msgspec.structs import replace
 
-from backwave_django.core.jobs.dependencies import is_over
-from backwave_django.core.jobs.job import EdgeMode, Enqueued
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.dependencies import is_over
+from backwave_django.core.lifecycle.job import EdgeMode, Enqueued
+from backwave_django.core.lifecycle.states import JobState
 from tests.memory.rows import EdgeRow, JobRow
 
 

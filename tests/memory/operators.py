@@ -6,11 +6,22 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
-from backwave_django.core.jobs.checkpoints import describe_start
-from backwave_django.core.jobs.dependencies import initial_state_of, is_dead, is_over, parents_first
-from backwave_django.core.jobs.job import EdgeMode
-from backwave_django.core.jobs.states import CANCELLABLE, REQUEUEABLE, TERMINAL, Cause, JobState
-from backwave_django.core.jobs.workflows import TRIAL_TYPE, Edge, requeued_parent
+from backwave_django.core.lifecycle.checkpoints import describe_start
+from backwave_django.core.lifecycle.dependencies import (
+    initial_state_of,
+    is_dead,
+    is_over,
+    parents_first,
+)
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.states import (
+    CANCELLABLE,
+    REQUEUEABLE,
+    TERMINAL,
+    Cause,
+    JobState,
+)
+from backwave_django.core.lifecycle.workflows import TRIAL_TYPE, Edge, requeued_parent
 from backwave_django.core.limits.keys import UNLIMITED, cap_view, queue_of, validate_number
 from backwave_django.core.limits.windows import Window
 from tests.memory.endings import settle

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from backwave_django.core.jobs.observers import Ended
+from backwave_django.core.lifecycle.observers import Ended
 from tests.memory.intake import enqueue
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from backwave_django.core.jobs.leases import (
+from backwave_django.core.lifecycle.leases import (
     BeatAnswer,
     LeaseHealth,
     PumpHealth,
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.leases import Beat, PumpInfo
+    from backwave_django.core.lifecycle.leases import Beat, PumpInfo
     from tests.memory.tables import Tables
 
 

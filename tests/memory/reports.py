@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
 from backwave_django.core.contract import ReportAnswer
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs.outcomes import OutcomeKind, Reported, Unroutable, Verdict
-from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, Reported, Unroutable, Verdict
+from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
 from tests.memory.endings import Ending, Record, end_lease, note_body, settle
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.jobs.outcomes import Outcome
+    from backwave_django.core.lifecycle.outcomes import Outcome
     from tests.memory.rows import JobRow
     from tests.memory.tables import Tables
 

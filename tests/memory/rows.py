@@ -10,11 +10,11 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.checkpoints import Checkpoint
-    from backwave_django.core.jobs.job import EdgeMode, NewJob
-    from backwave_django.core.jobs.leases import PumpHealth, PumpInfo, PumpStatus
-    from backwave_django.core.jobs.outcomes import Failure, OutcomeKind
-    from backwave_django.core.jobs.states import Cause, JobState
+    from backwave_django.core.lifecycle.checkpoints import Checkpoint
+    from backwave_django.core.lifecycle.job import EdgeMode, NewJob
+    from backwave_django.core.lifecycle.leases import PumpHealth, PumpInfo, PumpStatus
+    from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
+    from backwave_django.core.lifecycle.states import Cause, JobState
     from backwave_django.core.limits.keys import Cap
     from backwave_django.core.schedules.schedule import ScheduleRow
 

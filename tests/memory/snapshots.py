@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from backwave_django.core.jobs.dependencies import is_over
+from backwave_django.core.lifecycle.dependencies import is_over
 from tests.memory.rows import Snapshot
 
 if TYPE_CHECKING:

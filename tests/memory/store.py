@@ -30,11 +30,11 @@ if TYPE_CHECKING:
 
     from backwave_django.core.actions import ActionAnswer, Actor, ScheduleAnswer, WorkflowAnswer
     from backwave_django.core.contract import ClaimAnswer, ClaimRequest, ReportAnswer, SweepAnswer
-    from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
-    from backwave_django.core.jobs.job import Enqueued, NewJob
-    from backwave_django.core.jobs.leases import Beat, BeatAnswer, PumpInfo
-    from backwave_django.core.jobs.outcomes import Outcome, Reported
-    from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
+    from backwave_django.core.lifecycle.checkpoints import Checkpoint, Setbacks
+    from backwave_django.core.lifecycle.job import Enqueued, NewJob
+    from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, PumpInfo
+    from backwave_django.core.lifecycle.outcomes import Outcome, Reported
+    from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
     from backwave_django.core.limits.keys import CapChange
     from backwave_django.core.schedules.schedule import (
         Decision,

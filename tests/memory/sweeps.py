@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from backwave_django.core.bounds import PURGE_INTERVAL
 from backwave_django.core.contract import SweepAnswer
-from backwave_django.core.jobs.dependencies import is_over
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.dependencies import is_over
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
 from tests.memory.endings import (
     Ending,
     Record,

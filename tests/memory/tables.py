@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.states import TERMINAL, JobState, is_legal
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import TERMINAL, JobState, is_legal
 from backwave_django.core.limits.keys import Declared, Limits, resolve_limit
 from tests.memory.rows import OutcomeRow, QueueRow
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.states import Cause
+    from backwave_django.core.lifecycle.states import Cause
     from backwave_django.core.limits.keys import Cap
     from backwave_django.core.schedules.schedule import ScheduleRow
     from backwave_django.core.store_settings import StoreSettings

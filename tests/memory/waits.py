@@ -1,7 +1,7 @@
 """Waits: events, gathered jobs, and what they do to a job that is snoozed."""
 
 from backwave_django.core.actions import ActionResult
-from backwave_django.core.jobs.checkpoints import (
+from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS,
     WAITING,
     Checkpoint,
@@ -16,9 +16,9 @@ from backwave_django.core.jobs.checkpoints import (
     read_end,
     why_not_from_step,
 )
-from backwave_django.core.jobs.dependencies import circle_error, is_over
-from backwave_django.core.jobs.job import EdgeMode
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.dependencies import circle_error, is_over
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.states import JobState
 from tests.memory.checkpoints import read_checkpoints
 from tests.memory.rows import CheckpointRow, EdgeRow
 from tests.values import replace

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
-from backwave_django.core.jobs.dependencies import initial_state_of, is_over
-from backwave_django.core.jobs.job import IfDuplicate
-from backwave_django.core.jobs.states import CANCELLABLE, TERMINAL, Cause, JobState
-from backwave_django.core.jobs.workflows import (
+from backwave_django.core.lifecycle.dependencies import initial_state_of, is_over
+from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.states import CANCELLABLE, TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.workflows import (
     NOTHING_TO_CANCEL,
     NOTHING_TO_RETRY,
     STILL_ALIVE,
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.actions import Actor
-    from backwave_django.core.jobs.job import Enqueued, NewJob
-    from backwave_django.core.jobs.workflows import NewWorkflow, RetryScope
+    from backwave_django.core.lifecycle.job import Enqueued, NewJob
+    from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
     from tests.memory.rows import JobRow
     from tests.memory.tables import Tables
 

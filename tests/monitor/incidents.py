@@ -6,8 +6,8 @@ from typing import Any, NamedTuple
 
 from django.utils import timezone
 
-from backwave_django.core.jobs.attempt_counts import ALL_TIME
-from backwave_django.core.jobs.leases import DIED, FINISHING
+from backwave_django.core.lifecycle.attempt_counts import ALL_TIME
+from backwave_django.core.lifecycle.leases import DIED, FINISHING
 from tests import factories as f
 
 MINUTE, HOUR = timedelta(minutes=1), timedelta(hours=1)

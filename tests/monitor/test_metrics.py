@@ -14,8 +14,8 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from backwave_django import monitor, views
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.core.jobs.attempt_counts import STEPS, Counts
-from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.attempt_counts import STEPS, Counts
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.models import Pump
 from backwave_django.store import default_store
 from tests.factories import JobFactory, LeaseFactory, LimitFactory, PumpFactory, QueueFactory

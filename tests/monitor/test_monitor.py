@@ -7,12 +7,12 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext, override_settings
 
 from backwave_django import monitor
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor import database
 from backwave_django.monitor.jobs.records import read_record
 from backwave_django.monitor.stats import counts
 from backwave_django.store import default_store
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 from tests.factories import (
     MINUTE,
     SECOND,

@@ -22,7 +22,7 @@ from django.utils import timezone
 import backwave_django as backwave
 from backwave_django import monitor, operations
 from backwave_django.core.actions import Actor
-from backwave_django.core.jobs.leases import Beat
+from backwave_django.core.lifecycle.leases import Beat
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Lease, Limit, Pump, Queue, Schedule
 from backwave_django.monitor.health import doctor

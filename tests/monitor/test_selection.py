@@ -10,7 +10,7 @@ from backwave_django import operations
 from backwave_django.core import bounds
 from backwave_django.core.actions import ActionResult, Actor
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job, OperatorAction
 from backwave_django.monitor import JobConditions, Selection
 from tests.factories import (

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 from django.db import connection
 
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 from tests.pumps.waiting import until
 
 

@@ -6,11 +6,11 @@ from functools import partial
 import pytest
 from django.db import ProgrammingError, connection, transaction
 
-from backwave_django.core.jobs.job import IfDuplicate
+from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import default_store
-from backwave_django.store.database.mysql import one_at_a_time
+from backwave_django.store.backends.mysql.connection import one_at_a_time
 from tests.builders import new_job
 from tests.mysql.sessions import sql
 from tests.torture.rivalry import at_once

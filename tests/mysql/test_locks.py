@@ -9,16 +9,16 @@ from django.contrib.auth.models import Group
 from django.db import Error, IntegrityError, OperationalError, connection, transaction
 
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs.checkpoints import POSITION, Checkpoint
-from backwave_django.core.jobs.job import IfDuplicate
-from backwave_django.core.jobs.outcomes import Verdict
+from backwave_django.core.lifecycle.checkpoints import POSITION, Checkpoint
+from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.outcomes import Verdict
 from backwave_django.core.limits.keys import Cap
 from backwave_django.models import Job, Lease, Pump, Schedule
 from backwave_django.monitor import database
 from backwave_django.store import default_store
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.time_limits import StatementTimeout
 from backwave_django.store.opening import project_transaction
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.time_limits import StatementTimeout
 from tests.builders import (
     ACTOR,
     DAY,

@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 from django.db.models import F
 
-from backwave_django.core.jobs.job import IfDuplicate
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import Cap
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job

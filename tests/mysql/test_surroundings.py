@@ -13,13 +13,14 @@ from django.test.utils import CaptureQueriesContext
 import backwave_django as backwave
 from backwave_django import monitor
 from backwave_django.core.errors import ConfigurationError, StoreBroken, StoreUnavailable
-from backwave_django.core.jobs.job import IfDuplicate
+from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.migrations._mysql import fit_unmigrated
 from backwave_django.models import Job
-from backwave_django.store import celery, default_store
-from backwave_django.store.database.faults import translate_error
-from backwave_django.store.database.statements import Statement
+from backwave_django.store import celery_results
+from backwave_django.store import default_store
 from backwave_django.store.opening import project_transaction
+from backwave_django.store.sql.faults import translate_error
+from backwave_django.store.sql.statements import Statement
 from tests.builders import T0, claim_request, new_job, succeeded
 from tests.mysql.sessions import beside, sql
 from tests.pumps.attempting import body_of

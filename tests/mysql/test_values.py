@@ -8,11 +8,11 @@ from django.db import connection
 from backwave_django import monitor
 from backwave_django.core.bounds import MAX_PAYLOAD_BYTES
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.records import _ancestors
 from backwave_django.store import default_store
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 from tests.builders import ACTOR, T0, after, claim_request, new_job, succeeded, uid
 from tests.mysql.sessions import sql
 

@@ -13,7 +13,7 @@ import svcs
 
 import backwave_django as backwave
 from backwave_django.core.driver.events import AttemptEnded
-from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.pumps.attempts.assignment import Assignment

@@ -112,7 +112,7 @@ def test_group_that_does_not_purge_and_reuses_connections(configure):
 
 def test_older_release_does_not_undo_the_schedules_of_a_newer_one(configure, monkeypatch):
     monkeypatch.setattr("backwave_django.jobs.schedules.schedules", own := type(schedules)())
-    monkeypatch.setattr("backwave_django.store.sync.schedules", own)
+    monkeypatch.setattr("backwave_django.store.declared_schedules.schedules", own)
     with body_of(lambda: None) as job:
         backwave.add_schedule("nightly", "0 3 * * *", job=job)
     configure(SCHEDULES={"OWNER": "shop", "RELEASE": 7})

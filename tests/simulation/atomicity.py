@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from tests.memory.tables import Tables
 from tests.simulation.oracles import invariant
 

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.outcomes import Failure, Unroutable
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
 from tests.simulation.plans import Behaviour, JobPlan
 
 if TYPE_CHECKING:

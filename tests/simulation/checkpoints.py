@@ -13,7 +13,7 @@ from uuid import UUID
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.jobs.checkpoints import Checkpoint, Setbacks
+from backwave_django.core.lifecycle.checkpoints import Checkpoint, Setbacks
 from backwave_django.core.signals import Cancelled, Released
 from backwave_django.jobs.payload.codec import decode
 from backwave_django.jobs.runtime.calls import Calls

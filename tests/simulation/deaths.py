@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.crashes import MAX_LOSSES, PROMPT_LOSSES
-from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.crashes import MAX_LOSSES, PROMPT_LOSSES
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from tests.simulation.oracles import invariant
 from tests.simulation.plans import JobPlan, Plan
 from tests.values import replace

@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from backwave_django.core.jobs.outcomes import OutcomeKind, Verdict
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, Verdict
+from backwave_django.core.lifecycle.states import JobState
 from tests.simulation.oracles import invariant
 
 if TYPE_CHECKING:

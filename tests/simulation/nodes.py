@@ -11,9 +11,9 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.groups import StopRule
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.leases import PumpInfo
-from backwave_django.core.jobs.retries import Retry, RetryTable
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.leases import PumpInfo
+from backwave_django.core.lifecycle.retries import Retry, RetryTable
 from backwave_django.core.limits.keys import Cap, Declared, Limits
 from tests.simulation import checkpoints
 from tests.simulation.bodies import Body, behaviour

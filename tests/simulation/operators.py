@@ -8,7 +8,7 @@ from uuid import UUID
 
 from backwave_django.core.actions import Actor
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.workflows import RetryScope
+from backwave_django.core.lifecycle.workflows import RetryScope
 from backwave_django.core.limits.keys import queue_key
 from backwave_django.core.limits.rates import Rate
 from tests.simulation.plans import Action

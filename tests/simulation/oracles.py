@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from backwave_django.core.jobs.dependencies import is_dead
-from backwave_django.core.jobs.job import EdgeMode
-from backwave_django.core.jobs.outcomes import SPENDING, OutcomeKind
-from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.dependencies import is_dead
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.outcomes import SPENDING, OutcomeKind
+from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
 from backwave_django.core.limits.keys import queue_key
 from tests.simulation.bodies import REPORTED
 

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from backwave_django.core.actions import ActionResult
-from backwave_django.core.jobs.job import NewJob
-from backwave_django.core.jobs.observers import Ended
-from backwave_django.core.jobs.states import CANCELLABLE, TERMINAL, JobState
+from backwave_django.core.lifecycle.job import NewJob
+from backwave_django.core.lifecycle.observers import Ended
+from backwave_django.core.lifecycle.states import CANCELLABLE, TERMINAL, JobState
 from tests.simulation.oracles import MARK, invariant
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 from random import Random  # noqa: TID251 - seeded here, and nowhere else in a run
 
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.core.limits.keys import queue_key
 from tests.simulation.deaths import with_deaths
 from tests.simulation.plans import (

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from backwave_django.core.contract import ReportAnswer
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.outcomes import Outcome, Reported, Verdict
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
 
 if TYPE_CHECKING:
     from tests.simulation.nodes import Node

@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.leases import LeaseHealth
-from backwave_django.core.jobs.outcomes import OutcomeKind, Verdict
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.leases import LeaseHealth
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, Verdict
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.limits.keys import queue_key
 from tests.simulation import deaths, reactions
 

@@ -6,7 +6,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.limits.keys import Cap
 from tests.memory.rows import LeaseRow, OutcomeRow
 from tests.memory.tables import Tables

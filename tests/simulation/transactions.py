@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from backwave_django.core.driver import atomic
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.jobs.outcomes import Outcome, Reported
+from backwave_django.core.lifecycle.outcomes import Outcome, Reported
 from tests.simulation.statements import REFUSAL, Act, Statement
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.leases import Beat
+from backwave_django.core.lifecycle.leases import Beat
 
 if TYPE_CHECKING:
     from tests.simulation.nodes import Node

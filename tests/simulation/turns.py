@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from random import Random  # noqa: TID251 - the type of what is passed in
 from typing import TYPE_CHECKING
 
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import own_key
 from tests.simulation.oracles import invariant
 from tests.values import replace

@@ -10,9 +10,9 @@ from backwave_django.core.bounds import EXIT_GRACE, SLOT_GRACE
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.batching import GATHER
-from backwave_django.core.jobs.leases import LeaseHealth
-from backwave_django.core.jobs.outcomes import Verdict
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.leases import LeaseHealth
+from backwave_django.core.lifecycle.outcomes import Verdict
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import UNLIMITED, keys_of
 
 if TYPE_CHECKING:

@@ -12,10 +12,10 @@ from uuid import UUID
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.errors import WaitTimeout
-from backwave_django.core.jobs.checkpoints import WaitKind
-from backwave_django.core.jobs.job import Debounce, IfDuplicate, NewJob
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.checkpoints import WaitKind
+from backwave_django.core.lifecycle.job import Debounce, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.signals import Cancelled, Released, Suspended
 from backwave_django.jobs import ports
 from backwave_django.jobs.runtime.calls import Calls

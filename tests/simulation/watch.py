@@ -9,9 +9,9 @@ from uuid import UUID
 
 from backwave_django.core.contract import SweepAnswer
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.checkpoints import POSITION
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.checkpoints import POSITION
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import TERMINAL
 from tests.builders import load_checkpoint
 from tests.memory.rows import LeaseRow
 from tests.simulation import (

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.job import EdgeMode, IfDuplicate, LeasedJob, NewJob
-from backwave_django.core.jobs.workflows import NewWorkflow
+from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate, LeasedJob, NewJob
+from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from tests.simulation.plans import JobPlan, SchedulePlan

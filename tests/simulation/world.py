@@ -9,7 +9,7 @@ from functools import partial
 from uuid import UUID
 
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.core.store_settings import StoreSettings
 from tests.memory import MemoryStore
 from tests.simulation.nodes import Node

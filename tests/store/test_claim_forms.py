@@ -7,8 +7,8 @@ import pytest
 from backwave_django.models import Job
 from backwave_django.store import PumpStore
 from backwave_django.store.claim.postgresql import claim
-from backwave_django.store.database.rows import Lane
 from backwave_django.store.report.unroutable import LeftToOthers
+from backwave_django.store.sql.rows import Lane
 from tests.builders import ACTOR, MINUTE, T0, claim_request, new_job, uid
 from tests.conformance.subjects import held_row
 

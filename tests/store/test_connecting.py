@@ -11,7 +11,7 @@ import backwave_django as backwave
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.groups import StopRule
 from backwave_django.pumps.node.listeners import PostgresListener
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 from tests.builders import T0, claim_request
 from tests.pumps.running import RunningNode
 from tests.store.token_engine.base import OUTAGES

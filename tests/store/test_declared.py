@@ -1,6 +1,6 @@
 """Declared limits among many pumps: they hold for all, and nobody has written them down."""
 
-from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.keys import Cap
 from backwave_django.core.limits.rates import Rate
 from backwave_django.models import Lease, Limit, Queue

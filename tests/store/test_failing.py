@@ -4,9 +4,9 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.outcomes import Failure
-from backwave_django.core.jobs.retention import Retention
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Failure
+from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.models import FailureGroup
 from backwave_django.monitor import worst_failures
 from backwave_django.store import PumpStore, default_store

@@ -12,15 +12,15 @@ from django.db import DatabaseError, InterfaceError, OperationalError, connectio
 from backwave_django.core.errors import StoreBroken, StoreError, StoreUnavailable
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store import default_store, open_pump_store
-from backwave_django.store.database.faults import (
+from backwave_django.store.opening import project_transaction
+from backwave_django.store.sql.faults import (
     is_duplicate,
     is_refused_data,
     is_transient,
     sqlstate,
     translate_error,
 )
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.opening import project_transaction
+from backwave_django.store.sql.statements import Statement
 from tests.builders import ACTOR, MINUTE, T0, claim_request, new_job, uid
 from tests.store.conftest import OpenStore
 

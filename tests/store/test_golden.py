@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from backwave_django.store.backends import DATABASES
 from backwave_django.store.claim.postgresql import CLAIM, CLAIM_IN_ONE, LEASE
 from backwave_django.store.claim.survey import PLAIN
-from backwave_django.store.databases import DATABASES
 from backwave_django.store.report.postgresql import REPORT
 from backwave_django.store.upkeep.heartbeat import NEWS, OWNED, RENEW, SEEN
 

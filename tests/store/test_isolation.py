@@ -5,10 +5,10 @@ from collections import Counter
 import pytest
 from django.db import connection, transaction
 
-from backwave_django.core.jobs.job import Enqueued
+from backwave_django.core.lifecycle.job import Enqueued
 from backwave_django.models import Job
 from backwave_django.store import default_store
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 from tests.builders import new_job
 from tests.store.conftest import OpenStore
 from tests.store.test_races import in_threads

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from backwave_django.store.claim.lanes import LaneMemory, Survey
-from backwave_django.store.database.rows import Lane
+from backwave_django.store.sql.rows import Lane
 from tests.builders import SECOND, T0, uid
 
 MS = timedelta(milliseconds=1)

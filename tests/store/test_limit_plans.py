@@ -10,10 +10,10 @@ from django.db import connection
 
 from backwave_django import models
 from backwave_django.store import PumpStore, default_store
+from backwave_django.store.backends import _TRY_LOCKS
 from backwave_django.store.claim.limited import _CHOSEN, _USED
 from backwave_django.store.claim.survey import KEYS_AFTER, SHARES_AFTER
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.databases import _TRY_LOCKS
+from backwave_django.store.sql.statements import Statement
 from tests.builders import ACTOR, T0, claim_request, new_job
 from tests.store.test_plans import kept_plan, nodes, sqlite_steps
 

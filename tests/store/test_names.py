@@ -5,8 +5,8 @@ from django.apps import apps
 from django.db.models import Model
 
 from backwave_django.models import Job
-from backwave_django.store.database.statements import Statement, table
-from backwave_django.store.databases import DATABASES
+from backwave_django.store.backends import DATABASES
+from backwave_django.store.sql.statements import Statement, table
 
 POSTGRESQL, SQLITE = DATABASES["postgresql"], DATABASES["sqlite"]
 

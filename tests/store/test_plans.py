@@ -13,11 +13,11 @@ from backwave_django.store.claim.lanes import LaneMemory
 from backwave_django.store.claim.lease import CANDIDATES, KEYED_CANDIDATES
 from backwave_django.store.claim.postgresql import claim_query
 from backwave_django.store.claim.survey import KEYS_AFTER, PLAIN, SHARES_AFTER
-from backwave_django.store.database.rows import ANY_LEASE, Lane
-from backwave_django.store.database.statements import Statement
 from backwave_django.store.enqueue.unique_keys import LAST
 from backwave_django.store.report.postgresql import report_query
 from backwave_django.store.report.unroutable import RETRY_UNROUTABLE
+from backwave_django.store.sql.rows import ANY_LEASE, Lane
+from backwave_django.store.sql.statements import Statement
 from backwave_django.store.upkeep.deadlines import LATE
 from backwave_django.store.upkeep.expired import LAPSED, ORPHANS
 from backwave_django.store.upkeep.heartbeat import NEWS, OWNED, RENEW, SEEN

@@ -8,12 +8,12 @@ import pytest
 from django.db import connection, transaction
 
 from backwave_django.core.contract import ReportAnswer
-from backwave_django.core.jobs.job import Enqueued, IfDuplicate, LeasedJob
-from backwave_django.core.jobs.leases import LeaseHealth
-from backwave_django.core.jobs.outcomes import Outcome, Verdict
+from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate, LeasedJob
+from backwave_django.core.lifecycle.leases import LeaseHealth
+from backwave_django.core.lifecycle.outcomes import Outcome, Verdict
 from backwave_django.models import Job, Lease
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 from tests.builders import ACTOR, MINUTE, T0, beat, claim_request, new_job, succeeded, uid
 from tests.pumps.waiting import until
 from tests.store.conftest import OpenStore

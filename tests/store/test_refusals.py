@@ -5,8 +5,8 @@ import json
 import pytest
 from django.db import transaction
 
-from backwave_django.core.jobs.outcomes import Failure, Verdict
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.outcomes import Failure, Verdict
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.store import PumpStore, default_store
 from tests.builders import MINUTE, T0, claim_request, failed, new_job, succeeded

@@ -2,14 +2,14 @@
 
 from itertools import product
 
-from backwave_django.core.jobs.outcomes import (
+from backwave_django.core.lifecycle.outcomes import (
     ATTEMPTS,
     Attempt,
     OutcomeKind,
     after_request,
     unroutable_since,
 )
-from backwave_django.core.jobs.states import TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
 from backwave_django.models import Job, Lease
 from backwave_django.store import PumpStore
 from tests.builders import MINUTE, T0, claim_request, ended, new_job

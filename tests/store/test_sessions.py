@@ -8,11 +8,11 @@ import pytest
 from django.db import connection, transaction
 from opentelemetry.instrumentation.psycopg import PsycopgInstrumentor
 
-from backwave_django.store.database.executor import Executor
-from backwave_django.store.database.faults import is_transient
-from backwave_django.store.database.postgresql import PostgresPump
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.databases import database_of
+from backwave_django.store.backends import database_of
+from backwave_django.store.backends.postgresql.connection import PostgresPump
+from backwave_django.store.sql.executor import Executor
+from backwave_django.store.sql.faults import is_transient
+from backwave_django.store.sql.statements import Statement
 from tests.builders import MINUTE, T0, claim_request, new_job
 from tests.store.conftest import OpenStore
 

@@ -6,7 +6,6 @@ import pytest
 from django.db import connection
 
 from backwave_django.store import PumpStore
-from backwave_django.store.database.statements import Statement
 from backwave_django.store.operators.requeue import CANCELLED_BELOW
 from backwave_django.store.report.dependents import (
     _APPEND,
@@ -20,6 +19,7 @@ from backwave_django.store.report.dependents import (
 )
 from backwave_django.store.report.failing import _FAILING, _WORKED
 from backwave_django.store.report.portable import HELD
+from backwave_django.store.sql.statements import Statement
 from backwave_django.store.upkeep.deadlines import PARENTS
 from tests.builders import T0, uid
 from tests.store.test_plans import kept_plan, sqlite_steps, unbounded

@@ -12,7 +12,7 @@ from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Schedule
 from backwave_django.store import default_store
-from backwave_django.store.sync import sync_schedules
+from backwave_django.store.declared_schedules import sync_schedules
 from tests.builders import T0
 from tests.factories import ScheduleFactory
 

@@ -7,12 +7,12 @@ import pytest
 
 from backwave_django.core.contract import ClaimAnswer, TurnFailed
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs.outcomes import Verdict
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.outcomes import Verdict
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job, Lease, Outcome, SettleQueue
 from backwave_django.store import PumpStore, default_store
 from backwave_django.store.claim import claim as claims_module
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 from tests.builders import (
     MINUTE,
     SECOND,

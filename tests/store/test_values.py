@@ -5,10 +5,10 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.store import PumpStore
-from backwave_django.store.database.values import TextValues, Values
+from backwave_django.store.sql.values import TextValues, Values
 from tests.builders import T0, claim_request, new_job, uid
 
 BERN = ZoneInfo("Europe/Zurich")

@@ -5,7 +5,7 @@ import textwrap
 import pytest
 
 from backwave_django.core.groups import StopRule
-from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job, Outcome

@@ -13,7 +13,7 @@ from django.utils.timezone import now as imported_now
 import backwave_django as backwave
 from backwave_django.jobs.schedules import schedules
 from backwave_django.store import default_store
-from backwave_django.store.sync import sync_schedules
+from backwave_django.store.declared_schedules import sync_schedules
 from backwave_django.testing import Harness
 
 pytestmark = pytest.mark.django_db

@@ -10,9 +10,9 @@ from django.db import connection
 
 from backwave_django import models
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs.leases import LeaseHealth
-from backwave_django.core.jobs.outcomes import Verdict
-from backwave_django.core.jobs.retention import Retention
+from backwave_django.core.lifecycle.leases import LeaseHealth
+from backwave_django.core.lifecycle.outcomes import Verdict
+from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.models import Job, Lease
 from backwave_django.store.opening import PumpStore

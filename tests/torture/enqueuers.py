@@ -10,8 +10,8 @@ from django.db import connection, transaction
 
 import backwave_django as backwave
 from backwave_django.core.errors import UnknownParent
-from backwave_django.core.jobs.job import EdgeMode, IfDuplicate, NewJob
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import default_store

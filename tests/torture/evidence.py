@@ -8,8 +8,8 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from backwave_django import models
-from backwave_django.core.jobs.observers import OutcomeEvent
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.observers import OutcomeEvent
+from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.jobs.payload.codec import decode_call
 from tests.torture.jobs import MOURN
 from tests.torture.journal import Entry

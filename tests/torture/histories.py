@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from backwave_django.core.jobs.outcomes import SPENDING
-from backwave_django.core.jobs.states import TERMINAL, JobState, is_legal
+from backwave_django.core.lifecycle.outcomes import SPENDING
+from backwave_django.core.lifecycle.states import TERMINAL, JobState, is_legal
 from tests.torture.evidence import Evidence, Row, is_over
 
 Found = Iterator[tuple[str, str]]

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from typing import Any, cast
 
 from backwave_django.core.store_settings import StoreSettings
-from backwave_django.store.database.executor import Executor, Query, Row
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.executor import Executor, Query, Row
+from backwave_django.store.sql.statements import Statement
 from backwave_django.store.store import DatabaseStore
 
 

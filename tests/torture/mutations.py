@@ -13,14 +13,14 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-from backwave_django.core.jobs.job import NewJob
-from backwave_django.core.jobs.observers import Ended
+from backwave_django.core.lifecycle.job import NewJob
+from backwave_django.core.lifecycle.observers import Ended
 from backwave_django.jobs.observers import ObserverRegistry
+from backwave_django.store.backends import Database
 from backwave_django.store.claim import lanes, limited
-from backwave_django.store.database import statements
-from backwave_django.store.database.statements import Reading, Statement
-from backwave_django.store.databases import Database
 from backwave_django.store.report import observers
+from backwave_django.store.sql import statements
+from backwave_django.store.sql.statements import Reading, Statement
 from backwave_django.store.store import DatabaseStore
 from tests.torture import checks
 

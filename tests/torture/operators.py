@@ -9,7 +9,7 @@ from django.db.models import QuerySet
 
 from backwave_django import operations
 from backwave_django.core.actions import ActionAnswer, Actor
-from backwave_django.core.jobs.states import REQUEUEABLE, TERMINAL
+from backwave_django.core.lifecycle.states import REQUEUEABLE, TERMINAL
 from backwave_django.models import Job, Pump
 from backwave_django.monitor import database_clock
 from tests.torture.enqueuers import has_room

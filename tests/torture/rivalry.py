@@ -11,8 +11,8 @@ from django.db import connections
 
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.store_settings import StoreSettings
-from backwave_django.store.database.faults import is_deadlock
 from backwave_django.store.opening import PumpStore, open_pump_store
+from backwave_django.store.sql.faults import is_deadlock
 
 T = TypeVar("T")
 

@@ -12,8 +12,8 @@ from django.db import connection, connections
 
 from backwave_django import operations
 from backwave_django.core.actions import Actor
-from backwave_django.core.jobs.crashes import PROMPT_LOSSES
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.crashes import PROMPT_LOSSES
+from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.core.limits.keys import queue_key
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleSpec

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.jobs.observers import MARK
 from tests.builders import SECOND, T0
 from tests.torture.evidence import End, Evidence

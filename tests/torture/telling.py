@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.observers import observers
 from backwave_django.models import Job

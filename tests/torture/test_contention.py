@@ -15,10 +15,10 @@ import pytest
 from django.db import connection, transaction
 
 from backwave_django import models
-from backwave_django.core.jobs.outcomes import Outcome, Verdict
+from backwave_django.core.lifecycle.outcomes import Outcome, Verdict
 from backwave_django.core.limits.keys import queue_key
-from backwave_django.store.database.faults import is_deadlock
 from backwave_django.store.opening import PumpStore
+from backwave_django.store.sql.faults import is_deadlock
 from tests.builders import ACTOR, T0, claim_request, new_job, succeeded, uid
 from tests.torture.rivalry import at_once, own_store, patiently
 

@@ -9,12 +9,12 @@ from django.db import connection
 from psycopg.errors import IdleInTransactionSessionTimeout
 
 from backwave_django import models
-from backwave_django.core.jobs.job import IfDuplicate
-from backwave_django.core.jobs.retention import Retention
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.retention import Retention
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.store_settings import StoreSettings
-from backwave_django.store.database.statements import Statement
 from backwave_django.store.opening import DjangoExecutor
+from backwave_django.store.sql.statements import Statement
 from tests.builders import T0, after, claim_request, new_job, succeeded, uid
 from tests.pumps.waiting import until
 from tests.torture.interposing import Interposed

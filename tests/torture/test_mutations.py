@@ -6,8 +6,8 @@ from contextlib import AbstractContextManager
 import pytest
 from django.db import connection
 
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.databases import database_of
+from backwave_django.store.backends import database_of
+from backwave_django.store.sql.statements import Statement
 from tests.torture import checks, telling
 from tests.torture.mutations import (
     BOTH,

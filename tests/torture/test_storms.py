@@ -15,10 +15,10 @@ from uuid import UUID
 import pytest
 
 import backwave_django as backwave
-from backwave_django.core.jobs.job import IfDuplicate, LeasedJob, NewJob
-from backwave_django.core.jobs.outcomes import Outcome as Ended
-from backwave_django.core.jobs.retention import Retention
-from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.lifecycle.job import IfDuplicate, LeasedJob, NewJob
+from backwave_django.core.lifecycle.outcomes import Outcome as Ended
+from backwave_django.core.lifecycle.retention import Retention
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job, Lease, Outcome

@@ -10,7 +10,7 @@ import pytest
 from django.db import transaction
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.checkpoints import (
+from backwave_django.core.lifecycle.checkpoints import (
     TIMED_OUT,
     WAITING,
     Checkpoint,

@@ -12,7 +12,7 @@ from django.utils.safestring import mark_safe
 
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.pagination import Cursor, Page, Segment, read_page
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -14,7 +14,7 @@ from django.apps import apps
 from django.db.models import Q
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.checkpoints import WaitKind
+from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.texts import is_storable, trim
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.about import read_about

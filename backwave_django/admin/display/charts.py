@@ -16,8 +16,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from backwave_django import monitor
-from backwave_django.core.jobs.states import JobState
-from backwave_django.core.jobs.workflows import FAILURES
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.workflows import FAILURES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence

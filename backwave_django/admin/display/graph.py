@@ -14,13 +14,13 @@ from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.display.cells import STATE_ICONS
-from backwave_django.core.jobs.workflows import FAILURES
+from backwave_django.core.lifecycle.workflows import FAILURES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
     from uuid import UUID
 
-    from backwave_django.core.jobs.states import JobState
+    from backwave_django.core.lifecycle.states import JobState
     from backwave_django.monitor import GraphNode, WorkflowGraph
 
 #: The maximum number of boxes in a column, and of columns in a picture.

@@ -11,8 +11,8 @@ from msgspec import Struct
 from backwave_django import monitor
 from backwave_django.admin.display.cells import STATE_ICONS
 from backwave_django.admin.display.graph import BOX, LETTER, MARGINS, Picture, box
-from backwave_django.core.jobs.outcomes import SPENDING, OutcomeKind
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.outcomes import SPENDING, OutcomeKind
+from backwave_django.core.lifecycle.states import JobState
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

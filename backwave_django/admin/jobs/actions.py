@@ -15,10 +15,10 @@ from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH
 from backwave_django.admin.jobs.waits import END_WAIT, SEND_EVENT
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.texts import shell_word
 from backwave_django.monitor.database import statement_timeout
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -25,11 +25,11 @@ from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.errors import UsageError
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.ids import as_id
 from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from datetime import datetime

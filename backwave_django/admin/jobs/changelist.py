@@ -16,14 +16,14 @@ from backwave_django.admin.base.search import MAX_CHOICES, start_of_id
 from backwave_django.admin.display import cells
 from backwave_django.admin.display.redaction import preview_of
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.jobs import selection
 from backwave_django.monitor.jobs.details import short_payloads
 from backwave_django.monitor.pagination import search_page
 from backwave_django.monitor.stats.counts import timing_counts
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

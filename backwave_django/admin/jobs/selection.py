@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from uuid import UUID
 
-    from backwave_django.core.jobs.states import JobState
+    from backwave_django.core.lifecycle.states import JobState
     from backwave_django.models import Job
 
 #: The limits of one request, because a web server aborts a request that takes much longer.

@@ -11,7 +11,7 @@ from django.utils.translation import gettext_lazy
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, unchanged
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.checkpoints import WaitKind
+from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.texts import trim
 from backwave_django.jobs.payload.documents import read_json
 

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.verdicts import judge
-from backwave_django.core.jobs.outcomes import Outcome, Verdict
+from backwave_django.core.lifecycle.outcomes import Outcome, Verdict
 
 if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.core.jobs.outcomes import Reported
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.core.lifecycle.outcomes import Reported
 
 
 def after_function(

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
 
 #: How long outcomes wait after a claim. A batch for one thread has the shorter time.
 GATHER: Final = timedelta(milliseconds=50)

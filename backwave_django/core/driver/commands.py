@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.core.jobs.outcomes import Outcome
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.core.lifecycle.outcomes import Outcome
     from backwave_django.core.schedules.schedule import Decision
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from backwave_django.core.durations import stored_duration
 from backwave_django.core.groups import GroupSettings, StopRule
-from backwave_django.core.jobs.retries import RetryTable
+from backwave_django.core.lifecycle.retries import RetryTable
 from backwave_django.core.limits.keys import Declared
 
 if TYPE_CHECKING:
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from datetime import timedelta
     from uuid import UUID
 
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -19,8 +19,8 @@ from backwave_django.core.driver.in_flight import InFlight
 from backwave_django.core.driver.pacing import BusyRetry, Pacing
 from backwave_django.core.driver.slots import HeldLeases, RunningAttempt, Slots
 from backwave_django.core.driver.upkeep import OwedSweeps, StoreContact, Upkeep
-from backwave_django.core.jobs.leases import LeaseHealth
-from backwave_django.core.jobs.outcomes import Verdict
+from backwave_django.core.lifecycle.leases import LeaseHealth
+from backwave_django.core.lifecycle.outcomes import Verdict
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from backwave_django.core.contract import ClaimAnswer, ReportAnswer
     from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.jobs.leases import BeatAnswer
+    from backwave_django.core.lifecycle.leases import BeatAnswer
     from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
 
 _SWEEPS: dict[type, type[c.StoreCommand]] = {

@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from backwave_django.core.contract import ClaimAnswer, ReportAnswer, SweepAnswer
     from backwave_django.core.driver.commands import Command
     from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.jobs.checkpoints import Setbacks
-    from backwave_django.core.jobs.leases import BeatAnswer
-    from backwave_django.core.jobs.outcomes import Failure, Unroutable
+    from backwave_django.core.lifecycle.checkpoints import Setbacks
+    from backwave_django.core.lifecycle.leases import BeatAnswer
+    from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
     from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
 
 

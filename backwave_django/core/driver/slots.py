@@ -12,8 +12,8 @@ from backwave_django.core.bounds import SLOT_GRACE
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import verdicts
 from backwave_django.core.driver.batching import Batching
-from backwave_django.core.jobs.crashes import SuspectTracker
-from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.crashes import SuspectTracker
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from backwave_django.core.driver import events as e
     from backwave_django.core.driver.commands import CancelReason
     from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.jobs.checkpoints import Setbacks
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.core.jobs.outcomes import Outcome
+    from backwave_django.core.lifecycle.checkpoints import Setbacks
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.core.lifecycle.outcomes import Outcome
 
 
 class RunningAttempt(Struct):

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, TypeAlias
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY, MIN_SNOOZE, MIN_UNROUTABLE_DELAY
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.jobs.crashes import Loss, after_crash, after_loss
-from backwave_django.core.jobs.outcomes import Failure, Outcome, OutcomeKind
-from backwave_django.core.jobs.retries import Retry, due_after
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.crashes import Loss, after_crash, after_loss
+from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind
+from backwave_django.core.lifecycle.retries import Retry, due_after
+from backwave_django.core.lifecycle.states import Cause, JobState
 
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
 
 RETURNED = (OutcomeKind.SUCCEEDED, JobState.SUCCEEDED)
 _Ended: TypeAlias = e.AttemptFailed | e.AttemptCancelled | e.AttemptSnoozed | e.AttemptReleased

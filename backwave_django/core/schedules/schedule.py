@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from backwave_django.core.bounds import MAX_PRIORITY, MIN_PRIORITY
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.lifecycle.job import NewJob
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

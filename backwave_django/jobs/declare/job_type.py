@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
 
     from backwave_django.core.durations import Duration
-    from backwave_django.core.jobs.retries import Retry
+    from backwave_django.core.lifecycle.retries import Retry
     from backwave_django.jobs.enqueue.about import AboutFunction
     from backwave_django.jobs.enqueue.limits import Limit
     from backwave_django.jobs.enqueue.options import UniqueRule

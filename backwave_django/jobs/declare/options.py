@@ -20,8 +20,8 @@ from backwave_django.jobs.validators import (
 
 if TYPE_CHECKING:
     from backwave_django.core.durations import Duration
-    from backwave_django.core.jobs.job import IfDuplicate
-    from backwave_django.core.jobs.retries import Retry
+    from backwave_django.core.lifecycle.job import IfDuplicate
+    from backwave_django.core.lifecycle.retries import Retry
     from backwave_django.jobs.declare.job_type import RetryDelay
     from backwave_django.jobs.enqueue.about import AboutFunction
     from backwave_django.jobs.enqueue.shares import Share

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from backwave_django.core.errors import ConfigurationError, InvalidOption
-from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.settings.fields import settings_of
 from backwave_django.core.settings.validators import flag, optional, whole
 from backwave_django.core.texts import trim

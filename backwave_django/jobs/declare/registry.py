@@ -19,8 +19,8 @@ from backwave_django.core.errors import (
     UnknownJobType,
     WrongArguments,
 )
-from backwave_django.core.jobs.outcomes import Unroutable
-from backwave_django.core.jobs.retries import Retry, RetryTable
+from backwave_django.core.lifecycle.outcomes import Unroutable
+from backwave_django.core.lifecycle.retries import Retry, RetryTable
 from backwave_django.core.limits.keys import Declared, Limits, queue_key
 from backwave_django.jobs.declare.job_type import JobType, is_reloaded
 

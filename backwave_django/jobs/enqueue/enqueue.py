@@ -18,7 +18,7 @@ from backwave_django import telemetry
 from backwave_django.compat.deprecation import old_attribute
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption, UsageError, WrongArguments
-from backwave_django.core.jobs.job import NewJob
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.about import about_text
 from backwave_django.jobs.enqueue.options import NO_OPTIONS, Options, OptionValues, check_unique
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from datetime import datetime
 
-    from backwave_django.core.jobs.job import Enqueued
+    from backwave_django.core.lifecycle.job import Enqueued
     from backwave_django.jobs.enqueue.about import AboutFunction
     from backwave_django.jobs.enqueue.limits import Limit
     from backwave_django.jobs.enqueue.options import UniqueRule

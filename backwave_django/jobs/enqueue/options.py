@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from backwave_django.core.bounds import MAX_PRIORITY, MAX_UNIQUE_KEY_CHARS, MIN_PRIORITY
 from backwave_django.core.durations import ABOVE_ZERO, as_delay, as_duration
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.job import Debounce, EdgeMode, IfDuplicate
+from backwave_django.core.lifecycle.job import Debounce, EdgeMode, IfDuplicate
 from backwave_django.core.settings.validators import whole
 from backwave_django.jobs.enqueue.about import about_text
 from backwave_django.jobs.handles import JobHandle
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from enum import StrEnum
 
     from backwave_django.core.durations import Duration
-    from backwave_django.core.jobs.retries import Retry
+    from backwave_django.core.lifecycle.retries import Retry
     from backwave_django.jobs.enqueue.about import Subject
     from backwave_django.jobs.tags import TagValue
 

@@ -9,7 +9,7 @@ from inspect import currentframe
 from typing import TYPE_CHECKING, Any, Generic, Protocol
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.job import IfDuplicate
+from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import TypeVar
 
-    from backwave_django.core.jobs.job import NewJob
+    from backwave_django.core.lifecycle.job import NewJob
     from backwave_django.jobs.handles import JobHandle
 
     # A bare ``Signature`` is one of any output.

@@ -26,7 +26,7 @@ from uuid import UUID
 
 from backwave_django.core.bounds import MAX_OUTPUT_BYTES, MAX_PAYLOAD_BYTES
 from backwave_django.core.errors import PayloadTooLarge, UndecodablePayload
-from backwave_django.core.jobs.observers import OutcomeEvent
+from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.texts import flaw
 from backwave_django.jobs.payload import extended_types as tags
 from backwave_django.jobs.payload.errors import Overflow, ValueRefused, refusal_of, step_into

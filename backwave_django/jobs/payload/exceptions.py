@@ -94,7 +94,8 @@ def _build(found: Any) -> Exception:
 def _find_class(base: type[T], module: str, name: str) -> type[T]:
     """Return the newest class of that name. This also finds those that a function has defined."""
     with suppress(ImportError):
-        import_module(module)
+        # A class that has moved is still found under its former name.
+        module = import_module(module).__name__
     left = [base]
     while left:
         kind = left.pop()

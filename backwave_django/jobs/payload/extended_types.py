@@ -22,8 +22,8 @@ from typing import Any, Final, Self
 from uuid import UUID
 
 from backwave_django.core.errors import UndecodablePayload
-from backwave_django.core.jobs.observers import OutcomeEvent
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.observers import OutcomeEvent
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.payload.errors import Overflow, ValueRefused
 
 # 617 digits. The interpreter refuses to convert decimal text of more than 4,300 digits, or of as

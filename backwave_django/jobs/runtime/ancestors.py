@@ -11,7 +11,7 @@ from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.validators import is_task, task_names
 
 if TYPE_CHECKING:
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.jobs.framework import Task
     from backwave_django.jobs.ports import JobRecord
 

@@ -26,7 +26,7 @@ from backwave_django.core.errors import (
     UndecodablePayload,
     UnserializableValue,
 )
-from backwave_django.core.jobs.checkpoints import (
+from backwave_django.core.lifecycle.checkpoints import (
     FORGOTTEN,
     RESERVED,
     WAITING,

@@ -16,7 +16,7 @@ from django.db import transaction
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import MAX_POSITION_BYTES
 from backwave_django.core.errors import InvalidOption, JobGone, UsageError
-from backwave_django.core.jobs.checkpoints import (
+from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS,
     POSITION,
     WAITING,

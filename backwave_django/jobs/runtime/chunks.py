@@ -24,7 +24,7 @@ from django.db.models.sql.where import WhereNode
 
 from backwave_django.core.bounds import MAX_ANSWER_NAME_CHARS
 from backwave_django.core.errors import InvalidOption, UsageError
-from backwave_django.core.jobs.checkpoints import (
+from backwave_django.core.lifecycle.checkpoints import (
     LOOP_PREFIX,
     POSITION,
     Checkpoint,

@@ -25,7 +25,7 @@ from asgiref.sync import sync_to_async
 from msgspec import Struct
 
 from backwave_django.core.errors import UsageError
-from backwave_django.core.jobs.checkpoints import MARK_PREFIXES, WAITING, Checkpoint, Mark
+from backwave_django.core.lifecycle.checkpoints import MARK_PREFIXES, WAITING, Checkpoint, Mark
 from backwave_django.jobs.runtime import tasks
 from backwave_django.jobs.runtime.calls import CallCancelled, running_call
 

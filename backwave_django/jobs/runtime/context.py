@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     import svcs
 
     from backwave_django.core.durations import Duration
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.core.jobs.states import JobState
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.core.lifecycle.states import JobState
     from backwave_django.jobs.framework import Task, TaskResult
     from backwave_django.jobs.handles import JobHandle
     from backwave_django.jobs.runtime.ancestors import (

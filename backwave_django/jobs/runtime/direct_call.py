@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.ids import instant_of, new_id
 from backwave_django.jobs.runtime import checkpoints, services
 from backwave_django.jobs.runtime.cancellation import Signals

@@ -13,15 +13,15 @@ from msgspec import Struct
 
 from backwave_django.core.bounds import MAX_GATHERED
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.checkpoints import Checkpoint, Mark
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.checkpoints import Checkpoint, Mark
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.ports import JobProgress, JobRecord
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from backwave_django.core.jobs.job import NewJob
+    from backwave_django.core.lifecycle.job import NewJob
     from backwave_django.jobs.runtime.checkpoints import Checkpoints
 
 #: A character has up to four bytes, so a piece is no larger than an answer may be.

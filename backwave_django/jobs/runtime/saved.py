@@ -6,7 +6,7 @@ from functools import cached_property
 from itertools import islice
 from typing import TYPE_CHECKING, Final, Protocol
 
-from backwave_django.core.jobs.checkpoints import INPUT_PREFIX, SavedValue
+from backwave_django.core.lifecycle.checkpoints import INPUT_PREFIX, SavedValue
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

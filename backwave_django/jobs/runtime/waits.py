@@ -18,7 +18,7 @@ from backwave_django import telemetry
 from backwave_django.core.bounds import MAX_WORKFLOW_CHARS
 from backwave_django.core.durations import ZERO, as_delay
 from backwave_django.core.errors import JobGone, UsageError, WaitTimeout
-from backwave_django.core.jobs.checkpoints import (
+from backwave_django.core.lifecycle.checkpoints import (
     TIMED_OUT,
     Checkpoint,
     SavedValue,
@@ -28,7 +28,7 @@ from backwave_django.core.jobs.checkpoints import (
     encode_waits,
     event_key,
 )
-from backwave_django.core.jobs.workflows import NewWorkflow
+from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.core.signals import Released, Suspended
 from backwave_django.jobs import ports
 from backwave_django.jobs.handles import JobHandle
@@ -42,7 +42,7 @@ from backwave_django.jobs.validators import check_wait_name, validate_instant
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from backwave_django.core.jobs.job import NewJob
+    from backwave_django.core.lifecycle.job import NewJob
     from backwave_django.jobs.ports import JobRecord
     from backwave_django.jobs.runtime.calls import Calls
     from backwave_django.jobs.runtime.checkpoints import Checkpoints

@@ -7,8 +7,8 @@ from contextlib import suppress
 from dataclasses import asdict, fields
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
-from backwave_django.core.jobs.outcomes import SPENDING, OutcomeKind
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.outcomes import SPENDING, OutcomeKind
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.framework import (
     TaskError,
     TaskResultStatus,

@@ -14,7 +14,7 @@ from backwave_django.conf import get_config
 from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.management.terminal import Verbatim
 from backwave_django.monitor.database import statement_timeout
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser

@@ -13,7 +13,7 @@ from backwave_django.core.errors import UsageError
 from backwave_django.core.schedules.schedule import DeclareResult
 from backwave_django.management.base import DatabaseCommand
 from backwave_django.store import default_store
-from backwave_django.store.sync import sync_schedules
+from backwave_django.store.declared_schedules import sync_schedules
 
 if TYPE_CHECKING:
     from argparse import ArgumentParser

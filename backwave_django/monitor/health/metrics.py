@@ -10,8 +10,8 @@ from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.attempt_counts import ALL_TIME, STEPS, UNKNOWN_TYPE
-from backwave_django.core.jobs.outcomes import NOT_STARTED
+from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, STEPS, UNKNOWN_TYPE
+from backwave_django.core.lifecycle.outcomes import NOT_STARTED
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import AttemptCount, Pump
 from backwave_django.monitor.database import database_clock, statement_timeout

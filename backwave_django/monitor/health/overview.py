@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job, Lease, OperatorAction
 from backwave_django.monitor.health.alerts import alerts, read_alert_inputs
 from backwave_django.monitor.pumps import hide_problems

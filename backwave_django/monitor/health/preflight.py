@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
-from backwave_django.core.jobs.checkpoints import LOOP_PREFIX, POSITION, TIMED_OUT
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.checkpoints import LOOP_PREFIX, POSITION, TIMED_OUT
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import SavedByNewerVersion
 from backwave_django.jobs.declare.registry import CannotRun, declared_limits, route
 from backwave_django.jobs.payload.codec import decode
@@ -18,7 +18,7 @@ from backwave_django.monitor.database import connection
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.jobs.selection import segments_of
 from backwave_django.monitor.pagination import walk
-from backwave_django.store.databases import database_of
+from backwave_django.store.backends import database_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

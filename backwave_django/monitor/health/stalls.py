@@ -11,8 +11,8 @@ from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.schedules.schedule import SkipReason
 from backwave_django.jobs.ports import Alert
 from backwave_django.models import Job, Outcome

@@ -17,8 +17,8 @@ from django.db.models import F, Max, OuterRef, Q, Subquery
 from backwave_django.conf import get_config
 from backwave_django.conf.queues import ANY_QUEUE
 from backwave_django.core.durations import stored_duration
-from backwave_django.core.jobs.attempt_counts import ALL_TIME, PERIOD
-from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, PERIOD
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.limits.keys import UNLIMITED, is_pattern, own_key
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window, stored_window
@@ -28,7 +28,7 @@ from backwave_django.monitor.limits import limit_views
 from backwave_django.monitor.pumps import ENDED
 from backwave_django.monitor.stats.counts import CAP
 from backwave_django.store import default_store
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence

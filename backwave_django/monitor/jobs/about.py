@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.runtime.carried import load_tenants
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.claim_context import ClaimContext

@@ -14,7 +14,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.checkpoints import (
+from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS,
     EVENT_PREFIX,
     FORGOTTEN,
@@ -31,7 +31,7 @@ from backwave_django.core.jobs.checkpoints import (
     event_key,
     read_end,
 )
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Checkpoint, Dependency, Job
 from backwave_django.monitor.formats import format_instant
 

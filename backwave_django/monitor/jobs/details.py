@@ -8,8 +8,8 @@ from django.db.models import Exists
 from django.db.models.functions import Left
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import (
     Checkpoint,
     Dependency,

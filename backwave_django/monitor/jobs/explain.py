@@ -14,10 +14,10 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.checkpoints import WaitKind
-from backwave_django.core.jobs.job import EdgeMode
-from backwave_django.core.jobs.states import REQUEUEABLE, TERMINAL, Cause, JobState
-from backwave_django.core.jobs.workflows import TRIAL_TYPE
+from backwave_django.core.lifecycle.checkpoints import WaitKind
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.states import REQUEUEABLE, TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
 from backwave_django.core.limits.keys import keys_of
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.ports import Reason
@@ -37,14 +37,14 @@ from backwave_django.monitor.limits import (
 )
 from backwave_django.monitor.pumps import ENDED, PumpView, pump_of
 from backwave_django.monitor.queues import is_paused
-from backwave_django.store.databases import database_of
+from backwave_django.store.backends import database_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.checkpoints import Wait
+    from backwave_django.core.lifecycle.checkpoints import Wait
     from backwave_django.models import Pump
     from backwave_django.monitor.limits import LimitView
 

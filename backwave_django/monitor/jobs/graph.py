@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.states import JobState
-from backwave_django.core.jobs.workflows import FAILURES
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.workflows import FAILURES
 from backwave_django.models import Dependency, Job, Outcome
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from django.db import connections
 from django.db.models.expressions import RawSQL
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.outcomes import Failure, OutcomeKind
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.ports import JobHistory, JobProgress, JobRecord, PastAttempt
 from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
 from backwave_django.store import default_store, load_database

@@ -21,7 +21,7 @@ from django.db.models.lookups import In, IsNull
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.texts import same_word, trim
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.about import read_about
@@ -34,7 +34,7 @@ from backwave_django.monitor.database import connection, statement_timeout
 from backwave_django.monitor.formats import read_instant, read_time
 from backwave_django.monitor.pagination import Segment, walk
 from backwave_django.store import load_database
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from django.db.models import Sum
 
 from backwave_django.conf import get_config
-from backwave_django.core.jobs.attempt_counts import ALL_TIME, PERIOD, percentile
+from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, PERIOD, percentile
 from backwave_django.models import AttemptCount
 from backwave_django.store import default_store
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -35,7 +35,7 @@ def attempts_since(at: datetime) -> Mapping[str, int]:
 class Runs:
     """The attempts that ended in a period that began ``at``.
 
-    ``waits`` and ``runs`` have the number of each step of ``core.jobs.attempt_counts``. They are
+    ``waits`` and ``runs`` have the number of each step of ``core.lifecycle.attempt_counts``. They are
     empty if only the numbers of attempts were read.
     """
 

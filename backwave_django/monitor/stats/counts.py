@@ -8,10 +8,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_COUNTED
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store import default_store
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import for_each
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import for_each
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -12,7 +12,7 @@ from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.monitor.formats import local
 from backwave_django.monitor.stats.attempts import MAX_COUNTED, Runs
 from backwave_django.store import default_store
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

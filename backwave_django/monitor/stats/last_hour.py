@@ -6,11 +6,11 @@ from collections import Counter
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
-from backwave_django.core.jobs.states import JobState
-from backwave_django.core.jobs.workflows import FAILURES
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.workflows import FAILURES
 from backwave_django.monitor.stats.counts import Capped
 from backwave_django.store import default_store
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 
 MINUTE: Final = timedelta(minutes=1)
 MINUTES: Final = 60

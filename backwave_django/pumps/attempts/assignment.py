@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.jobs.checkpoints import Setbacks
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.checkpoints import Setbacks
+    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 
 

@@ -17,14 +17,14 @@ from msgspec import Struct, field
 from backwave_django.core.driver import atomic
 from backwave_django.core.driver import events as e
 from backwave_django.core.errors import StoreError
-from backwave_django.core.jobs.outcomes import Outcome
+from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.signals import Cancelled
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.reporting.tracebacks import describe
 from backwave_django.pumps.reporting.variables import hidden
-from backwave_django.store.database.faults import is_refused_data, is_transient, sqlstate
 from backwave_django.store.opening import project_transaction
+from backwave_django.store.sql.faults import is_refused_data, is_transient, sqlstate
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from django.db.backends.base.base import BaseDatabaseWrapper
 
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.pumps.attempts.assignment import Assignment
     from backwave_django.pumps.clock import Clock
     from backwave_django.store.store import DatabaseStore

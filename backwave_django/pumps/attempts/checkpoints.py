@@ -10,9 +10,9 @@ from django.db import connections
 from django.utils.asyncio import async_unsafe
 
 from backwave_django.core.errors import InsideTransaction, StoreError, StoreUnavailable
-from backwave_django.core.jobs.checkpoints import MARK_PREFIXES
-from backwave_django.store.database.faults import is_outage
+from backwave_django.core.lifecycle.checkpoints import MARK_PREFIXES
 from backwave_django.store.opening import project_transaction
+from backwave_django.store.sql.faults import is_outage
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from django.db.backends.base.base import BaseDatabaseWrapper
 
-    from backwave_django.core.jobs.checkpoints import Checkpoint, SavedValue, Setbacks
+    from backwave_django.core.lifecycle.checkpoints import Checkpoint, SavedValue, Setbacks
     from backwave_django.pumps.attempts.assignment import Assignment
     from backwave_django.pumps.attempts.atomic import AtomicRunner
 

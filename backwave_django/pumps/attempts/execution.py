@@ -11,7 +11,7 @@ from msgspec import Struct
 from backwave_django.core.driver import events as e
 from backwave_django.core.durations import as_wait
 from backwave_django.core.errors import JobTimedOut
-from backwave_django.core.jobs.outcomes import OutcomeKind, Unroutable
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, Unroutable
 from backwave_django.core.signals import Cancelled, Released, SavedByNewerVersion, Snooze, Suspended
 from backwave_django.jobs.declare.job_type import TimeoutMode
 from backwave_django.jobs.tags import encode_tags
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from datetime import datetime
 
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.jobs.declare.registry import AnyJobType
     from backwave_django.jobs.runtime.context import JobContext
     from backwave_django.jobs.runtime.parameters import Call

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 from asgiref.sync import sync_to_async
 
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.outcomes import OutcomeKind, Unroutable
-from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.lifecycle.outcomes import OutcomeKind, Unroutable
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.jobs.declare.registry import CannotRun, registry, route
 from backwave_django.jobs.runtime.carried import NoEntry, aapplied, applied
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from datetime import datetime
 
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.jobs.declare.registry import AnyJobType
     from backwave_django.pumps.attempts.atomic import AtomicRunner
     from backwave_django.pumps.attempts.execution import Handler, Middleware

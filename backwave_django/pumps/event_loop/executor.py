@@ -21,7 +21,7 @@ from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.event_loop.task_groups import is_in_job_task
 from backwave_django.pumps.forks import end_if_forked
-from backwave_django.store.database.connecting import log_fallback
+from backwave_django.store.sql.connecting import log_fallback
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -16,8 +16,8 @@ from backwave_django.pumps.reporting.attempt_log import fields_of
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.core.jobs.leases import PumpInfo
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.core.lifecycle.leases import PumpInfo
 
 logger = SafeLogger("backwave.job")
 

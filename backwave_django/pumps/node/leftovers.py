@@ -11,7 +11,7 @@ from backwave_django.core.errors import StoreError
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock, statement_timeout
 from backwave_django.monitor.stats.counts import lane_counts
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from backwave_django.pumps.plans import NodePlan

@@ -17,9 +17,9 @@ from django.db import connections
 from backwave_django.core.texts import without_passwords
 from backwave_django.jobs.ids import new_id
 from backwave_django.logs import SafeLogger
-from backwave_django.store.database.faults import database_errors
-from backwave_django.store.databases import PostgreSQL
+from backwave_django.store.backends.postgresql.database import PostgreSQL
 from backwave_django.store.hints import CHANNEL, Hint, decode, is_probe, probe
+from backwave_django.store.sql.faults import database_errors
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -134,7 +134,7 @@ class PostgresListener:
 
     def _connect(self) -> psycopg.Connection[Any]:
         # Here, because a project on SQLite has no psycopg.
-        from backwave_django.store.database.postgresql import ENDS_WHEN_CUT  # noqa: PLC0415
+        from backwave_django.store.backends.postgresql.connection import ENDS_WHEN_CUT  # noqa: PLC0415
 
         connection = _connect(self._direct, url=self._url)
         settings = [f"SET {name} = {value}" for name, value in ENDS_WHEN_CUT.items()]
@@ -200,7 +200,7 @@ def _connect(
     # Here, because a project on SQLite has no psycopg.
     import psycopg  # noqa: PLC0415
 
-    from backwave_django.store.database.postgresql import connect  # noqa: PLC0415
+    from backwave_django.store.backends.postgresql.connection import connect  # noqa: PLC0415
 
     name = {"application_name": f"backwave:{purpose}:{os.getpid()}"}
     if url is not None:

@@ -16,7 +16,7 @@ from django.db.utils import Error as DatabaseError
 from backwave_django.alerting import checking
 from backwave_django.compat.health_file import HealthFile
 from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
-from backwave_django.core.jobs.leases import PumpInfo
+from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.runtime import services
@@ -46,8 +46,8 @@ from backwave_django.pumps.sessions.async_connections import AsyncAttemptConnect
 from backwave_django.pumps.sessions.connections import AttemptConnections
 from backwave_django.pumps.sessions.pool import Sessions
 from backwave_django.pumps.sessions.threads import close_with_threads
+from backwave_django.store.declared_schedules import sync_at_start
 from backwave_django.store.opening import open_pump_store, with_observers
-from backwave_django.store.sync import sync_at_start
 
 if TYPE_CHECKING:
     from datetime import datetime

@@ -15,7 +15,7 @@ from django.db import connections
 from backwave_django.core.driver.events import CancelHinted, DueHinted
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.node.listeners import FileWatch, PostgresListener
-from backwave_django.store.databases import database_of
+from backwave_django.store.backends import database_of
 from backwave_django.store.hints import Hint, hub
 
 if TYPE_CHECKING:

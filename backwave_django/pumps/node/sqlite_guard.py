@@ -14,7 +14,7 @@ from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.pumps import pump_views
 from backwave_django.pumps.limitations import ONE_PUMP
 from backwave_django.pumps.pump.dead_pumps import dead_pumps
-from backwave_django.store.databases import database_of
+from backwave_django.store.backends import database_of
 
 if TYPE_CHECKING:
     from backwave_django.pumps.plans import NodePlan

@@ -28,8 +28,8 @@ from django.utils.autoreload import get_child_arguments
 from backwave_django import telemetry
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.jobs.checkpoints import Setbacks
-from backwave_django.core.jobs.outcomes import Failure, Unroutable
+from backwave_django.core.lifecycle.checkpoints import Setbacks
+from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.limitations import CAN_ISOLATE

@@ -17,8 +17,8 @@ from uuid import UUID
 from msgspec import structs
 
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.outcomes import Failure, Unroutable
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping

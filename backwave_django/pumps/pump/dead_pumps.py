@@ -12,13 +12,13 @@ from django.db import connections
 from django.db.utils import Error as DatabaseError
 
 from backwave_django.core.errors import StoreError
-from backwave_django.core.jobs.leases import DIED
+from backwave_django.core.lifecycle.leases import DIED
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock
 from backwave_django.pumps.identity import is_gone, this_process
-from backwave_django.store.hosts import has_expired_leases, pumps_of_host, renew_leases_of
 from backwave_django.store.opening import default_store
 from backwave_django.store.upkeep.due import find_due_sweeps
+from backwave_django.store.upkeep.hosts import has_expired_leases, pumps_of_host, renew_leases_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

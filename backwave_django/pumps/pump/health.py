@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.durations import in_words
-from backwave_django.core.jobs.leases import PumpHealth, PumpStatus
+from backwave_django.core.lifecycle.leases import PumpHealth, PumpStatus
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.identity import memory_bytes
 

@@ -19,8 +19,8 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.driver.recorder import Recorder
 from backwave_django.core.errors import StoreError, StoreUnavailable
-from backwave_django.core.jobs.leases import FINISHING, LeaseHealth
-from backwave_django.core.jobs.outcomes import Verdict
+from backwave_django.core.lifecycle.leases import FINISHING, LeaseHealth
+from backwave_django.core.lifecycle.outcomes import Verdict
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.pump.health import HealthTracker
 from backwave_django.pumps.pump.inbox import Inbox
@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.core.jobs.leases import BeatAnswer, PumpInfo, PumpStatus
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.core.lifecycle.leases import BeatAnswer, PumpInfo, PumpStatus
     from backwave_django.pumps.attempts.assignment import Assignment
     from backwave_django.pumps.attempts.runner import AttemptRunner
     from backwave_django.pumps.clock import Clock

@@ -12,8 +12,8 @@ from backwave_django.core.contract import Store, TurnFailed
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.errors import StoreBroken, StoreUnavailable
-from backwave_django.core.jobs.leases import DIED, Beat, LeaseHealth, PumpStatus
-from backwave_django.core.jobs.outcomes import Outcome, Verdict
+from backwave_django.core.lifecycle.leases import DIED, Beat, LeaseHealth, PumpStatus
+from backwave_django.core.lifecycle.outcomes import Outcome, Verdict
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.attempt_counts import AttemptCount
-    from backwave_django.core.jobs.leases import PumpInfo
+    from backwave_django.core.lifecycle.attempt_counts import AttemptCount
+    from backwave_django.core.lifecycle.leases import PumpInfo
     from backwave_django.pumps.clock import Clock
     from backwave_django.pumps.pump.health import HealthTracker
     from backwave_django.pumps.reporting.counts import AttemptCounter

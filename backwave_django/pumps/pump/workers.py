@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from backwave_django.core.driver.commands import Execute
     from backwave_django.core.driver.config import DriverConfig
     from backwave_django.core.driver.events import AttemptEnded, Event
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.pumps.attempts.runner import AttemptRunner
     from backwave_django.pumps.event_loop.loops import EventLoops
     from backwave_django.pumps.pump.inbox import Inbox

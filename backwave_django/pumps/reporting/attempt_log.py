@@ -19,8 +19,8 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.verdicts import judge
 from backwave_django.core.durations import in_words
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.signals import RetryAfter
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.reporting.tracebacks import is_printable
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from datetime import datetime
 
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.core.jobs.leases import PumpInfo
-    from backwave_django.core.jobs.outcomes import Failure
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.core.lifecycle.leases import PumpInfo
+    from backwave_django.core.lifecycle.outcomes import Failure
     from backwave_django.jobs.runtime.cancellation import Signals
     from backwave_django.pumps.retries import RetryDecision
 

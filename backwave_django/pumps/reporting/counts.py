@@ -5,14 +5,14 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING
 
-from backwave_django.core.jobs.attempt_counts import UNKNOWN_TYPE, Counts
-from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.attempt_counts import UNKNOWN_TYPE, Counts
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from backwave_django.core.jobs.attempt_counts import AttemptCount
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.attempt_counts import AttemptCount
+    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.pumps.reporting.attempt_log import AttemptEnd
 
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from backwave_django.core.jobs.leases import Progress
+from backwave_django.core.lifecycle.leases import Progress
 from backwave_django.core.texts import make_storable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from uuid import UUID
 
-    from backwave_django.core.jobs.outcomes import Outcome
+    from backwave_django.core.lifecycle.outcomes import Outcome
 
 MAX_MESSAGE_CHARS: Final = 200
 #: A heartbeat takes the progress and the log lines of this many attempts.

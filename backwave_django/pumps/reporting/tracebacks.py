@@ -17,7 +17,7 @@ from backwave_django.core.bounds import (
     MAX_MESSAGE_CHARS,
     MAX_TRACEBACK_CHARS,
 )
-from backwave_django.core.jobs.outcomes import Failure
+from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.texts import is_storable, make_storable
 
 if TYPE_CHECKING:

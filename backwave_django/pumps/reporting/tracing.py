@@ -6,7 +6,7 @@ import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.logs import SafeLogger
 from backwave_django.telemetry import attributes, context_of, get_tracer, mark_failed
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from opentelemetry.trace import Span, Tracer
 
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.pumps.reporting.attempt_log import AttemptEnd
 
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from types import CodeType, FrameType
 
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
 
 #: Exceptions may override their attributes, so these are read and set through the base class.
 _BASE: Final[Any] = vars(BaseException)

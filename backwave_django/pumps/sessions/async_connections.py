@@ -19,8 +19,8 @@ from backwave_django.pumps.sessions.connections import (
     close_connections,
     this_thread,
 )
-from backwave_django.store.database.connecting import log_fallback
-from backwave_django.store.databases import behind
+from backwave_django.store.backends import behind
+from backwave_django.store.sql.connecting import log_fallback
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper

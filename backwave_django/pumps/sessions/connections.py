@@ -18,8 +18,8 @@ from django.db.utils import ConnectionHandler
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.sessions.backoff import acquire_with_backoff
 from backwave_django.pumps.sessions.pool import NewSessions
-from backwave_django.store.database.connecting import log_fallback
-from backwave_django.store.databases import behind
+from backwave_django.store.backends import behind
+from backwave_django.store.sql.connecting import log_fallback
 
 if TYPE_CHECKING:
     from collections.abc import Callable

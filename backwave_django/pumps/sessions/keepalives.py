@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from django.db import connections
 
-from backwave_django.store.databases import behind
+from backwave_django.store.backends import behind
 
 
 def limit_waits() -> None:

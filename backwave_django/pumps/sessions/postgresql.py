@@ -11,8 +11,8 @@ from psycopg.errors import ConnectionTimeout
 from psycopg.pq import ExecStatus, PipelineStatus, TransactionStatus
 
 from backwave_django.pumps.sessions.session import ServerSession, identity
-from backwave_django.store.database.connecting import log_fallback
-from backwave_django.store.database.postgresql import ENDS_WHEN_CUT, with_timeout
+from backwave_django.store.backends.postgresql.connection import ENDS_WHEN_CUT, with_timeout
+from backwave_django.store.sql.connecting import log_fallback
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper

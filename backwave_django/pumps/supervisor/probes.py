@@ -22,7 +22,7 @@ from backwave_django.monitor.health.openmetrics import CONTENT_TYPE
 from backwave_django.monitor.pumps import PumpLiveness, pump_views
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import this_process
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator

@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.store.database.statements import Id, Statement
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.store.report.unroutable import LeftToOthers
+from backwave_django.store.sql.statements import Id, Statement
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.store.database.rows import Lane
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.rows import Lane
+    from backwave_django.store.sql.session import Session
 
 _CANDIDATES: Final = """
 SELECT j.id FROM {{job}} j{{index:{index}}} WHERE j.state = 'scheduled' AND {lane}

@@ -24,7 +24,7 @@ from backwave_django.core.limits.keys import (
 from backwave_django.core.limits.rates import Rate, UnreadableRate, stored_rate
 from backwave_django.store.claim.lease import candidates, lease_rows
 from backwave_django.store.claim.survey import warn
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.store.database.rows import Lane
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.store.sql.rows import Lane
+    from backwave_django.store.sql.session import Session
 
 
 class _Chosen(NamedTuple):

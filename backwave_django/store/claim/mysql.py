@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.store.sql.session import Session
 
 
 def claim_known(

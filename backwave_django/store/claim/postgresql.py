@@ -10,12 +10,12 @@ import json
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.core.jobs.job import LeasedJob
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.store.claim.lanes import LaneMemory, known_lanes
-from backwave_django.store.database.rows import ANY_LEASE
-from backwave_django.store.database.statements import Statement
 from backwave_django.store.report.postgresql import read_applied, report_query
 from backwave_django.store.report.unroutable import LeftToOthers
+from backwave_django.store.sql.rows import ANY_LEASE
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.jobs.outcomes import Outcome
-    from backwave_django.core.jobs.retries import RetryTable
-    from backwave_django.store.database.executor import Query
-    from backwave_django.store.database.rows import Applied, Lane
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.outcomes import Outcome
+    from backwave_django.core.lifecycle.retries import RetryTable
+    from backwave_django.store.sql.executor import Query
+    from backwave_django.store.sql.rows import Applied, Lane
+    from backwave_django.store.sql.session import Session
 
 
 class ClaimedRow(NamedTuple):

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.store.database.statements import Id, Statement
-from backwave_django.store.database.steps import lock_found
+from backwave_django.store.sql.statements import Id, Statement
+from backwave_django.store.sql.steps import lock_found
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from uuid import UUID
 
-    from backwave_django.core.jobs.job import LeasedJob
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.store.sql.session import Session
 
 
 class Neighbour(NamedTuple):

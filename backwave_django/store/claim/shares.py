@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.jobs.job import LeasedJob
+    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.store.claim.limited import Rooms
-    from backwave_django.store.database.rows import Lane
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.rows import Lane
+    from backwave_django.store.sql.session import Session
 
 #: A forgotten turn only lets one share go first again.
 _MAX_REMEMBERED: Final = 10_000

@@ -13,17 +13,17 @@ from backwave_django.core.limits.windows import UnreadableWindow, stored_window
 from backwave_django.logs import SafeLogger
 from backwave_django.store.claim.lanes import Cursors, Survey
 from backwave_django.store.claim.rotation import in_round
-from backwave_django.store.database.rows import Lane
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import SkipScan, for_each
+from backwave_django.store.sql.rows import Lane
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import SkipScan, for_each
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from datetime import datetime
 
     from backwave_django.core.limits.keys import Declared
-    from backwave_django.store.database.executor import Executor
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.executor import Executor
+    from backwave_django.store.sql.session import Session
 
 logger = SafeLogger("backwave.store")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.core.errors import StoreUnavailable, UnknownParent
-from backwave_django.core.jobs.dependencies import (
+from backwave_django.core.lifecycle.dependencies import (
     InitialState,
     circle_error,
     initial_state_of,
@@ -13,20 +13,20 @@ from backwave_django.core.jobs.dependencies import (
     parents_first,
     resolve_edges,
 )
-from backwave_django.core.jobs.job import EdgeMode, Enqueued
-from backwave_django.core.jobs.states import Cause, JobState
-from backwave_django.store.database.statements import Id, Statement
-from backwave_django.store.database.steps import reachable
+from backwave_django.core.lifecycle.job import EdgeMode, Enqueued
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.enqueue.unique_keys import HoldersChanged, Keys, resolve_keys
 from backwave_django.store.report.dependents import cancel_rows, queue_parents
+from backwave_django.store.sql.statements import Id, Statement
+from backwave_django.store.sql.steps import reachable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.job import NewJob
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.job import NewJob
+    from backwave_django.store.sql.session import Session
 
 Edges = dict["UUID", EdgeMode]
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from backwave_django.core.jobs.job import Enqueued, IfDuplicate
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.enqueue.dependencies import enqueue_related
 from backwave_django.store.enqueue.lines import enqueue_in_line
 from backwave_django.store.hints import announce
@@ -14,8 +14,8 @@ from backwave_django.store.insert import insert_plain
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from backwave_django.core.jobs.job import NewJob
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.job import NewJob
+    from backwave_django.store.sql.session import Session
 
 
 def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:

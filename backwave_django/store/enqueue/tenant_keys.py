@@ -15,8 +15,8 @@ from django.db.models import OuterRef, Subquery
 from backwave_django import tenants
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.job import IfDuplicate
-from backwave_django.core.jobs.states import Cause
+from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.states import Cause
 from backwave_django.jobs.runtime.carried import tenant_tags
 from backwave_django.jobs.tags import CARRIED
 from backwave_django.models import Job
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from django.db.models import QuerySet
 
-    from backwave_django.core.jobs.job import Enqueued, NewJob
+    from backwave_django.core.lifecycle.job import Enqueued, NewJob
     from backwave_django.jobs.tags import Insert
 
 

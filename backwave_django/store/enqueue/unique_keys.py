@@ -19,21 +19,21 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import Struct, field
 
-from backwave_django.core.jobs.job import IfDuplicate
-from backwave_django.core.jobs.states import Cause, JobState
-from backwave_django.core.jobs.workflows import FAILURES
+from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.lifecycle.workflows import FAILURES
 from backwave_django.logs import SafeLogger
-from backwave_django.store.database.statements import Id, Statement
 from backwave_django.store.insert import insert_related
 from backwave_django.store.report.dependents import append_cancelled, cancel_rows
+from backwave_django.store.sql.statements import Id, Statement
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping, Sequence
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.job import NewJob
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.job import NewJob
+    from backwave_django.store.sql.session import Session
 
 logger = SafeLogger("backwave.store")
 

@@ -9,14 +9,14 @@ from msgspec import Struct, field
 
 from backwave_django.core.actions import ActionResult
 from backwave_django.models import OperatorAction
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from datetime import datetime
 
     from backwave_django.core.actions import Actor
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.session import Session
 
 _WRITE: Final = Statement(
     """

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
-from backwave_django.core.jobs.states import TERMINAL
-from backwave_django.store.database.statements import Statement
+from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.jobs import (
     answer_not_found,
@@ -14,6 +13,7 @@ from backwave_django.store.operators.jobs import (
     answers_to,
     lock_jobs,
 )
+from backwave_django.store.sql.statements import Statement
 from backwave_django.store.upkeep.purge import UNNEEDED, EndedJob, delete_jobs
 
 if TYPE_CHECKING:
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.actions import Actor
-    from backwave_django.store.database.session import Session
     from backwave_django.store.operators.jobs import Locked
+    from backwave_django.store.sql.session import Session
 
 _NEEDED: Final = "others that have not ended depend on it, or belong to its workflow"
 _UNNEEDED: Final = Statement(

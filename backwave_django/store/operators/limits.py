@@ -14,16 +14,16 @@ from backwave_django.core.limits.keys import (
 )
 from backwave_django.core.limits.rates import stored_rate
 from backwave_django.core.limits.windows import Window
-from backwave_django.store.database.statements import Statement
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.queues import ADD_QUEUE
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from datetime import datetime
 
     from backwave_django.core.actions import Actor
     from backwave_django.core.limits.keys import CapChange
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.session import Session
 
 # A row that two operators make at once is there for both, so neither loses what the other chose.
 _ADD: Final = Statement(

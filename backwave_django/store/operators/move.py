@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
-from backwave_django.core.jobs.states import CANCELLABLE, JobState
-from backwave_django.store.database.statements import Statement
+from backwave_django.core.lifecycle.states import CANCELLABLE, JobState
 from backwave_django.store.hints import announce
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.jobs import (
@@ -15,6 +14,7 @@ from backwave_django.store.operators.jobs import (
     answers_to,
     lock_jobs,
 )
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.actions import Actor
-    from backwave_django.store.database.session import Session
     from backwave_django.store.operators.jobs import Locked
+    from backwave_django.store.sql.session import Session
 
 _MOVE: Final = Statement(
     "UPDATE {job} SET queue = %(queue)s, priority = %(priority)s WHERE id = %(job)s"

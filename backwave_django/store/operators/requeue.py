@@ -8,19 +8,16 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct, field
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
-from backwave_django.core.jobs.checkpoints import describe_start
-from backwave_django.core.jobs.dependencies import (
+from backwave_django.core.lifecycle.checkpoints import describe_start
+from backwave_django.core.lifecycle.dependencies import (
     due_after_release,
     initial_state_of,
     is_dead,
     is_over,
     parents_first,
 )
-from backwave_django.core.jobs.states import REQUEUEABLE, JobState
-from backwave_django.core.jobs.workflows import TRIAL_TYPE, Edge, requeued_parent
-from backwave_django.store.database.faults import is_duplicate
-from backwave_django.store.database.statements import Id, Statement
-from backwave_django.store.database.steps import reachable
+from backwave_django.core.lifecycle.states import REQUEUEABLE, JobState
+from backwave_django.core.lifecycle.workflows import TRIAL_TYPE, Edge, requeued_parent
 from backwave_django.store.enqueue.dependencies import read_states
 from backwave_django.store.hints import announce
 from backwave_django.store.operators.audit import Audit
@@ -31,6 +28,9 @@ from backwave_django.store.operators.jobs import (
     lock_jobs,
 )
 from backwave_django.store.operators.steps import check_step, forget_all, forget_from
+from backwave_django.store.sql.faults import is_duplicate
+from backwave_django.store.sql.statements import Id, Statement
+from backwave_django.store.sql.steps import reachable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -38,9 +38,9 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.actions import Actor
-    from backwave_django.store.database.executor import Executor
-    from backwave_django.store.database.session import Session
     from backwave_django.store.operators.jobs import Locked
+    from backwave_django.store.sql.executor import Executor
+    from backwave_django.store.sql.session import Session
 
 _INTO: Final = """
 SELECT parent_id AS parent, child_id AS child, mode FROM {dependency} WHERE child_id {any:jobs}

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.core.bounds import MAX_BATCH
-from backwave_django.core.jobs.checkpoints import (
+from backwave_django.core.lifecycle.checkpoints import (
     POSITION,
     Wait,
     WaitKind,
@@ -21,14 +21,14 @@ from backwave_django.core.jobs.checkpoints import (
     read_end,
     why_not_from_step,
 )
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.checkpoints import read_checkpoints, read_waits
-from backwave_django.store.database.faults import database_errors, is_duplicate
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import delete_where
 from backwave_django.store.hints import announce
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.jobs import Locked, answer_not_found, answer_refused, lock_jobs
+from backwave_django.store.sql.faults import database_errors, is_duplicate
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import delete_where
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.actions import Actor
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.session import Session
 
 _MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(due)s WHERE id = %(job)s")
 _SAVE_EVENT: Final = Statement(

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from msgspec import Struct
 
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
-from backwave_django.core.jobs.dependencies import parents_first
-from backwave_django.core.jobs.job import IfDuplicate, NewJob
-from backwave_django.core.jobs.states import CANCELLABLE, TERMINAL, Cause, JobState
-from backwave_django.core.jobs.workflows import (
+from backwave_django.core.lifecycle.dependencies import parents_first
+from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
+from backwave_django.core.lifecycle.states import CANCELLABLE, TERMINAL, Cause, JobState
+from backwave_django.core.lifecycle.workflows import (
     NOTHING_TO_CANCEL,
     NOTHING_TO_RETRY,
     STILL_ALIVE,
@@ -23,7 +23,6 @@ from backwave_django.core.jobs.workflows import (
     to_retry,
     to_start_over,
 )
-from backwave_django.store.database.statements import Statement
 from backwave_django.store.enqueue.enqueue import enqueue
 from backwave_django.store.hints import announce, announce_cancel
 from backwave_django.store.operators.audit import Audit
@@ -31,6 +30,7 @@ from backwave_django.store.operators.jobs import cancel_each, lock_jobs
 from backwave_django.store.operators.requeue import Requeuer, edges_into, in_key_order
 from backwave_django.store.operators.steps import forget_all
 from backwave_django.store.report.dependents import settle_dependents
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -38,9 +38,9 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.actions import Actor
-    from backwave_django.core.jobs.job import Enqueued
-    from backwave_django.core.jobs.workflows import Edge, NewWorkflow, RetryScope
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.job import Enqueued
+    from backwave_django.core.lifecycle.workflows import Edge, NewWorkflow, RetryScope
+    from backwave_django.store.sql.session import Session
 
 _INSERT: Final = Statement(
     """

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.store.database.rows import ANY_LEASE
-from backwave_django.store.database.statements import Statement
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.store.report.report import apply_and_settle
+from backwave_django.store.sql.rows import ANY_LEASE
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.jobs.outcomes import Outcome, Reported
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.outcomes import Outcome, Reported
+    from backwave_django.store.sql.session import Session
 
 _RECORDED: Final = Statement(
     "SELECT o.id FROM {outcome} o"

@@ -10,22 +10,22 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
-from backwave_django.core.jobs.dependencies import due_after_release, is_dead
-from backwave_django.core.jobs.job import EdgeMode
-from backwave_django.core.jobs.states import Cause, JobState
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import delete_found, in_turn, lock_found
+from backwave_django.core.lifecycle.dependencies import due_after_release, is_dead
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.hints import announce
 from backwave_django.store.report.observers import observe_ends
 from backwave_django.store.report.waits import wake_for_parts
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import delete_found, in_turn, lock_found
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.store.database.executor import Executor
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.executor import Executor
+    from backwave_django.store.sql.session import Session
 
 
 class _Edge(NamedTuple):

@@ -4,22 +4,22 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.core.jobs.failure_groups import (
+from backwave_django.core.lifecycle.failure_groups import (
     KnownFailure,
     fingerprint_of,
     is_worth_noting,
     may_be_back,
 )
 from backwave_django.core.texts import make_storable
-from backwave_django.store.database.statements import Id, Statement
+from backwave_django.store.sql.statements import Id, Statement
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.outcomes import Outcome
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.outcomes import Outcome
+    from backwave_django.store.sql.session import Session
 
 
 class _Failing(NamedTuple):

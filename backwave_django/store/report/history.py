@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.outcomes import Failure, OutcomeKind
-    from backwave_django.core.jobs.states import Cause, JobState
+    from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
+    from backwave_django.core.lifecycle.states import Cause, JobState
 
 APPEND: Final = Statement(
     """

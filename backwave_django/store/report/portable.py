@@ -5,22 +5,27 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.jobs.outcomes import Reported, Verdict, after_request, unroutable_since
-from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.outcomes import (
+    Reported,
+    Verdict,
+    after_request,
+    unroutable_since,
+)
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.texts import object_in
-from backwave_django.store.database.rows import Applied
-from backwave_django.store.database.statements import Id, Statement
-from backwave_django.store.database.steps import in_turn
 from backwave_django.store.report.history import APPEND, line
+from backwave_django.store.sql.rows import Applied
+from backwave_django.store.sql.statements import Id, Statement
+from backwave_django.store.sql.steps import in_turn
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.jobs.outcomes import Outcome
-    from backwave_django.store.database.rows import Fence
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.outcomes import Outcome
+    from backwave_django.store.sql.rows import Fence
+    from backwave_django.store.sql.session import Session
 
 
 class Held(NamedTuple):

@@ -8,20 +8,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.jobs.outcomes import Reported, Verdict
-from backwave_django.core.jobs.states import JobState
-from backwave_django.store.database.rows import Applied
-from backwave_django.store.database.statements import Statement
+from backwave_django.core.lifecycle.outcomes import Reported, Verdict
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.store.sql.rows import Applied
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime, timedelta
     from uuid import UUID
 
-    from backwave_django.core.jobs.outcomes import Outcome
-    from backwave_django.store.database.executor import Query
-    from backwave_django.store.database.rows import Fence
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.outcomes import Outcome
+    from backwave_django.store.sql.executor import Query
+    from backwave_django.store.sql.rows import Fence
+    from backwave_django.store.sql.session import Session
 
 
 class ReportRow(NamedTuple):

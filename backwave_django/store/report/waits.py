@@ -8,17 +8,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from backwave_django.core.jobs.checkpoints import Wait, WaitKind, event_key, is_only_gathering
+from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind, event_key, is_only_gathering
 from backwave_django.store.checkpoints import read_waits
-from backwave_django.store.database.statements import Statement
 from backwave_django.store.hints import announce_any
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.session import Session
 
 
 class _Event(NamedTuple):

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from backwave_django.core.actions import Actor
     from backwave_django.core.schedules.schedule import DeclareRow, ScheduleRow, ScheduleSpec
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.session import Session
 
 _GONE = (ActionResult.GONE, "")
 

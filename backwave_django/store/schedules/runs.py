@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from backwave_django import telemetry
 from backwave_django.core.schedules import transitions
 from backwave_django.core.schedules.schedule import RunResult, RunRow, RunsAnswer, SchedulesAnswer
-from backwave_django.store.database.statements import Statement
 from backwave_django.store.hints import announce
 from backwave_django.store.insert import insert_plain
 from backwave_django.store.schedules.rows import (
@@ -19,15 +18,16 @@ from backwave_django.store.schedules.rows import (
     read_active_schedules,
     update_schedules,
 )
+from backwave_django.store.sql.statements import Statement
 from backwave_django.store.upkeep.due import find_due_sweeps
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from datetime import datetime
 
-    from backwave_django.core.jobs.job import NewJob
+    from backwave_django.core.lifecycle.job import NewJob
     from backwave_django.core.schedules.schedule import Decision, ScheduleRow
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.session import Session
 
 
 class _Run(NamedTuple):

@@ -8,20 +8,20 @@ from uuid import UUID
 from msgspec import Struct
 
 from backwave_django.core.contract import SweepAnswer
-from backwave_django.core.jobs.outcomes import OutcomeKind
-from backwave_django.core.jobs.states import Cause, JobState
-from backwave_django.store.database.pauses import give_way
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import in_turn, lock_found
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.report.dependents import leave_queue, queue_parents, settle_dependents
 from backwave_django.store.report.history import APPEND, END, line
 from backwave_django.store.report.observers import observe_ends
+from backwave_django.store.sql.pauses import give_way
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import in_turn, lock_found
 from backwave_django.store.upkeep.due import Sweep, find_due_sweep
 
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.session import Session
 
 #: No id comes before it.
 _FIRST: Final = UUID(int=0)

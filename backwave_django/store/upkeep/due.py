@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import Struct, field
 
-from backwave_django.store.database.statements import Statement
+from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.session import Session
 
 #: The sweeps of one round follow each other within milliseconds; a round comes every few seconds.
 _FRESH: Final = timedelta(seconds=1)

@@ -5,20 +5,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from backwave_django.core.contract import SweepAnswer
-from backwave_django.core.jobs.attempt_counts import Counts
-from backwave_django.core.jobs.crashes import Loss, after_loss
-from backwave_django.core.jobs.outcomes import LOST, Outcome, OutcomeKind, Verdict
-from backwave_django.core.jobs.states import Cause, JobState
-from backwave_django.store.attempt_counts import add_attempts
-from backwave_django.store.database.rows import ANY_LEASE, Fence
-from backwave_django.store.database.statements import Id, Statement
-from backwave_django.store.database.steps import delete_found, in_turn, lock_found
+from backwave_django.core.lifecycle.attempt_counts import Counts
+from backwave_django.core.lifecycle.crashes import Loss, after_loss
+from backwave_django.core.lifecycle.outcomes import LOST, Outcome, OutcomeKind, Verdict
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.hints import announce_any
 from backwave_django.store.pumps import running_pumps
+from backwave_django.store.report.attempt_counts import add_attempts
 from backwave_django.store.report.dependents import settle_dependents
 from backwave_django.store.report.history import APPEND, line
 from backwave_django.store.report.observers import observe_ends
 from backwave_django.store.report.report import apply
+from backwave_django.store.sql.rows import ANY_LEASE, Fence
+from backwave_django.store.sql.statements import Id, Statement
+from backwave_django.store.sql.steps import delete_found, in_turn, lock_found
 from backwave_django.store.upkeep.due import Sweep, find_due_sweep
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.store.database.session import Session
+    from backwave_django.store.sql.session import Session
 
 
 class _Lease(NamedTuple):

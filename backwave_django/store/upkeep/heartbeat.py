@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from backwave_django.core.jobs.leases import BeatAnswer, LeaseHealth, Renewal
+from backwave_django.core.lifecycle.leases import BeatAnswer, LeaseHealth, Renewal
 from backwave_django.core.texts import make_storable
-from backwave_django.store.database.statements import Id, Statement
-from backwave_django.store.database.steps import in_turn
+from backwave_django.store.sql.statements import Id, Statement
+from backwave_django.store.sql.steps import in_turn
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.leases import Beat, Progress
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.leases import Beat, Progress
+    from backwave_django.store.sql.session import Session
 
 
 class _Owned(NamedTuple):

@@ -7,19 +7,19 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from backwave_django.core.bounds import PURGE_BATCH, PURGE_INTERVAL
 from backwave_django.core.contract import SweepAnswer
 from backwave_django.models.choices import TERMINAL_STATES
-from backwave_django.store.attempt_counts import forget_attempts
-from backwave_django.store.database.pauses import give_way
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import SkipScan, delete_found, delete_where, in_turn
+from backwave_django.store.report.attempt_counts import forget_attempts
+from backwave_django.store.sql.pauses import give_way
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import SkipScan, delete_found, delete_where, in_turn
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime
     from uuid import UUID
 
-    from backwave_django.core.jobs.retention import Retention
-    from backwave_django.store.database.executor import Executor
-    from backwave_django.store.database.session import Session
+    from backwave_django.core.lifecycle.retention import Retention
+    from backwave_django.store.sql.executor import Executor
+    from backwave_django.store.sql.session import Session
 
 
 class _Oldest(NamedTuple):

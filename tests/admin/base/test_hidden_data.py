@@ -11,7 +11,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from backwave_django.core.errors import StoreError
-from backwave_django.store.database.faults import translate_errors
+from backwave_django.store.sql.faults import translate_errors
 from testproject.shop.models import Customer, Order
 from tests import factories as f
 from tests.admin.conftest import text_of

@@ -11,10 +11,10 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
 from backwave_django.admin.base import changelist, search
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.selection import segments_of
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 from tests.admin.conftest import VIEW, text_of
 from tests.factories import T0, DependencyFactory, JobFactory, LeaseFactory, PumpFactory
 

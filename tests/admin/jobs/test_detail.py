@@ -7,7 +7,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
-from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.models import Job
 from tests.admin.conftest import VIEW, text_of
 from tests.factories import (

@@ -11,7 +11,7 @@ from django.utils import timezone
 from backwave_django.admin.jobs import admin, selection
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.models import Job, OperatorAction, Outcome
-from backwave_django.store.database.time_limits import StatementTimeout
+from backwave_django.store.sql.time_limits import StatementTimeout
 from tests.admin.conftest import VIEW, text_of, told
 from tests.factories import DependencyFactory, JobFactory, OutcomeFactory, PumpFactory, QueueFactory
 

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 import backwave_django as backwave
-from backwave_django.core.jobs.workflows import TRIAL_TYPE
+from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, OperatorAction
 from backwave_django.testing import Harness

@@ -2,8 +2,8 @@ import pytest
 
 from backwave_django.core.driver import atomic
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.outcomes import Reported, Verdict
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.outcomes import Reported, Verdict
+from backwave_django.core.lifecycle.states import JobState
 from tests.core.drivers import T0, at, committed, gave_in, job, lease, raised, returned, success
 
 BACK = e.AttemptReleased(lease_id=lease(1), started_at=T0, ran=True)

@@ -5,7 +5,7 @@ import pytest
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.groups import StopRule
-from backwave_django.core.jobs.retries import RetryTable
+from backwave_django.core.lifecycle.retries import RetryTable
 from tests.core.drivers import DRAIN, T0, applied, claimed, job, lease, rested
 from tests.values import replace
 

@@ -12,8 +12,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 from backwave_django.core.contract import ClaimAnswer, ReportAnswer, SweepAnswer
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.leases import BeatAnswer, LeaseHealth, Renewal
-from backwave_django.core.jobs.outcomes import Reported, Unroutable, Verdict
+from backwave_django.core.lifecycle.leases import BeatAnswer, LeaseHealth, Renewal
+from backwave_django.core.lifecycle.outcomes import Reported, Unroutable, Verdict
 from tests.core.driver_model import Watched
 from tests.core.drivers import OOPS, SECOND, config, job
 

@@ -1,6 +1,6 @@
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.outcomes import Verdict
+from backwave_django.core.lifecycle.outcomes import Verdict
 from tests.core.drivers import (
     DRAIN,
     EXPIRE,

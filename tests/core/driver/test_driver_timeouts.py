@@ -6,9 +6,9 @@ import pytest
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.jobs.outcomes import Failure, Outcome, OutcomeKind
-from backwave_django.core.jobs.retries import Retry
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind
+from backwave_django.core.lifecycle.retries import Retry
+from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.core.drivers import (
     EXPIRE,
     SETTLE,

@@ -14,8 +14,8 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.jobs.leases import Beat, PumpInfo
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.leases import Beat, PumpInfo
+from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import RunResult, ScheduleSpec
 from tests.memory import MemoryStore

@@ -11,7 +11,7 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.jobs.leases import Beat, PumpInfo
+from backwave_django.core.lifecycle.leases import Beat, PumpInfo
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from tests.memory import MemoryStore

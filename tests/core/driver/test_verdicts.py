@@ -6,8 +6,8 @@ import pytest
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver import verdicts
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.jobs.outcomes import Failure, Outcome, OutcomeKind, Unroutable
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind, Unroutable
+from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.core.drivers import OOPS, SECOND, T0, at, gave_in, job, lease, raised, release, success
 
 NOW = at(9)

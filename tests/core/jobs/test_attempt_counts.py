@@ -2,8 +2,8 @@ from datetime import timedelta
 
 import pytest
 
-from backwave_django.core.jobs.attempt_counts import STEPS, Counts, percentile
-from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.attempt_counts import STEPS, Counts, percentile
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from tests.builders import MINUTE, SECOND, T0
 
 

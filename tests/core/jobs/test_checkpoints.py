@@ -4,7 +4,7 @@ import pytest
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.jobs.checkpoints import (
+from backwave_django.core.lifecycle.checkpoints import (
     POSITION,
     Checkpoint,
     SetbackCount,

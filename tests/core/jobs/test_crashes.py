@@ -3,10 +3,10 @@ import pytest
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.jobs.crashes import Loss, NextState, after_loss
-from backwave_django.core.jobs.outcomes import Failure, OutcomeKind
-from backwave_django.core.jobs.retries import Retry
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.crashes import Loss, NextState, after_loss
+from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
+from backwave_django.core.lifecycle.retries import Retry
+from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.core.driver.test_driver_timeouts import HURRY
 from tests.core.drivers import (
     DRAIN,

@@ -1,7 +1,7 @@
 import pytest
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.dependencies import (
+from backwave_django.core.lifecycle.dependencies import (
     InitialState,
     due_after_release,
     initial_state_of,
@@ -10,8 +10,8 @@ from backwave_django.core.jobs.dependencies import (
     parents_first,
     resolve_edges,
 )
-from backwave_django.core.jobs.job import EdgeMode, NewJob
-from backwave_django.core.jobs.states import TERMINAL, JobState
+from backwave_django.core.lifecycle.job import EdgeMode, NewJob
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from tests.builders import HOUR, T0, uid
 
 WANTED, ANY = EdgeMode.ON_SUCCESS, EdgeMode.ON_ANY

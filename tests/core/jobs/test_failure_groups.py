@@ -4,13 +4,13 @@ from datetime import timedelta
 
 import pytest
 
-from backwave_django.core.jobs.failure_groups import (
+from backwave_django.core.lifecycle.failure_groups import (
     KnownFailure,
     fingerprint_of,
     is_worth_noting,
     may_be_back,
 )
-from backwave_django.core.jobs.outcomes import Failure, Outcome
+from backwave_django.core.lifecycle.outcomes import Failure, Outcome
 from tests.builders import FAILURE, HOUR, MINUTE, SECOND, T0, failed, released, succeeded, timed_out
 from tests.core.drivers import job
 

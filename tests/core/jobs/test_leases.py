@@ -1,6 +1,6 @@
 import pytest
 
-from backwave_django.core.jobs.leases import can_run, is_running
+from backwave_django.core.lifecycle.leases import can_run, is_running
 from tests.builders import MINUTE, SECOND, T0
 
 

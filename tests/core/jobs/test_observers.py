@@ -2,9 +2,9 @@
 
 import pytest
 
-from backwave_django.core.jobs.observers import NOBODY, Ended, may_concern
-from backwave_django.core.jobs.outcomes import Outcome, OutcomeKind, Unroutable
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.observers import NOBODY, Ended, may_concern
+from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind, Unroutable
+from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.builders import T0, uid
 
 SUCCEEDED, CANCELLED = JobState.SUCCEEDED, JobState.CANCELLED

@@ -1,8 +1,8 @@
 import pytest
 
 from backwave_django.core.bounds import MAX_BATCH
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.outcomes import (
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import (
     ATTEMPTS,
     NOT_STARTED,
     Outcome,
@@ -12,7 +12,7 @@ from backwave_django.core.jobs.outcomes import (
     should_quarantine,
     unroutable_since,
 )
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.builders import MINUTE, SECOND, T0, claim_request, new_job, succeeded, uid
 
 UNSPENT = {"succeeded", "cancelled", "snoozed", "released", "lapsed"} | NOT_STARTED

@@ -2,8 +2,8 @@ from datetime import timedelta
 
 import pytest
 
-from backwave_django.core.jobs.retention import JobRetention, Retention
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.retention import JobRetention, Retention
+from backwave_django.core.lifecycle.states import TERMINAL
 from tests.builders import DAY, HOUR, T0
 
 KEEP_ALL = Retention.standing_for(None) or Retention()

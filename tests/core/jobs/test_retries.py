@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.jobs.retries import MAX_ATTEMPTS, Retry, RetryTable, due_after
+from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry, RetryTable, due_after
 from tests.builders import HOUR, MINUTE, SECOND, T0, uid
 
 JOB = uid(1)

@@ -1,6 +1,6 @@
 import pytest
 
-from backwave_django.core.jobs.states import (
+from backwave_django.core.lifecycle.states import (
     CANCELLABLE,
     REQUEUEABLE,
     TERMINAL,

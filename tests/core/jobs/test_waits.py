@@ -6,7 +6,7 @@ from uuid import UUID
 import pytest
 
 from backwave_django.core.bounds import MAX_ANSWER_NAME_CHARS
-from backwave_django.core.jobs.checkpoints import (
+from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS,
     POSITION,
     WAITING,

@@ -1,8 +1,8 @@
 import pytest
 
-from backwave_django.core.jobs.job import EdgeMode
-from backwave_django.core.jobs.states import Cause, JobState
-from backwave_django.core.jobs.workflows import (
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.lifecycle.workflows import (
     Edge,
     RetryScope,
     Standing,

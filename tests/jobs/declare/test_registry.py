@@ -4,7 +4,7 @@ import pytest
 from django.apps import apps
 
 from backwave_django.core.errors import InvalidDeclaration, JobTimedOut, UnknownJobType
-from backwave_django.core.jobs.retries import Retry, RetryTable
+from backwave_django.core.lifecycle.retries import Retry, RetryTable
 from backwave_django.core.limits.keys import Cap
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import Registry

@@ -23,7 +23,7 @@ from backwave_django.core.errors import (
     UsageError,
     WrongArguments,
 )
-from backwave_django.core.jobs.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from testproject.shop.models import Order
 

@@ -10,7 +10,7 @@ from django.test.utils import CaptureQueriesContext
 
 import backwave_django as backwave
 from backwave_django.core.errors import UnknownParent
-from backwave_django.core.jobs.states import Cause, JobState
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.models import Job, Limit
 from backwave_django.monitor.database import database_clock

@@ -5,7 +5,7 @@ from typing import cast
 import pytest
 
 from backwave_django.core.errors import InvalidOption, PayloadTooLarge, UnserializableValue
-from backwave_django.core.jobs.job import EdgeMode, IfDuplicate
+from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate
 from backwave_django.jobs.enqueue.options import NO_OPTIONS, Options, OptionValues
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.tags import encode_tags

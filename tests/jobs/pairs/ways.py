@@ -14,7 +14,7 @@ from backwave_django.jobs.schedules import spec_of
 from backwave_django.models import Job, Schedule
 from backwave_django.monitor import database_clock
 from backwave_django.store import default_store
-from backwave_django.store.sync import sync_schedules
+from backwave_django.store.declared_schedules import sync_schedules
 from tests.admin.conftest import confirm
 from tests.builders import ACTOR
 from tests.jobs.pairs.options import HOUR, ROWS, interrupted, parent

@@ -7,8 +7,8 @@ import svcs
 
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.errors import InvalidOption, PayloadTooLarge
-from backwave_django.core.jobs.job import LeasedJob
-from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.signals import Cancelled
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.jobs.runtime.checkpoints import Checkpoints, NoCheckpointStore

@@ -7,7 +7,7 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django.core.bounds import MAX_OUTPUT_BYTES
-from backwave_django.core.jobs.retries import Retry
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 

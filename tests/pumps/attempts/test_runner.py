@@ -17,8 +17,8 @@ from backwave_django.core.bounds import (
 )
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.jobs.leases import Progress
-from backwave_django.core.jobs.outcomes import Unroutable
+from backwave_django.core.lifecycle.leases import Progress
+from backwave_django.core.lifecycle.outcomes import Unroutable
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.joblog import keep_log_lines
 from backwave_django.pumps.reporting.progress import ProgressBoard

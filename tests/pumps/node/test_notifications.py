@@ -18,7 +18,7 @@ from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
-from backwave_django.core.jobs.leases import PumpStatus
+from backwave_django.core.lifecycle.leases import PumpStatus
 from backwave_django.core.limits.keys import Cap, Declared, Limits
 from backwave_django.core.limits.rates import Rate
 from backwave_django.pumps.pump.health import HealthTracker

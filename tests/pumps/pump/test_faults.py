@@ -14,7 +14,7 @@ import pytest
 from django.db import connection, connections, transaction
 
 import backwave_django as backwave
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.models import Job, Lease, Outcome, Pump
 from backwave_django.pumps.reporting.tracebacks import describe
 from tests.pumps.marks import GO

@@ -4,7 +4,7 @@ import pytest
 
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.driver import commands as c
-from backwave_django.core.jobs.leases import PumpHealth
+from backwave_django.core.lifecycle.leases import PumpHealth
 from backwave_django.jobs.ids import new_id
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.pump.health import HealthTracker

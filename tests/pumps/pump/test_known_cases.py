@@ -10,7 +10,7 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django import operations
-from backwave_django.core.jobs.states import TERMINAL
+from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.models import Job, Outcome
 from backwave_django.testing import Harness
 from tests import factories as f

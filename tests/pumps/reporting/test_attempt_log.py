@@ -13,8 +13,8 @@ import structlog
 
 import backwave_django as backwave
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.jobs.attempt_counts import ALL_TIME, UNKNOWN_TYPE
-from backwave_django.core.jobs.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, UNKNOWN_TYPE
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.models import AttemptCount, Job, Pump
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.joblog import JobFilter

@@ -23,8 +23,8 @@ from backwave_django.jobs.framework import TaskResultStatus
 from backwave_django.jobs.tasks.results import _result, keep_return_value
 from backwave_django.pumps.sessions import backoff, postgresql
 from backwave_django.pumps.sessions import connections as attempt_connections
-from backwave_django.store.database import postgresql as pump_connection
-from backwave_django.store.database.connecting import log_fallback
+from backwave_django.store.backends.postgresql import connection as pump_connection
+from backwave_django.store.sql.connecting import log_fallback
 from tests.pumps.sessions.conftest import Slot
 from tests.pumps.sessions.dirty_postgresql import pid
 from tests.tasks.declared import add

@@ -1,0 +1,85 @@
+"""The read-only pages of the operator log."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from django.contrib import admin
+from django.utils.html import format_html
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy, ngettext
+
+from backwave_django.admin.base.pages import ReadOnlyAdmin
+from backwave_django.admin.display import cells
+from backwave_django.jobs.ids import as_id
+
+if TYPE_CHECKING:
+    from django.db.models import QuerySet
+    from django.http import HttpRequest
+    from django.utils.safestring import SafeString
+
+    from backwave_django.admin.base.changelist import KeysetChangeList
+    from backwave_django.models import OperatorAction
+
+
+class OperatorActionAdmin(ReadOnlyAdmin):
+    """The operator log, newest first. You can search for a job's ID or a queue's name."""
+
+    change_list_template = "admin/backwave/operatoraction/change_list.html"
+    list_display = ("at_text", "actor_name", "source", "action", "what", "reason", "result")
+    list_display_links = ("at_text",)
+    search_fields = ("target",)
+    fields = (
+        "at",
+        "actor_name",
+        "source",
+        "action",
+        "target_kind",
+        "target",
+        "reason",
+        "result",
+        "before",
+        "after",
+    )
+
+    def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
+        """Read pages by key."""
+        from backwave_django.admin.operator_log.changelist import LogChangeList  # noqa: PLC0415
+
+        return LogChangeList
+
+    def get_search_results(
+        self, request: HttpRequest, queryset: QuerySet[OperatorAction], search_term: str
+    ) -> tuple[QuerySet[OperatorAction], bool]:
+        """Search for a target, in the way an index can answer."""
+        term = search_term.strip()
+        if not term:
+            return queryset, False
+        kinds = ("job", "failure", "queue", "pump", "limit_key", "schedule", "workflow", "job_type")
+        targets = {search_term, term, str(as_id(term) or term)}
+        return queryset.filter(target_kind__in=kinds, target__in=targets), False
+
+    @admin.display(description=gettext_lazy("when"))
+    def at_text(self, entry: OperatorAction) -> SafeString | str:
+        """Return the time of the entry."""
+        return cells.instant(entry.at)
+
+    @admin.display(description=gettext_lazy("target"))
+    def what(self, entry: OperatorAction) -> SafeString | str:
+        """Return the target. A job links to its page, and many jobs link to their results."""
+        if entry.target_kind == "jobs":
+            number = sum(entry.after.values())
+            text = ngettext("%(count)s job", "%(count)s jobs", number) % {"count": f"{number:,}"}
+            url = f"{self.url('changelist')}?part_of={entry.pk}"
+            return format_html('<a href="{}">{}</a>', url, text)
+        if entry.target_kind == "failure":
+            url = f"{self.url('changelist', model='failuregroup')}#failure-{entry.target}"
+            return format_html(
+                '<a href="{}">{} {}</a>', url, _("failure"), entry.before["wire_name"]
+            )
+        if entry.target_kind != "job":
+            return f"{entry.target_kind} {entry.target}"
+        if not entry.target:
+            return _("a deleted job")
+        url = self.url("change", entry.target, model="job")
+        return format_html('<a href="{}">{} {}</a>', url, _("job"), entry.target)

@@ -1,0 +1,248 @@
+"""The pages of workflows, and their actions."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from django import forms
+from django.contrib import admin
+from django.utils.html import format_html_join
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy, ngettext
+
+from backwave_django import monitor, operations
+from backwave_django.admin.base.actions import (
+    About,
+    ActingAdmin,
+    Action,
+    ActionForm,
+    ActionMessage,
+    Plural,
+    unchanged,
+)
+from backwave_django.admin.base.permissions import has_perm, sees_sensitive
+from backwave_django.admin.display import cells
+from backwave_django.core.actions import ActionResult
+from backwave_django.core.lifecycle.workflows import RetryScope, WorkflowStatus, status_of
+from backwave_django.jobs.ids import as_id
+from backwave_django.models import Workflow
+from backwave_django.models.choices import STATE_CHOICES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from datetime import datetime
+    from uuid import UUID
+
+    from django.db.models import QuerySet
+    from django.http import HttpRequest
+    from django.utils.safestring import SafeString
+
+    from backwave_django.admin.base.changelist import KeysetChangeList
+    from backwave_django.admin.display.graph import NodeGroup, Picture
+    from backwave_django.core.actions import WorkflowAnswer
+    from backwave_django.core.lifecycle.states import JobState
+    from backwave_django.monitor import WorkflowDetail
+
+LIVE: Final = frozenset({WorkflowStatus.RUNNING, WorkflowStatus.FAILING})
+_FAILED: Final = frozenset({WorkflowStatus.FAILED, WorkflowStatus.FAILING})
+
+
+class RetryForm(ActionForm):
+    """Which jobs a retry runs again, and why."""
+
+    scope = forms.TypedChoiceField(
+        label=gettext_lazy("Run again"),
+        choices=[
+            (RetryScope.FAILED.value, gettext_lazy("failed jobs, and jobs cancelled by them")),
+            (
+                RetryScope.FAILED_AND_BELOW.value,
+                gettext_lazy("failed jobs and all jobs after them, successful ones included"),
+            ),
+        ],
+        coerce=RetryScope,
+        widget=forms.RadioSelect,
+        initial=RetryScope.FAILED.value,
+    )
+
+
+def _make_runner(
+    operation: Callable[..., WorkflowAnswer], done: Plural
+) -> Callable[..., ActionMessage]:
+    """Return the ``run`` function for an operation, whose options are the fields but the reason."""
+
+    def run(found: WorkflowDetail, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+        options = {name: value for name, value in values.items() if name != "reason"}
+        answer = operation(found.record.id, **options, **by)
+        if answer.jobs:
+            text = done(len(answer.jobs)) % {"count": len(answer.jobs)}
+            return ActionMessage(text, key=str(answer.restarted_as or ""))
+        if answer.result is ActionResult.GONE:
+            return unchanged(_("the workflow no longer exists"))
+        return unchanged(answer.detail)
+
+    return run
+
+
+ACTIONS: Final[tuple[Action[WorkflowDetail], ...]] = (
+    Action(
+        name="retry",
+        permission="retry_workflow",
+        label=gettext_lazy("Retry workflow"),
+        effect=gettext_lazy(
+            "The jobs run again with all attempts available, and wait for each other as before."
+        ),
+        applies_to=lambda found: found.status in _FAILED or found.stranded,
+        form=RetryForm,
+        reason_required=True,
+        run=_make_runner(
+            operations.retry_workflow,
+            lambda number: ngettext("Requeued %(count)d job.", "Requeued %(count)d jobs.", number),
+        ),
+    ),
+    Action(
+        name="restart",
+        permission="restart_workflow",
+        label=gettext_lazy("Restart workflow"),
+        effect=gettext_lazy(
+            "All jobs are enqueued again, as a new workflow. This workflow does not change."
+        ),
+        applies_to=lambda found: found.status not in LIVE,
+        reason_required=True,
+        run=_make_runner(
+            operations.restart_workflow,
+            lambda number: ngettext("Enqueued %(count)d job.", "Enqueued %(count)d jobs.", number),
+        ),
+    ),
+    Action(
+        name="cancel",
+        permission="cancel_workflow",
+        label=gettext_lazy("Cancel workflow"),
+        effect=gettext_lazy(
+            "Waiting jobs never start. Running jobs get a stop request but may still finish."
+        ),
+        applies_to=lambda found: found.status in LIVE,
+        reason_required=True,
+        run=_make_runner(
+            operations.cancel_workflow,
+            lambda number: ngettext(
+                "Cancelled %(count)d job, or asked it to stop.",
+                "Cancelled %(count)d jobs, or asked them to stop.",
+                number,
+            ),
+        ),
+        destructive=True,
+    ),
+)
+
+
+_STATE_LABELS = dict(STATE_CHOICES)
+
+
+class WorkflowAdmin(ActingAdmin):
+    """A list of workflows, and a page for each."""
+
+    row_actions = ACTIONS
+    kind = "workflow"
+    change_list_template = "admin/backwave/workflow/change_list.html"
+    list_display = ("name", "status", "jobs", "begun")
+    list_display_links = ("name",)
+    search_fields = ("id",)
+
+    def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
+        """Read pages by key."""
+        from backwave_django.admin.workflows.changelist import WorkflowChangeList  # noqa: PLC0415
+
+        return WorkflowChangeList
+
+    def get_search_results(
+        self, request: HttpRequest, queryset: QuerySet[Workflow], search_term: str
+    ) -> tuple[QuerySet[Workflow], bool]:
+        """Search for an id."""
+        term = search_term.strip()
+        if not term:
+            return queryset, False
+        wanted = as_id(term)
+        return (queryset.none() if wanted is None else queryset.filter(pk=wanted)), False
+
+    def get_target(
+        self, request: HttpRequest, key: str, *, clock: datetime
+    ) -> monitor.WorkflowDetail | None:
+        """Return a workflow with its first jobs."""
+        workflow_id = as_id(key)
+        return None if workflow_id is None else monitor.workflow_detail(workflow_id)
+
+    def about(self, target: monitor.WorkflowDetail, *, clock: datetime) -> About:
+        """Return how many jobs of the workflow are in each state."""
+        return About(_row(target), [_badges(target.record.counts)])
+
+    def details(
+        self, request: HttpRequest, target: monitor.WorkflowDetail, *, clock: datetime
+    ) -> dict[str, Any]:
+        """Return the jobs of a workflow, each with its parents."""
+        record, sees_log = target.record, has_perm(request, "view_operatoraction")
+        graph = monitor.workflow_graph(record.id, record.steps, messages=sees_sensitive(request))
+        return {
+            "picture": self._picture(graph, request) if graph.edges else None,
+            "failures": [(each, self._job_url(request, each.node.id)) for each in graph.failures],
+            "title": record.name,
+            "detail": target,
+            "record": record,
+            "status": monitor.status_label(target.status),
+            "live": target.status in LIVE,
+            "counts": _badges(record.counts),
+            "begun": cells.instant(record.created_at, now=clock),
+            "members": [
+                (member, cells.state_badge(member.job.state, member.job.get_state_display()))
+                for member in target.members
+            ],
+            "sees_jobs": has_perm(request, "view_job"),
+            "log": [(cells.instant(e.at, now=clock), e) for e in target.actions if sees_log],
+            "buttons": self.buttons(request, target, _row(target)),
+        }
+
+    def _picture(self, graph: monitor.WorkflowGraph, request: HttpRequest) -> Picture:
+        from backwave_django.admin.display.graph import draw  # noqa: PLC0415
+
+        def url(node_group: NodeGroup) -> str:
+            if len(node_group.nodes) == 1:
+                return self._job_url(request, node_group.nodes[0].id)
+            return ""
+
+        return draw(graph, url=url, state=monitor.state_label)
+
+    def _job_url(self, request: HttpRequest, job_id: UUID) -> str:
+        """Return the URL of a job, if the user may see it."""
+        return self.url("change", job_id, model="job") if has_perm(request, "view_job") else ""
+
+    @admin.display(description=gettext_lazy("status"))
+    def status(self, workflow: Workflow) -> str:
+        """Return the status that follows from the states of the workflow's jobs."""
+        return monitor.status_label(status_of(_counts(workflow)))
+
+    @admin.display(description=gettext_lazy("jobs"))
+    def jobs(self, workflow: Workflow) -> SafeString | str:
+        """Return how many of its jobs are in each state."""
+        return _badges(_counts(workflow)) or cells.NOTHING
+
+    @admin.display(description=gettext_lazy("started"))
+    def begun(self, workflow: Workflow) -> SafeString | str:
+        """Return when the workflow was created."""
+        return cells.instant(workflow.created_at)
+
+
+def _row(found: monitor.WorkflowDetail) -> Workflow:
+    return Workflow(pk=found.record.id, name=found.record.name)
+
+
+def _counts(workflow: Workflow) -> Mapping[JobState, int]:
+    counts: Mapping[JobState, int] = getattr(workflow, "counts", {})
+    return counts
+
+
+def _badges(counts: Mapping[JobState, int]) -> SafeString:
+    """Return each state that has members, with their number."""
+    shown = (
+        (cells.state_badge(state, str(_STATE_LABELS[state])), f"{count:,}")
+        for state, count in counts.items()
+    )
+    return format_html_join(" ", "{} {}", shown)

@@ -1,0 +1,132 @@
+"""Counts of ended attempts, as pumps add them up and metrics read them.
+
+Each count belongs to a period and, once more, to all time: metrics want totals that never fall, and
+the periods are purged. How long attempts waited and ran is counted in steps, so that counts of
+different pumps can be added.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from backwave_django.core.lifecycle.outcomes import OutcomeKind
+
+PERIOD: Final = timedelta(minutes=5)
+#: Stands for all time where the beginning of a period is expected.
+ALL_TIME: Final = datetime(2000, 1, 1, tzinfo=UTC)
+#: Stands for job types that a pump does not know. Their names are data: there may be any number.
+UNKNOWN_TYPE: Final = "(unknown)"
+#: The upper bound of each step, in seconds. The last step has none. Stored counts name steps by
+#: their place in here, so a change needs a migration.
+STEPS: Final = (
+    0.01,
+    0.03,
+    0.1,
+    0.3,
+    1.0,
+    3.0,
+    10.0,
+    30.0,
+    100.0,
+    300.0,
+    1_000.0,
+    3_600.0,
+    10_000.0,
+)
+
+
+class CountKey(NamedTuple):
+    """The values that attempts share when they are counted together."""
+
+    period: datetime
+    wire_name: str
+    queue: str
+    kind: OutcomeKind
+    wait_step: int
+    run_step: int
+
+
+class AttemptCount(NamedTuple):
+    """How many attempts ended, and how long they waited and ran in total."""
+
+    key: CountKey
+    number: int
+    wait_seconds: float
+    run_seconds: float
+
+
+class Counts:
+    """Adds up attempts. Thousands end each second, so each costs little."""
+
+    def __init__(self) -> None:
+        self._sums: dict[tuple[Any, ...], list[Any]] = {}
+        self._period = ALL_TIME
+
+    def add(
+        self,
+        wire_name: str,
+        queue: str,
+        kind: OutcomeKind,
+        *,
+        due_at: datetime,
+        started_at: datetime,
+        finished_at: datetime,
+    ) -> None:
+        """Count one attempt."""
+        waited = max((started_at - due_at).total_seconds(), 0.0)
+        ran = max((finished_at - started_at).total_seconds(), 0.0)
+        if not self._period <= finished_at < self._period + PERIOD:
+            self._period = finished_at - (finished_at - ALL_TIME) % PERIOD
+        # A plain tuple equals the ``CountKey``, and is made in a tenth of the time.
+        key = (
+            self._period,
+            wire_name,
+            queue,
+            kind,
+            bisect_left(STEPS, waited),
+            bisect_left(STEPS, ran),
+        )
+        self._add(key, 1, waited, ran)
+
+    def put_back(self, counts: Iterable[AttemptCount]) -> None:
+        """Add counts again that were taken but not stored."""
+        for count in counts:
+            self._add(*count)
+
+    def take(self) -> list[AttemptCount]:
+        """Return and reset the counts that were added since the last call."""
+        sums, self._sums = self._sums, {}
+        return [AttemptCount(CountKey(*key), *values) for key, values in sums.items()]
+
+    def _add(self, key: tuple[Any, ...], number: int, waited: float, ran: float) -> None:
+        sums = self._sums.get(key)
+        if sums is None:
+            self._sums[key] = [number, waited, ran]
+        else:
+            sums[0] += number
+            sums[1] += waited
+            sums[2] += ran
+
+
+def percentile(steps: Mapping[int, int], share: float) -> float | None:
+    """Return how many seconds ``share`` of some attempts took at most; ``None`` without any.
+
+    ``steps`` has the number of attempts of each step. This is an estimate, and the same that
+    Prometheus makes of the metrics: within a step, attempts are taken to be spread evenly, and the
+    last step counts as its lower bound.
+    """
+    # A row may hold anything, such as a step of a later release.
+    steps = {step: n for step, n in steps.items() if n > 0 and 0 <= step <= len(STEPS)}
+    wanted = share * sum(steps.values())
+    for step, number in sorted(steps.items()):
+        if wanted <= number:
+            lower = STEPS[step - 1] if step else 0.0
+            upper = STEPS[min(step, len(STEPS) - 1)]
+            return lower + (upper - lower) * wanted / number
+        wanted -= number
+    return None

@@ -1,0 +1,107 @@
+"""The consequences of a dead process for the jobs that it was running.
+
+All jobs of a pump share one process, so a job that kills it ends the other jobs too. An attempt is
+*lost* when its lease ends without a report from its pump. It is then unknown which job caused it,
+if any: a loss uses no attempt, and makes the job a suspect. Suspects run in a process of their own.
+An attempt has *crashed* when that process died while its pump kept running: the job caused it, and
+only that uses an attempt.
+
+Async jobs become suspects only at their second loss in a row. A thousand of them may be lost with
+one process, mostly through no fault of theirs, and only a few can have a process at the same time.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from backwave_django.core.lifecycle.retries import Retry, due_after
+from backwave_django.core.lifecycle.states import Cause, JobState
+
+if TYPE_CHECKING:
+    from datetime import datetime
+    from uuid import UUID
+
+    from backwave_django.core.lifecycle.job import LeasedJob
+
+#: Losses in a row after which a job is due immediately, because restarts and deploys hit any job.
+PROMPT_LOSSES: Final = 3
+#: Losses in a row that end a job. It may kill its pump even from a process of its own.
+MAX_LOSSES: Final = 10
+#: Crashes in a row that end a job, however many attempts are left.
+MAX_CRASHES: Final = 3
+#: How long a job type is under suspicion after one of its jobs crashed or ignored its timeout.
+SUSPECTED_FOR: Final = timedelta(hours=1)
+
+
+class NextState(NamedTuple):
+    """The state of a job after its process died: due again, or ended with a cause."""
+
+    state: JobState
+    due_at: datetime | None = None
+    cause: Cause | None = None
+
+
+class Loss(NamedTuple):
+    """A job whose attempt was lost. ``lost`` counts the losses in a row before this one."""
+
+    job_id: UUID
+    due_at: datetime
+    lost: int
+    at_most_once: bool
+    retry: str
+
+
+def after_loss(loss: Loss, *, now: datetime) -> NextState:
+    """Return the job's state after a loss.
+
+    The job keeps its place in the queue the first few times.
+    """
+    lost = loss.lost + 1
+    if loss.at_most_once:
+        return NextState(JobState.DEAD_LETTERED, cause=Cause.INTERRUPTED)
+    if lost >= MAX_LOSSES:
+        return NextState(JobState.DEAD_LETTERED, cause=Cause.LAPSED)
+    if lost <= PROMPT_LOSSES:
+        return NextState(JobState.SCHEDULED, due_at=loss.due_at)
+    wait = Retry.decode(loss.retry).delay(job_id=loss.job_id, attempt=lost - PROMPT_LOSSES)
+    return NextState(JobState.SCHEDULED, due_at=now + wait)
+
+
+def after_crash(job: LeasedJob, *, now: datetime) -> NextState:
+    """Return the job's state after an attempt killed its own process."""
+    due_at = due_after(Retry.decode(job.retry), job_id=job.job_id, attempt=job.attempt, now=now)
+    if job.at_most_once or job.crashed + 1 >= MAX_CRASHES or due_at is None:
+        return NextState(JobState.DEAD_LETTERED, cause=Cause.CRASHED)
+    return NextState(JobState.SCHEDULED, due_at=due_at)
+
+
+class SuspectTracker:
+    """Decides which jobs of a pump run in a process of their own.
+
+    Those of the job types in ``declared`` always do. ``on_loop`` names the async types.
+    """
+
+    def __init__(self, declared: frozenset[str], *, on_loop: frozenset[str]) -> None:
+        self._types: dict[str, datetime] = {}
+        self.configure(declared, on_loop=on_loop)
+
+    def configure(self, declared: frozenset[str], *, on_loop: frozenset[str]) -> None:
+        """Use these job types from now on."""
+        self._declared = declared
+        self._on_loop = on_loop
+
+    def suspect_type(self, wire_name: str, *, now: datetime) -> None:
+        """Note that a job of this type crashed, or ignored its timeout."""
+        self._types[wire_name] = now + SUSPECTED_FOR
+
+    def is_suspect(self, job: LeasedJob, *, now: datetime) -> bool:
+        """Return whether the next attempt at ``job`` must not share a process with others."""
+        if job.wire_name in self._declared:
+            return True
+        if job.wire_name in self._on_loop:
+            return job.lost > 1 or job.crashed > 0
+        if job.lost or job.crashed:
+            return True
+        until = self._types.get(job.wire_name)
+        return until is not None and now < until

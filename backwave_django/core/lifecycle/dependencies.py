@@ -1,0 +1,116 @@
+"""Rules for edges between jobs: initial states, satisfied edges, and the order of a graph.
+
+Both the reference store and the databases' stores use these functions, so that a dependent's state
+does not depend on where it is kept. ``None`` as a parent's state means that the parent is gone.
+"""
+
+from __future__ import annotations
+
+from graphlib import CycleError, TopologicalSorter
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.lifecycle.job import EdgeMode, NewJob
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping, Sequence
+    from datetime import datetime
+    from uuid import UUID
+
+
+class InitialState(Struct, frozen=True, kw_only=True):
+    """The state in which a job begins, and how many parents it waits for."""
+
+    state: JobState
+    pending: int
+
+
+def is_over(parent: JobState | None) -> bool:
+    """Return whether a parent in this state no longer blocks its children."""
+    return parent is None or parent in TERMINAL
+
+
+def is_dead(mode: EdgeMode, parent: JobState | None) -> bool:
+    """Return whether the edge can never be satisfied: a wanted success did not come."""
+    return mode is EdgeMode.ON_SUCCESS and is_over(parent) and parent is not JobState.SUCCEEDED
+
+
+def initial_state_of(edges: Iterable[tuple[EdgeMode, JobState | None]]) -> InitialState:
+    """Return the initial state of a job with these incoming edges."""
+    known = tuple(edges)
+    pending = sum(not is_over(parent) for _, parent in known)
+    if any(is_dead(mode, parent) for mode, parent in known):
+        return InitialState(state=JobState.CANCELLED, pending=pending)
+    state = JobState.AWAITING if pending else JobState.SCHEDULED
+    return InitialState(state=state, pending=pending)
+
+
+def resolve_edges(
+    job: NewJob, *, holders: Mapping[UUID, UUID], batch: Mapping[UUID, NewJob]
+) -> tuple[dict[UUID, EdgeMode], set[UUID]]:
+    """Return the parents of a new job with their modes, and those that it has only inherited.
+
+    ``holders`` maps each duplicate of ``batch`` to the job that has its unique key. A child of a
+    duplicate waits for that job, and inherits the duplicate's parents. An inherited parent must
+    succeed if each edge on the way to it asks for success.
+    """
+    own = _first_mentions(job)
+    edges: dict[UUID, EdgeMode] = {}
+    reached, seen = list(own.items()), set(own.items())
+    for parent, mode in reached:  # The list grows meanwhile.
+        stored = holders.get(parent, parent)
+        if edges.get(stored) is not EdgeMode.ON_SUCCESS:
+            edges[stored] = mode
+        for earlier, its_mode in _first_mentions(batch[parent]).items() if stored != parent else ():
+            edge = earlier, its_mode if mode is EdgeMode.ON_SUCCESS else mode
+            if edge not in seen:
+                seen.add(edge)
+                reached.append(edge)
+    named = {holders.get(parent, parent) for parent in own if parent not in job.inherited}
+    return edges, edges.keys() - named
+
+
+def _first_mentions(job: NewJob) -> dict[UUID, EdgeMode]:
+    edges: dict[UUID, EdgeMode] = {}
+    for parent, mode in job.parents:
+        edges.setdefault(parent, EdgeMode(mode))
+    return edges
+
+
+def due_after_release(due_at: datetime, *, now: datetime) -> datetime:
+    """Return when a job is due that just stopped waiting: as asked, but not in the past."""
+    return max(due_at, now)
+
+
+def circle_error(job_id: UUID) -> InvalidOption:
+    """Return the error for a job that gathers itself, or a job that waits for it."""
+    hint = "must not have this job's unique key, or wait for this job: neither would ever end"
+    return InvalidOption("calls", f"of job {job_id}", hint)
+
+
+def parents_first(
+    ids: Sequence[UUID], *, parents: Mapping[UUID, Collection[UUID]]
+) -> tuple[UUID, ...]:
+    """Return ``ids`` with every parent before its children.
+
+    Ties keep the order of ``ids``. Parents that are not among them are left out of account, and
+    repeated ids are named once.
+    Raises ``InvalidOption`` for jobs that wait for each other in a circle.
+    """
+    chosen = dict.fromkeys(ids)
+    sorter: TopologicalSorter[UUID] = TopologicalSorter()
+    # All of them before any edge: so ties keep the caller's order.
+    for child in chosen:
+        sorter.add(child)
+    for child in chosen:
+        sorter.add(child, *(parent for parent in parents.get(child, ()) if parent in chosen))
+    try:
+        return tuple(sorter.static_order())
+    except CycleError as error:
+        circle = [str(member) for member in error.args[1]]
+        raise InvalidOption(
+            "parents", circle, "these jobs wait for each other in a circle: remove one dependency"
+        ) from error

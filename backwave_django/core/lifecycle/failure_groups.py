@@ -1,0 +1,48 @@
+"""Rules for when a kind of failure counts as new, as known, and as recurring."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from backwave_django.core.lifecycle.outcomes import FAILING
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from backwave_django.core.lifecycle.outcomes import Outcome
+
+#: A kind of failure that is not seen for this long may have been fixed.
+QUIET: Final = timedelta(hours=1)
+#: How often it is noted that jobs still fail: pumps must not wait for each other here.
+NOTED_EVERY: Final = timedelta(minutes=1)
+
+
+class KnownFailure(NamedTuple):
+    """The stored facts about a kind of failure."""
+
+    last_at: datetime
+    is_acknowledged: bool
+
+
+def fingerprint_of(outcome: Outcome) -> str | None:
+    """Return the fingerprint of a failure, or ``None`` if the outcome is not a failure.
+
+    Where nothing was raised, as after a lost process, the fingerprint is the outcome's kind.
+    """
+    if outcome.kind not in FAILING:
+        return None
+    return (outcome.failure and outcome.failure.fingerprint) or outcome.kind.value
+
+
+def is_worth_noting(known: KnownFailure | None, *, now: datetime) -> bool:
+    """Return whether a failure adds anything to the stored facts."""
+    return known is None or now - known.last_at >= NOTED_EVERY
+
+
+def may_be_back(known: KnownFailure | None, *, spent: int, now: datetime) -> bool:
+    """Return whether a failure may mean that something broke again which had been fixed.
+
+    A retry that fails after a long wait is the old problem, so only first attempts count.
+    """
+    return known is not None and not spent and now - known.last_at >= QUIET

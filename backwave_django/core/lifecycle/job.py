@@ -1,0 +1,168 @@
+"""A new job for the store, and a leased job from the store.
+
+Payloads, outputs and tags are JSON texts here: the core never looks inside them.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import force_setattr
+
+from backwave_django.core.lifecycle.checkpoints import Setbacks
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.limits.keys import NO_LIMIT
+
+if TYPE_CHECKING:
+    from datetime import datetime, timedelta
+    from uuid import UUID
+
+
+class IfDuplicate(StrEnum):
+    """The policy of an enqueue whose unique key a terminal job holds.
+
+    An unfinished holder is always returned instead, except that ``REPLACE`` cancels one that never
+    started. With ``WAIT``, the new job is always created, and starts after the holder has ended.
+    """
+
+    ALLOW_AFTER_FAILURE = "allow_after_failure"
+    REJECT_AFTER_FAILURE = "reject_after_failure"
+    REJECT = "reject"
+    ALLOW = "allow"
+    REPLACE = "replace"
+    WAIT = "wait"
+
+
+class EdgeMode(StrEnum):
+    """The condition that a dependent sets for its parent."""
+
+    ON_SUCCESS = "on_success"
+    ON_ANY = "on_any"
+
+
+class Debounce(Struct, frozen=True):
+    """How long a job waits after the last enqueue, and at most after the first."""
+
+    quiet: timedelta
+    max_wait: timedelta | None = None
+
+    def due_at(self, *, first: datetime, last: datetime) -> datetime:
+        """Return when a job is due that was enqueued at ``first``, and again at ``last``."""
+        due_at = last + self.quiet
+        return due_at if self.max_wait is None else min(due_at, first + self.max_wait)
+
+
+class NewJob(Struct, frozen=True, kw_only=True):
+    """A job to be inserted.
+
+    ``due_at`` of ``None`` means now, by the database's clock. ``priority`` is what a caller
+    writes: -100 to 100, high first. ``parents`` pairs the ids this job waits for with a mode.
+    ``own_retry`` (as ``Retry.encode`` writes it), ``own_attempts`` and ``own_timeout_seconds`` hold
+    for this job alone and go before those of its type and of the group; ``None``: not set.
+    ``share`` is the one that the job takes its turn in; those without have the empty one.
+    ``about`` names what the job is about, for people. ``debounce`` needs ``IfDuplicate.WAIT``.
+    Its text leaves the payload out, which may hold what no log or error report should.
+    """
+
+    id: UUID
+    wire_name: str
+    queue: str
+    payload: str
+    payload_version: int = 1
+    priority: int = 0
+    due_at: datetime | None = None
+    deadline: datetime | None = None
+    tags: str = "{}"
+    limit_key: str | None = None
+    unique_key: str | None = None
+    if_duplicate: IfDuplicate = IfDuplicate.ALLOW_AFTER_FAILURE
+    parents: tuple[tuple[UUID, EdgeMode], ...] = ()
+    #: Those of the parents that only keep an order, in the copy of a job that had inherited them.
+    inherited: frozenset[UUID] = frozenset()
+    workflow: UUID | None = None
+    schedule: str | None = None
+    scheduled_for: datetime | None = None
+    trace: str | None = None
+    own_retry: str | None = None
+    own_attempts: int | None = None
+    own_timeout_seconds: float | None = None
+    share: str = ""
+    about: str | None = None
+    debounce: Debounce | None = None
+
+    def __post_init__(self) -> None:
+        if self.share and self.limit_key is None:
+            force_setattr(self, "limit_key", NO_LIMIT)
+
+    def __repr__(self) -> str:
+        return f"NewJob(id={self.id!s}, wire_name={self.wire_name!r}, queue={self.queue!r})"
+
+
+class Enqueued(NamedTuple):
+    """The store's answer for one new job, in the order of the request.
+
+    ``id`` is the holder's when ``created`` is false: a unique key answered with another job.
+    ``created_at`` is when the job was inserted, by the database's clock; ``None`` for a holder.
+    """
+
+    id: UUID
+    created: bool
+    state: JobState
+    created_at: datetime | None
+
+
+class LeasedJob(NamedTuple):
+    """One job with the lease under which this attempt runs.
+
+    A plain tuple in the order of the claim's columns: thousands of them are built each second.
+    ``run`` counts claims, ``spent`` the attempts used up before this one; ``retry`` holds the
+    numbers that govern this attempt, as ``Retry.encode`` writes them. ``own_timeout_seconds`` is
+    the timeout that was set for this job alone. ``priority`` is as stored: low first. ``lost`` and
+    ``crashed`` count how often in a row the job's process died, as defined in
+    ``core.lifecycle.crashes``. ``at_most_once``: its function must not start a second time by itself.
+    Its text leaves the payload out, as that of ``NewJob`` does.
+    """
+
+    lease_id: UUID
+    job_id: UUID
+    wire_name: str
+    queue: str
+    run: int
+    spent: int
+    payload: str
+    payload_version: int
+    tags: str
+    due_at: datetime
+    deadline: datetime | None
+    limit_key: str | None
+    unroutable_since: datetime | None
+    schedule: str | None
+    scheduled_for: datetime | None
+    workflow: UUID | None
+    trace: str | None
+    retry: str
+    created_at: datetime
+    own_timeout_seconds: float | None
+    expires_at: datetime
+    priority: int
+    lost: int = 0
+    crashed: int = 0
+    at_most_once: bool = False
+
+    def __repr__(self) -> str:
+        return (
+            f"{type(self).__name__}(lease_id={self.lease_id!s}, job_id={self.job_id!s}, "
+            f"wire_name={self.wire_name!r}, run={self.run}, spent={self.spent})"
+        )
+
+    @property
+    def attempt(self) -> int:
+        """The attempt that authors and operators see."""
+        return self.spent + 1
+
+    @property
+    def setbacks(self) -> Setbacks:
+        """The counts against the job before this attempt."""
+        return Setbacks(self.spent, self.lost, self.crashed)

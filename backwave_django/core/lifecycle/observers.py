@@ -1,0 +1,112 @@
+"""Observers: the event that they receive, and how a store finds the observers of an outcome.
+
+An observer is a job that the store inserts in the transaction that records the outcome. So it can
+never change the outcome, and it is there exactly if the outcome is.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Protocol
+
+from msgspec import Struct
+
+from backwave_django.core.lifecycle.outcomes import Unroutable
+from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import datetime
+    from uuid import UUID
+
+    from backwave_django.core.lifecycle.job import NewJob
+    from backwave_django.core.lifecycle.outcomes import Outcome
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OutcomeEvent:
+    """How a job ended. Functions with ``@on_outcome`` get this.
+
+    ``attempt`` is the number of the last attempt. If the job ended without one, ``run`` is
+    ``None``. ``error_class`` and ``message`` are set if the job function failed. Long messages are
+    cut.
+    """
+
+    job_id: UUID
+    wire_name: str
+    queue: str
+    state: JobState
+    cause: Cause
+    attempt: int
+    run: int | None
+    finished_at: datetime
+    error_class: str | None = None
+    message: str | None = None
+    tags: Mapping[str, object] = field(default_factory=dict)
+
+
+class Ended(Struct, frozen=True):
+    """The end of a job, as a store knows it. ``tags`` is a JSON text."""
+
+    job_id: UUID
+    wire_name: str
+    queue: str
+    state: JobState
+    cause: Cause
+    attempt: int
+    run: int | None
+    finished_at: datetime
+    error_class: str | None = None
+    message: str | None = None
+    tags: str = "{}"
+    about: str | None = None
+    trace: str | None = None
+
+
+class Observers(Protocol):
+    """The observers of job ends. A store consults them for every end that it records."""
+
+    @property
+    def states(self) -> frozenset[JobState]:
+        """The terminal states that have an observer."""
+        ...
+
+    def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
+        """Return a job for each observer of this end, without unique key and parents.
+
+        There is none for the end of an observer's own job.
+        """
+        ...
+
+
+class NoObservers:
+    """No observer at all."""
+
+    @property
+    def states(self) -> frozenset[JobState]:
+        """None."""
+        return frozenset()
+
+    def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
+        """Return nothing."""
+        assert ended.state in TERMINAL, f"{ended.state} is no end"
+        return ()
+
+
+NOBODY = NoObservers()
+
+
+def may_concern(outcome: Outcome, states: frozenset[JobState]) -> bool:
+    """Return whether the store may end up in one of ``states`` when it applies ``outcome``.
+
+    It may be another state than the outcome's: see ``Store.report``.
+    """
+    if outcome.state in states:
+        return True
+    if outcome.state is JobState.SUCCEEDED:
+        # The database may refuse its output.
+        return False
+    if JobState.CANCELLED in states:
+        return True
+    is_unroutable = isinstance(outcome.unroutable, Unroutable)
+    return is_unroutable and JobState.QUARANTINED in states

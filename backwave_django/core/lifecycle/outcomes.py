@@ -1,0 +1,200 @@
+"""The ways in which attempts end, and the store's answers to a report.
+
+A pump reports an ``Outcome``. The state in it is the driver's verdict, which the store changes in
+two cases only: a cancellation that was requested meanwhile, and an unroutable job whose grace is
+over. Both rules are defined here once, for every store.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, StrEnum, auto
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct
+
+from backwave_django.core.lifecycle.states import Cause, JobState
+
+if TYPE_CHECKING:
+    from datetime import datetime, timedelta
+    from uuid import UUID
+
+
+class OutcomeKind(StrEnum):
+    """The way in which an attempt ended, or a job ended without one."""
+
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    TIMED_OUT = "timed_out"
+    GAVE_UP = "gave_up"
+    LAPSED = "lapsed"
+    CRASHED = "crashed"
+    OUTPUT_REFUSED = "output_refused"
+    CANCELLED = "cancelled"
+    SNOOZED = "snoozed"
+    RELEASED = "released"
+    UNROUTABLE = "unroutable"
+    UNDECODABLE = "undecodable"
+    # Ends without a lease:
+    EXPIRED = "expired"
+
+
+class Attempt(Enum):
+    """The effect of an outcome on the attempt that it ends."""
+
+    #: It counts against the attempts that the job has.
+    USED = auto()
+    #: A job function ran, or may have, and no attempt is used.
+    RETURNED = auto()
+    #: No job function ever began.
+    UNBEGUN = auto()
+
+
+#: Every kind has a line here, whatever state follows. All stores go by the two sets below.
+ATTEMPTS: Final[dict[OutcomeKind, Attempt]] = {
+    OutcomeKind.SUCCEEDED: Attempt.RETURNED,
+    OutcomeKind.FAILED: Attempt.USED,
+    OutcomeKind.TIMED_OUT: Attempt.USED,
+    OutcomeKind.GAVE_UP: Attempt.USED,
+    OutcomeKind.LAPSED: Attempt.RETURNED,
+    OutcomeKind.CRASHED: Attempt.USED,
+    OutcomeKind.OUTPUT_REFUSED: Attempt.USED,
+    OutcomeKind.CANCELLED: Attempt.RETURNED,
+    OutcomeKind.SNOOZED: Attempt.RETURNED,
+    OutcomeKind.RELEASED: Attempt.RETURNED,
+    OutcomeKind.UNROUTABLE: Attempt.UNBEGUN,
+    OutcomeKind.UNDECODABLE: Attempt.UNBEGUN,
+    OutcomeKind.EXPIRED: Attempt.UNBEGUN,
+}
+
+#: Kinds that use up an attempt.
+SPENDING = frozenset(kind for kind in OutcomeKind if ATTEMPTS[kind] is Attempt.USED)
+
+#: Kinds whose job function came to an end of its own, and so did not harm its process.
+SURVIVED = frozenset(
+    {
+        OutcomeKind.SUCCEEDED,
+        OutcomeKind.FAILED,
+        OutcomeKind.GAVE_UP,
+        OutcomeKind.OUTPUT_REFUSED,
+        OutcomeKind.CANCELLED,
+        OutcomeKind.SNOOZED,
+    }
+)
+
+#: Kinds whose attempt never began a job function.
+NOT_STARTED = frozenset(kind for kind in OutcomeKind if ATTEMPTS[kind] is Attempt.UNBEGUN)
+
+
+#: Kinds that people have to look into. A release is not one, because it leaves the job unchanged.
+FAILING = SPENDING | {
+    OutcomeKind.LAPSED,
+    OutcomeKind.UNROUTABLE,
+    OutcomeKind.UNDECODABLE,
+}
+
+
+class Unroutable(StrEnum):
+    """Why a worker could not begin a job function."""
+
+    UNKNOWN_TYPE = "unknown_type"
+    NEWER_VERSION = "newer_version"
+    ARGUMENTS = "arguments"
+
+
+class Failure(NamedTuple):
+    """The detail needed to find a failure's cause. Its creator truncates and cleans it."""
+
+    error_class: str
+    message: str
+    traceback: str = ""
+    fingerprint: str = ""
+
+
+#: The failure of an attempt whose process died. It is never raised.
+LOST: Final = Failure(
+    "backwave_django.JobLost", "the attempt ended with its process", fingerprint="lost"
+)
+
+
+class Outcome(NamedTuple):
+    """The end of one attempt, under the lease it was produced under.
+
+    ``state`` is ``SCHEDULED`` with ``due_at``, or terminal with ``cause``. ``tags`` is a JSON
+    object to be merged into the job's. ``output`` replaces the job's, which a success without one
+    removes. Its text leaves out what may hold secrets: the output, the failure's words and the log.
+    """
+
+    lease_id: UUID
+    job_id: UUID
+    kind: OutcomeKind
+    state: JobState
+    started_at: datetime
+    finished_at: datetime
+    cause: Cause | None = None
+    due_at: datetime | None = None
+    output: str | None = None
+    tags: str | None = None
+    failure: Failure | None = None
+    unroutable: Unroutable | None = None
+    log: str | None = None
+    #: The last progress of the attempt, encoded. It replaces the job's.
+    progress: str | None = None
+
+    def __repr__(self) -> str:
+        return (
+            f"{type(self).__name__}(lease_id={self.lease_id!s}, job_id={self.job_id!s}, "
+            f"kind={self.kind.value!r}, state={self.state.value!r})"
+        )
+
+    @property
+    def spends(self) -> bool:
+        """Whether this end uses up an attempt."""
+        return self.kind in SPENDING
+
+
+def after_request(
+    state: JobState, cause: Cause | None, *, cancel_requested: bool
+) -> tuple[JobState, Cause | None]:
+    """Return how an attempt ends: a requested cancellation beats everything but a success."""
+    if cancel_requested and state is not JobState.SUCCEEDED:
+        return JobState.CANCELLED, Cause.OPERATOR
+    return state, cause
+
+
+def unroutable_since(
+    kind: OutcomeKind, known: datetime | None, *, now: datetime
+) -> datetime | None:
+    """Return since when a job is unroutable: from its first such outcome until its function runs.
+
+    ``known`` is the value before the attempt.
+    """
+    if kind is OutcomeKind.UNROUTABLE:
+        return known or now
+    return known if kind in NOT_STARTED else None
+
+
+def should_quarantine(
+    why: Unroutable, *, since: datetime, grace: timedelta, is_known: bool, now: datetime
+) -> bool:
+    """Return whether a job that no worker could begin ``since`` then is to be quarantined.
+
+    Not before the grace is over; and not while a running pump that serves its queue can run its
+    type (``is_known``), unless it is the arguments that do not fit.
+    """
+    return now - since >= grace and (why is Unroutable.ARGUMENTS or not is_known)
+
+
+class Verdict(StrEnum):
+    """The store's result for one reported outcome."""
+
+    APPLIED = "applied"
+    STALE = "stale"
+    BUSY = "busy"
+
+
+class Reported(Struct, frozen=True):
+    """The answer for one reported outcome. ``state`` is the state applied, if any was."""
+
+    lease_id: UUID
+    verdict: Verdict
+    state: JobState | None = None

@@ -1,0 +1,197 @@
+"""Workflows: their stored values, their status, and the members that a retry requeues.
+
+A workflow is a name over jobs that dependencies tie together. Its members are inserted at once and
+never change; its status is always derived from theirs.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct, field
+
+from backwave_django.core.lifecycle.dependencies import is_dead, parents_first
+from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterable, Mapping, Sequence
+    from uuid import UUID
+
+#: Backwave's own job type, which requeues the rest of a trial. A trial that stopped stays stopped.
+TRIAL_TYPE: Final = "backwave.requeue_rest"
+
+
+class NewWorkflow(Struct, frozen=True, kw_only=True):
+    """A workflow to be inserted with its jobs. ``steps`` names those of them that have a name."""
+
+    id: UUID
+    name: str
+    steps: Mapping[str, UUID] = field(default_factory=dict)
+
+
+class WorkflowStatus(StrEnum):
+    """The status of a workflow, which follows from the states of its jobs.
+
+    ``FAILING``: a job failed or was cancelled, and others have not ended. ``FAILED``: all jobs have
+    ended, and one was dead-lettered, quarantined or expired. ``CANCELLED``: all jobs have ended,
+    none failed, and one was cancelled.
+    """
+
+    RUNNING = "running"
+    FAILING = "failing"
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    CANCELLED = "cancelled"
+
+
+#: Ends that somebody has to look at.
+FAILURES = frozenset({JobState.DEAD_LETTERED, JobState.QUARANTINED, JobState.EXPIRED})
+
+
+def status_of(counts: Mapping[JobState, int]) -> WorkflowStatus | None:
+    """Return the status of a workflow with so many members in each state; ``None`` with none."""
+    present = {state for state, count in counts.items() if count}
+    if not present:
+        return None
+    failed, cancelled = bool(present & FAILURES), JobState.CANCELLED in present
+    if not present <= TERMINAL:
+        return WorkflowStatus.FAILING if failed or cancelled else WorkflowStatus.RUNNING
+    if failed:
+        return WorkflowStatus.FAILED
+    return WorkflowStatus.CANCELLED if cancelled else WorkflowStatus.SUCCEEDED
+
+
+class RetryScope(StrEnum):
+    """The jobs that a retry of a workflow requeues.
+
+    ``FAILED``: the failed jobs, and those that were cancelled because of them.
+    ``FAILED_AND_BELOW``: also all jobs after them, including successful ones.
+    """
+
+    FAILED = "failed"
+    FAILED_AND_BELOW = "failed_and_below"
+
+
+class Standing(Struct, frozen=True):
+    """The state of a job and why it is in it."""
+
+    state: JobState
+    cause: Cause | None
+
+
+class Edge(NamedTuple):
+    """``child`` waits, or waited, for ``parent``."""
+
+    parent: UUID
+    child: UUID
+    mode: EdgeMode
+
+
+def to_retry(
+    members: Mapping[UUID, Standing],
+    edges: Sequence[Edge],
+    outside: Mapping[UUID, JobState],
+    *,
+    scope: RetryScope,
+) -> tuple[UUID, ...]:
+    """Return the members that a retry requeues, parents before their children.
+
+    ``outside`` holds the states of parents that are not members. A cancelled member is requeued if
+    every failed parent that it needs is. Otherwise it stays cancelled.
+    """
+    into: dict[UUID, list[Edge]] = {}
+    for edge in edges:
+        into.setdefault(edge.child, []).append(edge)
+    ordered = parents_first(
+        sorted(members), parents={child: [e.parent for e in found] for child, found in into.items()}
+    )
+    chosen: set[UUID] = set()
+    for job_id in ordered:
+        found = into.get(job_id, ())
+        doomed = any(
+            is_dead(e.mode, _state(e.parent, members, outside))
+            for e in found
+            if e.parent not in chosen
+        )
+        below = any(e.parent in chosen for e in found)
+        if not doomed and _is_retried(members[job_id], below=below, scope=scope):
+            chosen.add(job_id)
+    return tuple(job_id for job_id in ordered if job_id in chosen)
+
+
+def _is_retried(member: Standing, *, below: bool, scope: RetryScope) -> bool:
+    if member.state in FAILURES or member.cause is Cause.PARENT:
+        return True
+    ended = member.state in TERMINAL and member.cause is not Cause.SUPERSEDED
+    return ended and below and scope is RetryScope.FAILED_AND_BELOW
+
+
+def requeued_parent(
+    edges: Sequence[Edge], states: Mapping[UUID, JobState | None], *, requeued: Container[UUID]
+) -> UUID | None:
+    """Return the requeued parent that brings back a job which a parent had cancelled.
+
+    ``edges`` lead to that job. Returns ``None`` while another parent that it needs has failed.
+    """
+    if any(is_dead(edge.mode, states.get(edge.parent)) for edge in edges):
+        return None
+    needed = (edge.parent for edge in edges if edge.mode is EdgeMode.ON_SUCCESS)
+    return next((parent for parent in needed if parent in requeued), None)
+
+
+def _state(
+    job_id: UUID, members: Mapping[UUID, Standing], outside: Mapping[UUID, JobState]
+) -> JobState | None:
+    member = members.get(job_id)
+    return outside.get(job_id) if member is None else member.state
+
+
+def tally(states: Iterable[JobState]) -> dict[JobState, int]:
+    """Return how many of ``states`` there are of each, in the order of ``JobState``."""
+    counts = dict.fromkeys(JobState, 0)
+    for state in states:
+        counts[state] += 1
+    return {state: count for state, count in counts.items() if count}
+
+
+#: Messages for an action that had nothing to do, or could not be done.
+NOTHING_TO_CANCEL = "all jobs of the workflow have ended"
+NOTHING_TO_RETRY = "no job of the workflow has failed"
+STILL_ALIVE = "the workflow has not ended: cancel its remaining jobs first"
+
+
+def partly_purged(count: int, size: int) -> str:
+    """Return the message for a workflow that was partly purged."""
+    return f"{count:,} of its {size:,} jobs were purged after their retention"
+
+
+def key_is_held(job_id: UUID, holder: UUID | str) -> str:
+    """Return the message for a unique key that another job holds."""
+    return f"job {holder} holds the unique key of job {job_id}"
+
+
+def shared_key(keys: Iterable[tuple[UUID, str | None]]) -> tuple[UUID, UUID] | None:
+    """Return the first job whose unique key an earlier one has too, and that one; if any has."""
+    seen: dict[str, UUID] = {}
+    for job_id, key in keys:
+        if key is not None and seen.setdefault(key, job_id) != job_id:
+            return job_id, seen[key]
+    return None
+
+
+def to_start_over(
+    chosen: Iterable[UUID],
+    members: Mapping[UUID, Standing],
+    edges: Iterable[Edge],
+    *,
+    scope: RetryScope,
+) -> list[UUID]:
+    """Return those retried jobs that run again, rather than continue with what they have saved.
+
+    These are the jobs that had succeeded, and with ``failed_and_below`` all that are below another.
+    """
+    retried = set(chosen)
+    below = {e.child for e in edges if e.parent in retried and scope is not RetryScope.FAILED}
+    return sorted(j for j in retried if j in below or members[j].state is JobState.SUCCEEDED)

@@ -1,0 +1,40 @@
+"""The differences between databases. All other code of the store runs unchanged on each.
+
+``base.Database`` does everything in plain SQL. SQLite leaves it at that. PostgreSQL runs the hot
+operations in one statement each. MySQL needs more steps, and locks of its own.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.store.backends.base import Database
+from backwave_django.store.backends.mysql.database import MySQL
+from backwave_django.store.backends.postgresql.database import PostgreSQL
+from backwave_django.store.backends.sqlite.database import SQLite
+
+#: The databases that jobs can live in, by the names that Django has for them.
+DATABASES: Final = {database.name: database for database in (PostgreSQL(), SQLite(), MySQL())}
+
+
+def behind(connection: BaseDatabaseWrapper) -> Database | None:
+    """Return the database behind any of the project's connections, if it is a known one."""
+    return DATABASES.get(connection.vendor)
+
+
+def database_of(using: str) -> Database:
+    """Return the database behind an alias. Raises ``ConfigurationError`` if it is unsupported."""
+    connection = connections[using]
+    database = behind(connection)
+    if database is None:
+        raise ConfigurationError(
+            f"DATABASES[{using!r}] is {connection.vendor}.",
+            "Jobs live in PostgreSQL, MySQL, MariaDB or SQLite.",
+        )
+    if problem := database.problem(connection):
+        raise problem
+    return database

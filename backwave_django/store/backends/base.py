@@ -1,0 +1,137 @@
+"""What each database must provide, with defaults in plain SQL that run step by step."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+from django.db import transaction
+
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.limits.keys import queue_key
+from backwave_django.store import checkpoints, insert
+from backwave_django.store.claim import lease, limited
+from backwave_django.store.report import portable
+from backwave_django.store.sql.session import Operations, Session
+from backwave_django.store.sql.statements import Statement, Word
+from backwave_django.store.sql.transactions import atomic_keeping_error
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Mapping, Sequence
+    from contextlib import AbstractContextManager
+    from datetime import datetime, timedelta, tzinfo
+
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
+    from backwave_django.core.contract import ClaimRequest
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.core.lifecycle.outcomes import Outcome
+    from backwave_django.store.sql.executor import Executor
+    from backwave_django.store.sql.rows import Applied
+    from backwave_django.store.sql.values import Values
+
+#: The words that PostgreSQL and SQLite share.
+COMMON_WORDS: Final = {
+    "key_of": Word(f"('{queue_key('')}' || ?)"),  # the key of a queue's limit
+    "name": Word("?"),  # a name that some database reserves
+    "index": Word(""),  # the index to use, on a database that may choose badly
+    "join_in_order": "JOIN",
+    "or_update": Word("ON CONFLICT (?) DO UPDATE SET"),
+    "or_nothing": Word("ON CONFLICT (?) DO NOTHING"),
+    "new": Word("excluded.?"),
+    "bigint": "bigint",
+    "varchar": "varchar",
+    "length": "length",
+}
+_TRY_LOCKS: Final = Statement("SELECT k.key FROM {locked:keys}")
+
+
+class Database(Operations):
+    """The operations that databases do in their own way, here in plain SQL.
+
+    There is one object for each, which a session has had since it was opened.
+    """
+
+    insert = staticmethod(insert.insert_one_by_one)
+    claim = staticmethod(limited.take_within_limits)
+    lease = staticmethod(lease.lease_one_by_one)
+    apply = staticmethod(portable.apply)
+    lock_lease = staticmethod(portable.lock_lease)
+    save = staticmethod(checkpoints.save_at_once)
+
+    #: Options that keep a connection from waiting forever in a network outage.
+    timeouts: ClassVar[Mapping[str, int]] = {}
+
+    def has_begun(self, raw: Any) -> bool:
+        """Return whether a driver's connection is in a transaction."""
+        return bool(getattr(raw, "in_transaction", False))
+
+    def end_session(self, raw: Any) -> None:
+        """Close a driver's connection before Django does, if the server's side takes a while."""
+
+    def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
+        """Do nothing, because unique indexes keep keys apart."""
+
+    def lock_gathers(self, executor: Executor) -> None:
+        """Wait until no other transaction lets a job wait for jobs that existed before."""
+        self.lock_keys(executor, ["ctx.gather"])
+
+    def hold_keys(self, executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:  # noqa: ARG002 - MySQL needs them
+        """Hold none, because an enqueue can try again after a holder has changed."""
+        return set()
+
+    def try_locks(self, executor: Executor, keys: Sequence[str]) -> set[str]:
+        """Return those limit keys that this transaction has to itself until it ends."""
+        return {key for (key,) in executor.fetch(_TRY_LOCKS, {"keys": keys})}
+
+    def job_transaction(
+        self, connection: BaseDatabaseWrapper, *, durable: bool
+    ) -> AbstractContextManager[None]:
+        """Return the transaction in which a job's own writes commit with ours."""
+        return atomic_keeping_error(connection.alias, durable=durable)
+
+    @contextmanager
+    def reading(self, connection: BaseDatabaseWrapper) -> Iterator[None]:
+        """Open a transaction that refuses writes, where the database can do that."""
+        # MySQL cannot change a transaction that has begun.
+        is_possible = self.read_only and (connection.get_autocommit() or not self.is_stepwise)
+        with transaction.atomic(using=connection.alias):
+            if is_possible:
+                with connection.cursor() as cursor:
+                    cursor.execute(self.read_only)
+            yield
+
+    def exact_collation(self, connection: BaseDatabaseWrapper) -> str | None:  # noqa: ARG002 - others ask it
+        """Return the collation that a computed text needs to equal only itself, if it needs one."""
+        return None
+
+    def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:  # noqa: ARG002 - as above
+        """Return the error for settings under which the store would give wrong results."""
+        return None
+
+    def claim_known(
+        self, session: Session, request: ClaimRequest, *, now: datetime
+    ) -> list[LeasedJob] | None:
+        """Lease due jobs, if it is known where they are: here it never is."""
+
+    def turn(
+        self, session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
+    ) -> tuple[list[Applied], list[LeasedJob]] | None:
+        """Apply outcomes and lease jobs at one commit, if it is known where they are."""
+
+    @abstractmethod
+    def time_limit(
+        self, connection: BaseDatabaseWrapper, *, seconds: float
+    ) -> AbstractContextManager[None]:
+        """Limit reads on Django's connection to ``seconds``. Raises ``StatementTimeout``."""
+
+    @abstractmethod
+    def values(self, zone: tzinfo | None) -> Values:
+        """Return how values pass through Django's connection, which keeps instants in ``zone``."""
+
+    @abstractmethod
+    def open_pump(
+        self, using: str, *, application_name: str, lease_duration: timedelta, pooler: bool
+    ) -> Executor:
+        """Return a pump's own connection. Nothing is opened before its first statement."""

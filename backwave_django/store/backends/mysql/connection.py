@@ -1,0 +1,338 @@
+"""MySQL and MariaDB: their values, a pump's own connection, and the transactions of jobs."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+from zlib import crc32
+
+from django.db import transaction
+
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.signals import GiveUp
+from backwave_django.store.sql.connecting import connect_as_django
+from backwave_django.store.sql.executor import OwnConnection
+from backwave_django.store.sql.faults import (
+    MYSQL_NO_SAVEPOINT,
+    database_errors,
+    error_number,
+    is_outage,
+    is_transient,
+)
+from backwave_django.store.sql.transactions import atomic_keeping_error
+from backwave_django.store.sql.values import TextValues
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from datetime import timedelta
+
+    from backwave_django.store.sql.executor import Query
+    from backwave_django.store.sql.statements import Dialect, Statement
+    from backwave_django.store.sql.values import Values
+
+R = TypeVar("R", bound=tuple[Any, ...])
+
+#: A healthy server gives up on a lock before its client gives up on the server, and reports why.
+_SERVERS_SHARE: Final = 0.8
+#: How long a pump's session may be idle outside of transactions.
+_IDLE_SECONDS: Final = 28_800
+#: The server sees no deadlock between a named lock and a row. It lasts this long at most.
+_GATE_SECONDS: Final = 3
+_IN_TRANSACTION: Final = 1568
+#: No limit. In a session, ``DEFAULT`` would mean the server's limit.
+_ALL_ROWS: Final = 2**64 - 1
+
+
+class MySQLValues(TextValues):
+    """A list is a parameter of ``IN``, and JSON under the name ``list.json``. Sums are decimals."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.converters = {**self.converters, int: int}
+
+    def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:
+        """Return those of ``parameters`` that a statement ``names``, as the driver wants them."""
+        found: dict[str, Any] = {}
+        for name in names:
+            given, _dot, form = name.partition(".")
+            value = parameters[given]
+            if not isinstance(value, list | tuple):
+                found[name] = self.write(value)
+            elif form:
+                found[name] = json.dumps(list(map(self.write, value)), ensure_ascii=False)
+            else:  # An empty list is not valid, and nothing equals NULL.
+                found[name] = tuple(map(self.write, value)) or (None,)
+        return found
+
+
+VALUES: Final = MySQLValues()
+
+
+def has_begun(raw: Any) -> bool:
+    """Return whether a connection is in a transaction. The driver does not tell."""
+    try:
+        # The server refuses this inside a transaction. Otherwise the COMMIT takes it back.
+        raw.query("SET TRANSACTION READ WRITE")
+    except raw.Error as error:
+        return error_number(error) == _IN_TRANSACTION
+    raw.commit()
+    return False
+
+
+@contextmanager
+def one_at_a_time(connection: Any, row: int) -> Iterator[None]:
+    """Let one session at a time wait to insert a row, if the block is entered within seconds.
+
+    If a row is rolled back or purged, all inserts that wait for it get a lock on its gap. Two of
+    them deadlock. A named lock ends with the block, even in a transaction that Django has doomed.
+    """
+    raw = connection.connection
+    name = f"'backwave:{crc32(str(connection.settings_dict['NAME']).encode())}:{row}'"
+    try:
+        # A cluster may refuse named locks. If the connection is lost, the block says so.
+        with suppress(raw.Error):
+            raw.query(f"DO GET_LOCK({name}, LEAST(@@innodb_lock_wait_timeout, {_GATE_SECONDS}))")
+        yield
+    finally:
+        with suppress(raw.Error):
+            raw.query(f"DO RELEASE_LOCK({name})")
+
+
+def isolation_problem(connection: Any) -> ConfigurationError | None:
+    """Return the error for a session that is not at READ COMMITTED, whatever has changed it."""
+    is_old = connection.mysql_is_mariadb and connection.mysql_version < (11, 1)
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT @@tx_isolation" if is_old else "SELECT @@transaction_isolation")
+        (level,) = cursor.fetchone()
+    if level == "READ-COMMITTED":
+        return None
+    return ConfigurationError(
+        f'The sessions of DATABASES["{connection.alias}"] are at {level}, not at READ COMMITTED.',
+        "Remove what sets that level: an option, an init_command or a receiver of "
+        'connection_created. Or set BACKWAVE["DATABASE"] to another alias.',
+    )
+
+
+def whole_seconds(seconds: float) -> int:
+    """Return a timeout as the server takes it."""
+    return max(math.ceil(seconds), 1)
+
+
+class MySQLPump(OwnConnection):
+    """A pump's own connection, opened as Django opens its own."""
+
+    def __init__(self, using: str, database: Dialect, *, lease_duration: timedelta) -> None:
+        super().__init__(using, database)
+        self._max_wait = whole_seconds(lease_duration.total_seconds() / 6 * _SERVERS_SHARE)
+        self._cursor: Any = None
+        #: The error that may have ended the open transaction. Later statements would each commit.
+        self._fault: Exception | None = None
+        self.values: Values = VALUES
+
+    def command(self, text: str) -> object:
+        """Run a statement without values and rows, like BEGIN.
+
+        The server ends a session that is idle in a transaction, because a frozen pump would keep
+        its locks. MySQL has no setting for only that.
+        """
+        if text == self.begin:
+            text = f"SET wait_timeout = {self._max_wait}; BEGIN"
+        elif text in {"COMMIT", "ROLLBACK"}:
+            self._fault = self._fault if text == "COMMIT" else None
+            text += f"; SET wait_timeout = {_IDLE_SECONDS}"
+        return self._send(lambda cursor: (cursor.execute(text), cursor.nextset()))
+
+    def relax(self) -> None:
+        """Do nothing, because no planner setting was made."""
+
+    def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+        """Run one statement and return its rows."""
+        if statement.steps is not None:
+            return statement.steps(self, parameters)
+        self.execute(statement, parameters)
+        return self.values.rows(statement, self._cursor)
+
+    def fetch_all(self, *queries: Query) -> list[list[Any]]:
+        """Run statements in order and at one commit; return the rows of each."""
+        with self.transaction():
+            return [self.fetch(*query) for query in queries]
+
+    def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
+        """Run one statement and return how many rows it changed."""
+        if statement.steps is not None:
+            return len(statement.steps(self, parameters))
+        reading = statement.on(self.database)
+        bound = self.values.bound(parameters, reading.names)
+        return int(self._send(lambda cursor: cursor.execute(reading.named, bound)))
+
+    def execute_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> None:
+        """Run one statement for each of ``parameters``, in few round trips."""
+        if statement.steps is not None:
+            for each in parameters:
+                statement.steps(self, each)
+        elif parameters:
+            reading = statement.on(self.database)
+            bound = [self.values.bound(each, reading.names) for each in parameters]
+            self._send(lambda cursor: cursor.executemany(reading.named, bound))
+
+    def drop(self) -> None:
+        """Close the connection; the next statement opens a new one."""
+        super().drop()
+        cursor, self._cursor, self._fault = self._cursor, None, None
+        if cursor is not None:
+            with suppress(*database_errors()):
+                cursor.connection.close()
+
+    def _send(self, call: Callable[[Any], Any]) -> Any:
+        if self._fault is not None:
+            raise self._fault
+        self._cursor = self._cursor or self._connect()
+        try:
+            return call(self._cursor)
+        except database_errors() as error:
+            if self._inside and is_outage(error):
+                self._fault = error
+            raise
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        """A transaction around the block; inside another one, a savepoint."""
+        try:
+            with super().transaction():
+                yield
+        finally:
+            if not self._inside:
+                self._fault = None
+
+    def _connect(self) -> Any:
+        options = {
+            "connect_timeout": self._max_wait + 1,
+            "read_timeout": self._max_wait + 1,
+            "write_timeout": self._max_wait + 1,
+            "isolation_level": "read committed",
+            "charset": "utf8mb4",
+            "multi_statements": True,
+            "executemany_fallback": "multi",
+        }
+        cursor = connect_as_django(self.using, options).cursor()
+        try:
+            cursor.execute(
+                "SET sql_mode = 'STRICT_ALL_TABLES', innodb_lock_wait_timeout = %s,"
+                " lock_wait_timeout = %s, wait_timeout = %s, sql_select_limit = %s",
+                [self._max_wait, self._max_wait, _IDLE_SECONDS, _ALL_ROWS],
+            )
+            # A receiver of connection_created may have set another level.
+            cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        except BaseException:
+            cursor.connection.close()
+            raise
+        return cursor
+
+
+#: Limits waits and idleness in the rest of a job's transaction. These settings outlive it.
+LIMIT_WAITS: Final = """
+SET @backwave_idle = COALESCE(@backwave_idle, @@wait_timeout),
+  @backwave_wait = COALESCE(@backwave_wait, @@innodb_lock_wait_timeout),
+  wait_timeout = %(seconds)s, innodb_lock_wait_timeout = %(seconds)s
+"""
+_END_LIMITS: Final = """
+SET wait_timeout = CAST(COALESCE(@backwave_idle, @@wait_timeout) AS UNSIGNED),
+  innodb_lock_wait_timeout = CAST(COALESCE(@backwave_wait, @@innodb_lock_wait_timeout) AS UNSIGNED),
+  @backwave_idle = NULL, @backwave_wait = NULL
+"""
+
+
+_ROLLED_BACK: Final = (
+    "the database ended the job's transaction early: do not catch a deadlock or lock timeout in it"
+)
+_COMMITTED: Final = (
+    "the database ended the job's transaction early, and may have committed its writes: do not "
+    "change or truncate tables inside it"
+)
+#: A statement that commits before it runs, and so even if it fails.
+_COMMITS: Final = re.compile(
+    r"(?:\s|/\*.*?\*/|(?:--|#)[^\n]*\n)*+"
+    r"(?:ALTER|ANALYZE|BEGIN|COMMIT|LOCK|OPTIMIZE|RENAME|REPAIR|START|TRUNCATE"
+    r"|(?:CREATE|DROP)(?!\s+(?:OR\s+REPLACE\s+)?TEMPORARY))\b",
+    re.IGNORECASE | re.DOTALL,
+)
+
+
+class PartlyCommitted(transaction.TransactionManagementError, GiveUp):
+    """A statement has committed a job's transaction early. A retry would repeat its writes."""
+
+    # Outcomes and groups of failures have stored the class under this name.
+    __module__ = "backwave_django.store.database.mysql"
+
+
+@contextmanager
+def job_transaction(connection: Any, *, durable: bool) -> Iterator[None]:
+    """A transaction that raises if the server has ended it early, and begun another one.
+
+    Without this, a job that catches a deadlock would commit only its later writes, and succeed.
+    """
+
+    def end_limits() -> None:
+        if connection.connection is not None:
+            with suppress(connection.Database.Error):
+                connection.connection.query(_END_LIMITS)
+
+    try:
+        with atomic_keeping_error(connection.alias, durable=durable):
+            connection.on_commit(end_limits)
+            with _unbroken(connection):
+                yield
+    except BaseException:
+        end_limits()
+        raise
+
+
+@contextmanager
+def _unbroken(connection: Any) -> Iterator[None]:
+    """Raise after the block, even after one that fails, if its transaction has ended inside it.
+
+    The server does not say whether it has committed or rolled back. A rollback follows an error:
+    a deadlock, or a lock timeout with ``innodb_rollback_on_timeout``.
+    """
+    has_committed = has_failed = False
+
+    def watch(execute: Callable[..., Any], text: Any, *arguments: Any) -> Any:
+        nonlocal has_committed, has_failed
+        has_committed |= isinstance(text, str) and _COMMITS.match(text) is not None
+        try:
+            return execute(text, *arguments)
+        except database_errors() as error:
+            has_failed |= is_transient(error)
+            raise
+
+    start = connection.savepoint()
+    try:
+        with connection.execute_wrapper(watch):
+            yield
+    except BaseException as error:
+        if (has_committed or not has_failed) and _has_lost(connection, start, guess=has_committed):
+            raise PartlyCommitted(_COMMITTED) from error
+        raise
+    if _has_lost(connection, start, guess=has_committed):
+        raise (
+            transaction.TransactionManagementError(_ROLLED_BACK)
+            if has_failed and not has_committed
+            else PartlyCommitted(_COMMITTED)
+        )
+    connection.validate_no_broken_transaction()  # Otherwise Django would roll back silently.
+
+
+def _has_lost(connection: Any, savepoint: str, *, guess: bool) -> bool:
+    """Return whether a savepoint is gone, or ``guess`` if the session is gone too."""
+    if connection.connection is None:
+        return guess
+    try:
+        connection.connection.query(f"RELEASE SAVEPOINT `{savepoint}`")
+    except connection.Database.Error as error:
+        return guess or error.args[0] == MYSQL_NO_SAVEPOINT
+    return False

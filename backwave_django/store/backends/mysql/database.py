@@ -1,0 +1,139 @@
+"""The SQL of MySQL and MariaDB, and the settings that they need."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.limits.keys import queue_key
+from backwave_django.store.backends.base import Database
+from backwave_django.store.backends.mysql import operations
+from backwave_django.store.backends.mysql.connection import (
+    VALUES,
+    MySQLPump,
+    has_begun,
+    job_transaction,
+)
+from backwave_django.store.claim import mysql as claim_mysql
+from backwave_django.store.sql import time_limits
+from backwave_django.store.sql.statements import Delete, Word
+
+if TYPE_CHECKING:
+    from datetime import timedelta, tzinfo
+
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
+    from backwave_django.store.sql.executor import Executor
+    from backwave_django.store.sql.values import Values
+
+
+def _json_table(parameter: str, columns: str) -> str:
+    return f"JSON_TABLE(%({parameter}.json)s, '$[*]' COLUMNS ({columns}))"
+
+
+# Each of the two servers reads one of these comments.
+_EXACT: Final = "CHARSET utf8mb4 COLLATE /*!80000 utf8mb4_0900_bin */ /*M! utf8mb4_nopad_bin */"
+#: MariaDB returns IDs with dashes.
+_IDS: Final = f"id varchar(36) {_EXACT} PATH '$', place FOR ORDINALITY"
+_INSTANTS: Final = "until datetime(6) PATH '$', place FOR ORDINALITY"
+
+
+class MySQL(Database):
+    """MySQL and MariaDB skip rows that are locked, and have neither notifications nor RETURNING.
+
+    They lock each row that a statement reads. So a statement that locks names its index.
+    """
+
+    name = "mysql"
+    words = {
+        # MariaDB has no OF, so these lock the rows of all joined tables.
+        "skip_locked": Word("FOR UPDATE SKIP LOCKED"),
+        "skip_locked_no_key": Word("FOR UPDATE SKIP LOCKED"),
+        "lock": Word("FOR UPDATE"),
+        "any": Word("IN %(?)s"),
+        "texts": Word(_json_table("?", f"value varchar(255) {_EXACT} PATH '$'") + " AS s"),
+        "ids": Word(_json_table("?", _IDS) + " AS o"),
+        "key_of": Word(f"CONCAT('{queue_key('')}', ?)"),
+        "spared": f"(SELECT p.id AS pump, u.until FROM {_json_table('pumps', _IDS)} p"  # noqa: S608 - constants
+        f" JOIN {_json_table('untils', _INSTANTS)} u ON u.place = p.place) AS s",
+        "instant": Word("%(?)s"),
+        "now": "NULL",
+        "clock": "UTC_TIMESTAMP(6)",
+        "hours_since": Word("TIMESTAMPDIFF(HOUR, ?, %(now)s)"),
+        "true": "1",
+        "false": "0",
+        "open": Word("?.settled = 0"),
+        "json": Word("%(?)s"),
+        "text": Word("?"),
+        "bytewise": Word("?"),
+        "minute": Word("LEFT(?, 16)"),
+        "name": Word("`?`"),
+        "index": Word(" FORCE INDEX (?)"),
+        # With IN, both servers scan a small table despite the hint, and wait for all its rows.
+        "delete": Delete(
+            f"DELETE t FROM {_json_table('{ids}', _IDS)} AS o"
+            " STRAIGHT_JOIN {table} t FORCE INDEX (PRIMARY) ON t.id = o.id"
+        ),
+        "join_in_order": "STRAIGHT_JOIN",
+        "or_update": Word("ON DUPLICATE KEY UPDATE"),
+        "or_nothing": Word("ON DUPLICATE KEY UPDATE `?` = `?`"),
+        "new": Word("VALUES(?)"),
+        "bigint": "signed",
+        "varchar": "char",
+        "length": "char_length",
+    }
+    quote = "`"
+    is_stepwise = True
+    loses_transactions = True
+    read_only = "SET TRANSACTION READ ONLY"
+
+    insert = staticmethod(operations.insert)
+    claim_known = staticmethod(claim_mysql.claim_known)
+    lock_keys = staticmethod(operations.lock_keys)
+    hold_keys = staticmethod(operations.hold_keys)
+    try_locks = staticmethod(operations.try_locks)
+    lock_lease = staticmethod(operations.lock_lease)
+    save = staticmethod(operations.save)
+    job_transaction = staticmethod(job_transaction)
+    time_limit = staticmethod(time_limits.by_variable)
+    has_begun = staticmethod(has_begun)
+    timeouts = {"connect_timeout": 10}
+
+    def exact_collation(self, connection: Any) -> str:
+        """Return the collation that a computed text needs to equal only itself."""
+        return "utf8mb4_nopad_bin" if connection.mysql_is_mariadb else "utf8mb4_0900_bin"
+
+    def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:
+        """Return the error for settings under which the store would give wrong results."""
+        where, options = f'DATABASES["{connection.alias}"]', connection.settings_dict["OPTIONS"]
+        if str(options.get("isolation_level", "read committed")).lower() != "read committed":
+            return ConfigurationError(
+                f"{where} is not at READ COMMITTED, so two jobs could get one unique key.",
+                'Remove "isolation_level" from its OPTIONS.',
+            )
+        if connection.settings_dict["TIME_ZONE"] not in {None, "UTC"}:
+            return ConfigurationError(
+                f"{where} stores local times, which repeat when clocks change.",
+                'Remove its "TIME_ZONE", or set BACKWAVE["DATABASE"] to an alias without one.',
+            )
+        if options.get("charset", "utf8mb4").lower() != "utf8mb4":
+            return ConfigurationError(
+                f"{where} has a character set that cannot carry every text.",
+                'Set "charset": "utf8mb4" in its OPTIONS.',
+            )
+        return None
+
+    def values(self, zone: tzinfo | None) -> Values:  # noqa: ARG002 - it is UTC
+        """Return how values pass through Django's connection."""
+        return VALUES
+
+    def open_pump(
+        self,
+        using: str,
+        *,
+        application_name: str,  # noqa: ARG002 - the driver cannot send it
+        lease_duration: timedelta,
+        pooler: bool,  # noqa: ARG002 - only PostgreSQL has that setting
+    ) -> Executor:
+        """Return a pump's own connection."""
+        return MySQLPump(using, self, lease_duration=lease_duration)

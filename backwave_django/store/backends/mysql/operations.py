@@ -1,0 +1,195 @@
+"""The operations that MySQL and MariaDB do in their own way, mostly for want of advisory locks.
+
+The table ``backwave_lock`` stands in for those. Its fixed rows are the locks of limit keys. A
+unique key is locked by inserting its hash between them, and deleting that again: the lock stays
+until the transaction ends. A unique index on the jobs would lock the gaps around a key too, and so
+block other enqueues for as long as the caller's transaction lasts.
+
+Whoever has locked the job that holds a key may pass the key on, without the lock of the key.
+"""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from functools import cache
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from django.db import connections
+
+from backwave_django.core.bounds import ENQUEUE_CHUNK, MAX_BATCH
+from backwave_django.store.backends.mysql.connection import (
+    LIMIT_WAITS,
+    isolation_problem,
+    one_at_a_time,
+    whole_seconds,
+)
+from backwave_django.store.report import portable
+from backwave_django.store.sql.statements import Id, Statement
+from backwave_django.store.sql.steps import in_turn, lock_found
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+    from datetime import datetime, timedelta
+    from uuid import UUID
+
+    from backwave_django.store.sql.executor import Executor
+    from backwave_django.store.sql.session import Session
+
+#: The distance between the fixed rows, as in ``migrations._mysql``.
+_SLOT: Final = 2**53
+_TAKE: Final = Statement(
+    "INSERT INTO backwave_lock (id) VALUES (%(id)s) ON DUPLICATE KEY UPDATE id = id"
+)
+_REMOVE: Final = Statement("{delete:backwave_lock ids}")
+_SLOTS: Final = "SELECT id FROM backwave_lock{index:PRIMARY} WHERE id {any:ids}"
+_THERE: Final = Statement(_SLOTS)
+_TRY: Final = Statement(_SLOTS + " {skip_locked}")
+_HELD: Final = Statement("SELECT unique_live, id, run FROM {job} WHERE unique_live {any:keys}")
+_LOCK_JOBS: Final = Statement(lock_found("job", among="jobs", how="lock"))
+# This finds and locks nothing, unless the caller has set its transaction to read from a snapshot.
+_HELD_NOW: Final = Statement(
+    # With only the index's own columns, the server might scan all of it.
+    "SELECT unique_live FROM {job}{index:backwave_job_live_key}"
+    " WHERE unique_live {any:keys} AND run >= 0 LOCK IN SHARE MODE"
+)
+_COUNTERS: Final = {"run": 0, "spent": 0, "pending_parents": 0}
+_LIMIT_WAITS: Final = Statement(LIMIT_WAITS)
+_JOB_OF_LEASE: Final = "SELECT job_id AS id FROM {lease} WHERE id = %(lease)s"
+# Nobody ends a lease without the lock of its job, and heartbeats do not need that lock.
+_FENCE: Final = in_turn(_JOB_OF_LEASE, lock_found("job", how="lock"), _JOB_OF_LEASE, rows=Id)
+_SAVE_AGAIN: Final = Statement(
+    """
+UPDATE {checkpoint} SET value = %(value)s, version = %(version)s, saves = saves + 1,
+  run = (SELECT l.run FROM {lease} l WHERE l.id = %(lease)s), saved_at = %(now)s
+WHERE job_id = %(job)s AND name = %(name)s AND saves = %(saves)s
+"""
+)
+_SAVE_FIRST: Final = Statement(
+    """
+INSERT INTO {checkpoint} (job_id, name, value, version, run, saves, saved_at)
+SELECT l.job_id, %(name)s, %(value)s, %(version)s, l.run, 1, %(now)s FROM {lease} l
+WHERE l.id = %(lease)s
+  AND NOT EXISTS (SELECT 1 FROM {checkpoint} c WHERE c.job_id = %(job)s AND c.name = %(name)s)
+"""
+)
+
+
+def _hash(key: str) -> int:
+    return int.from_bytes(blake2b(key.encode(), digest_size=8).digest()) >> 1
+
+
+def _in_batches(
+    executor: Executor, statement: Statement[Any], name: str, values: Collection[Any]
+) -> list[Any]:
+    """Return the rows for a list of any length. For a long one, the server would scan the index."""
+    ordered = sorted(values)
+    batches = (ordered[at : at + MAX_BATCH] for at in range(0, len(ordered), MAX_BATCH))
+    return [row for batch in batches for row in executor.fetch(statement, {name: batch})]
+
+
+def lock_keys(executor: Executor, keys: Collection[str]) -> None:
+    """Lock keys in their order until the transaction ends, waiting for other transactions."""
+    ids = [_hash(key) | 1 for key in sorted(keys)]
+    # Only a caller's transaction cannot be repeated after a deadlock, and most take one key.
+    is_gated = executor.guards_statements and len(ids) == 1
+    for at in range(0, len(ids), ENQUEUE_CHUNK):
+        some = ids[at : at + ENQUEUE_CHUNK]
+        with one_at_a_time(connections[executor.using], some[0]) if is_gated else nullcontext():
+            executor.execute_many(_TAKE, [{"id": each} for each in some])
+        executor.execute(_REMOVE, {"ids": some})
+
+
+def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:
+    """Lock the holder of each key, or the key if it is free, until no holder has changed.
+
+    Return the keys that are safe now. Holders that have run are locked only with ``started``.
+    A rollback and another try, as elsewhere, would give up the key to all who wait for it.
+    """
+
+    def holders() -> dict[str, UUID | None]:
+        rows = _in_batches(executor, _HELD, "keys", keys)
+        return {key: job_id if started or not run else None for key, job_id, run in rows}
+
+    # From a snapshot, the holders would never seem to change, and the caller would try forever.
+    if (
+        keys
+        and executor.guards_statements
+        and (problem := isolation_problem(connections[executor.using]))
+    ):
+        raise problem
+    now, unsettled = holders(), keys
+    locked: set[str] = set()
+    while unsettled:
+        before = now
+        if jobs := [job_id for key in unsettled if (job_id := before.get(key))]:
+            _in_batches(executor, _LOCK_JOBS, "jobs", jobs)
+        free = {key for key in unsettled if key not in before} - locked
+        lock_keys(executor, free)
+        locked |= free
+        now = holders()
+        unsettled = [key for key in keys if now.get(key, key) != before.get(key, key)]
+    return locked | {key for key, job_id in now.items() if job_id}
+
+
+def try_locks(executor: Executor, keys: Sequence[str]) -> set[str]:
+    """Return those limit keys that this transaction has to itself until it ends."""
+    slots = {key: _hash(key) // _SLOT * _SLOT for key in keys}
+    locked = {slot for (slot,) in executor.fetch(_TRY, {"ids": list(slots.values())})}
+    if missed := {*slots.values()} - locked:
+        # A copy of the schema without its data has no fixed rows.
+        absent = missed - {slot for (slot,) in executor.fetch(_THERE, {"ids": list(missed)})}
+        executor.execute_many(_TAKE, [{"id": slot} for slot in sorted(absent)])
+        locked |= absent
+    return {key for key, slot in slots.items() if slot in locked}
+
+
+def insert(
+    session: Session, rows: Sequence[Mapping[str, Any]], *, keyed: bool
+) -> dict[UUID, datetime]:
+    """Insert rows of jobs. Return the creation time of those whose unique keys were free.
+
+    The caller has locked the keys, or the jobs that have passed them on.
+    """
+    if keyed and (keys := {row["unique_live"] for row in rows} - {None}):
+        held = {key for key, *_ in _in_batches(session.executor, _HELD, "keys", keys)}
+        held |= {key for (key,) in _in_batches(session.executor, _HELD_NOW, "keys", keys - held)}
+        rows = [row for row in rows if row["unique_live"] not in held]
+    # The driver joins rows into statements of a safe size, if all their values are parameters.
+    complete = [{**row, "share": row["share"] or "", **_COUNTERS} for row in rows]
+    if len(complete) == 1:
+        session.executor.execute(_insert(tuple(complete[0])), complete[0])
+    elif complete:
+        with session.executor.transaction():
+            session.executor.execute_many(_insert(tuple(complete[0])), complete)
+    return {row["id"]: row["created_at"] for row in rows}
+
+
+@cache
+def _insert(columns: tuple[str, ...]) -> Statement[Any]:
+    values = ", ".join(f"%({name})s" for name in columns)
+    return Statement(f"INSERT INTO {{job}} ({', '.join(columns)}) VALUES ({values})")  # noqa: S608 - names of columns
+
+
+def _limit_waits(executor: Executor, max_wait: timedelta | None) -> None:
+    """Wait no longer for a lock in a job's transaction, and stay idle no longer in it."""
+    if max_wait is not None:
+        executor.execute(_LIMIT_WAITS, {"seconds": whole_seconds(max_wait.total_seconds())})
+
+
+def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
+    """Lock a lease and its job, for ``max_wait`` at most."""
+    _limit_waits(session.executor, max_wait)
+    portable.lock_lease(session, lease_id, max_wait=max_wait)
+
+
+def save(session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None) -> UUID | None:
+    """Save a checkpoint under the lock of its job. Return the job's ID if it was saved."""
+    executor = session.executor
+    _limit_waits(executor, max_wait)
+    with nullcontext() if executor.in_transaction else executor.transaction():
+        for job in _FENCE(executor, values):
+            row = {**values, "job": job.id}
+            if executor.execute(_SAVE_AGAIN, row) or executor.execute(_SAVE_FIRST, row):
+                return cast("UUID", job.id)
+    return None

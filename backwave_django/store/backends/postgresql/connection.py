@@ -1,0 +1,313 @@
+"""A pump's own connection to PostgreSQL."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from secrets import randbits
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+from uuid import UUID
+
+import psycopg
+from django.db import connections
+from msgspec import json
+from psycopg.pq import Format
+from psycopg.rows import tuple_row
+
+from backwave_django.store.sql.connecting import connect_as_django, log_fallback
+from backwave_django.store.sql.executor import OwnConnection
+from backwave_django.store.sql.values import Values
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from datetime import timedelta
+
+    from psycopg.abc import PQGen
+
+    from backwave_django.store.sql.executor import Query
+    from backwave_django.store.sql.statements import Dialect, Statement
+
+R = TypeVar("R", bound=tuple[Any, ...])
+
+#: A plan over the whole backlog is never right for the hot statements. They are planned once for a
+#: connection: planning takes longer than a small batch, and they leave the planner no choice that
+#: depends on how full the tables are.
+PLANNER: Final = {
+    "jit": "off",
+    "enable_seqscan": "off",
+    "enable_bitmapscan": "off",
+    "plan_cache_mode": "force_generic_plan",
+}
+#: How the server ends a session whose client the network has cut off. By default it keeps it for
+#: hours, and the locks of its transaction as long.
+ENDS_WHEN_CUT: Final = {
+    "tcp_keepalives_idle": "30",
+    "tcp_keepalives_interval": "10",
+    "tcp_keepalives_count": "3",
+    "tcp_user_timeout": "30000",
+}
+_RELAX: Final = (
+    "SELECT set_config(s.name, s.reset_val, true) FROM pg_settings s WHERE s.name = ANY($1)"
+)
+_MAX_STATEMENTS: Final = 400
+_SHORTEST_WAIT_MS: Final = 100
+_LONGEST_WAIT_MS: Final = 2**31 - 1
+_HAS_TRANSACTION_TIMEOUT: Final = 170_000
+#: A healthy server cancels a statement before its client gives up, and reports why.
+_SERVERS_SHARE: Final = 0.8
+
+
+def connect(
+    using: str, options: Mapping[str, Any], *, max_wait_seconds: float = 10.0
+) -> psycopg.Connection[Any]:
+    """Open a connection that raises ``OperationalError`` when the server is silent for too long.
+
+    A server that hangs, or a host that a firewall cut off, acknowledges what is sent or sends
+    nothing at all: its own timeouts do not come, and those of TCP come late or never. A statement
+    that was sent may still be carried out. After the error, the connection can only be closed.
+
+    Nothing is prepared on it. ``options`` override the project's ``OPTIONS``.
+    """
+    limits_waits = False
+
+    def limit_waits(connection: Any) -> None:
+        def wait(gen: PQGen[Any], *args: Any, **kwargs: Any) -> Any:
+            nonlocal limits_waits
+            limits_waits = True
+            return wait_for_ever(with_timeout(gen, max_wait_seconds), *args, **kwargs)
+
+        with suppress(AttributeError):
+            wait_for_ever = connection.wait
+            # Not in a subclass: after OpenTelemetry's uninstrument(), connect() ignores subclasses.
+            connection.wait = wait
+
+    options = {**options, "prepare_threshold": None}
+    connection: psycopg.Connection[Any] = connect_as_django(using, options, on_open=limit_waits)
+    # psycopg changes this in wait(), so it is also the probe.
+    connection.autocommit = True
+    if not limits_waits:
+        log_fallback("psycopg's Connection.wait", "only TCP notices a server that hangs")
+    return connection
+
+
+def _prepare_statements(connection: psycopg.Connection[Any]) -> None:
+    """Prepare all statements from now on, under names that no other connection has.
+
+    psycopg numbers them. Behind a transaction pooler that the settings do not mention, pumps share
+    sessions, and one could run another's statement by the same number.
+    """
+    prepared: Any = getattr(connection, "_prepared", None)
+    if not hasattr(prepared, "_prepared_idx"):
+        log_fallback("psycopg's _prepared._prepared_idx", "pumps do not prepare statements")
+        return
+    prepared._prepared_idx = randbits(63)  # noqa: SLF001 - there is no other way
+    connection.prepare_threshold = 0
+    connection.prepared_max = _MAX_STATEMENTS
+
+
+def with_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
+    """Pass ``gen`` on until the socket has been silent for too long."""
+    send = gen.send
+    try:
+        wanted = next(gen)
+        heard_at = time.perf_counter()
+        while True:
+            answer = yield wanted
+            if answer:
+                heard_at = time.perf_counter()
+            elif time.perf_counter() - heard_at > seconds:
+                raise psycopg.OperationalError(f"the server has been silent for {seconds:g} s")
+            wanted = send(answer)
+    except StopIteration as done:
+        return done.value
+
+
+class PostgresPump(OwnConnection):
+    """A pump's own connection, opened as Django opens its own.
+
+    Prepared statements, binary values, and settings for the hot statements. ``pooler`` means that a
+    transaction pooler sits in between: settings are then made in each transaction again, and
+    nothing is prepared.
+    """
+
+    # Whatever the database is set to: leases are counted as they are, not as they were.
+    begin = "BEGIN ISOLATION LEVEL READ COMMITTED"
+
+    def __init__(
+        self,
+        using: str,
+        database: Dialect,
+        *,
+        application_name: str,
+        lease_duration: timedelta,
+        pooler: bool = False,
+    ) -> None:
+        super().__init__(using, database)
+        self._application_name = application_name
+        self._max_wait_ms = max(int(lease_duration.total_seconds() * 1000 / 6), _SHORTEST_WAIT_MS)
+        self._pooler = pooler
+        self._connection: psycopg.Connection[Any] | None = None
+        self._cursor: psycopg.Cursor[Any] | None = None
+        #: One for each statement and place in a pipeline. A cursor that repeats itself keeps its
+        #: converters, where psycopg would otherwise build one for each parameter and column.
+        self._cursors: dict[tuple[Statement[Any], int], psycopg.Cursor[Any]] = {}
+        self.values = Values()
+
+    def command(self, text: str) -> object:
+        """Run a statement without values and rows, like BEGIN."""
+        return self._open().execute(text.encode())
+
+    def relax(self) -> None:
+        """Undo the planner's settings until the transaction ends."""
+        # RESET knows no LOCAL, and this is one statement where SET would be one for each.
+        self._open().execute(_RELAX, [list(PLANNER)])
+
+    def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+        """Run one statement and return its rows."""
+        if self._pooler and not self._inside:
+            with self.transaction():
+                return self.fetch(statement, parameters)
+        return self.values.rows(statement, self._run(statement, parameters))
+
+    def fetch_all(self, *queries: Query) -> list[list[Any]]:
+        """Run statements in order, in one round trip and at one commit; return the rows of each."""
+        if self._pooler or self._inside or not psycopg.Pipeline.is_supported():
+            with self.transaction():
+                return [self.fetch(*query) for query in queries]
+        # Between two syncs the server makes all statements one transaction.
+        with self._open().connection.pipeline():
+            cursors = [self._run(*query, place=place) for place, query in enumerate(queries)]
+        return [
+            self.values.rows(statement, cursor)
+            for cursor, (statement, _) in zip(cursors, queries, strict=True)
+        ]
+
+    def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
+        """Run one statement and return how many rows it changed."""
+        if self._pooler and not self._inside:
+            with self.transaction():
+                return self.execute(statement, parameters)
+        return self._run(statement, parameters).rowcount
+
+    def execute_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> None:
+        """Run one statement for each of ``parameters``."""
+        if parameters:
+            reading = statement.on(self.database)
+            *rows, last = ([each[name] for name in reading.names] for each in parameters)
+            cursor = self._open()
+            if rows:
+                cursor.executemany(reading.numbered, rows)
+            # By itself: after the flush that ends a pipeline the server forgets how long a
+            # transaction may idle, and a pump that is stopped in one would hold its locks forever.
+            cursor.execute(reading.numbered, last)
+
+    def drop(self) -> None:
+        """Close the connection; the next statement opens a new one."""
+        super().drop()
+        connection, self._connection, self._cursor = self._connection, None, None
+        self._cursors.clear()
+        if connection is not None:
+            with suppress(psycopg.Error, OSError):
+                connection.close()
+
+    def _run(
+        self, statement: Statement[Any], parameters: Mapping[str, object], *, place: int = 0
+    ) -> psycopg.Cursor[Any]:
+        cursor = self._cursors.get((statement, place))
+        if cursor is None:
+            if len(self._cursors) >= _MAX_STATEMENTS:
+                self._cursors.clear()
+            cursor = self._cursors[statement, place] = _cursor(self._open().connection)
+        reading = statement.on(self.database)
+        values = [parameters[name] for name in reading.names]
+        return cursor.execute(
+            reading.numbered, [array(each) if type(each) is list else each for each in values]
+        )
+
+    def _on_begin(self) -> None:
+        if self._pooler:
+            self._make_settings(self._open(), local=True)
+
+    def _open(self) -> psycopg.Cursor[Any]:
+        if self._cursor is None:
+            self._connection = connection = self._connect()
+            cursor = _cursor(connection)
+            if not self._pooler:
+                try:
+                    self._make_settings(cursor, local=False)
+                except BaseException:
+                    self.drop()  # nobody may use it as it is
+                    raise
+            self._cursor = cursor
+        return self._cursor
+
+    def _connect(self) -> psycopg.Connection[Any]:
+        seconds = max(self._max_wait_ms // 1000, 1)
+        options = {
+            "application_name": self._application_name,
+            "connect_timeout": max(seconds, 2),  # libpq knows no shorter one
+            "keepalives": 1,
+            "keepalives_idle": seconds,
+            "keepalives_interval": max(seconds // 3, 1),
+            "keepalives_count": 3,
+            "tcp_user_timeout": self._max_wait_ms,
+        }
+        connection = connect(self.using, options, max_wait_seconds=self._max_wait_ms / 1000)
+        if not self._pooler:
+            _prepare_statements(connection)
+        return connection
+
+    def _make_settings(self, cursor: psycopg.Cursor[Any], *, local: bool) -> None:
+        max_wait = f"{int(self._max_wait_ms * _SERVERS_SHARE)}ms"
+        settings = {
+            **PLANNER,
+            "TimeZone": "UTC",
+            "default_transaction_isolation": "read committed",
+            "lock_timeout": max_wait,
+            "statement_timeout": max_wait,
+            "idle_in_transaction_session_timeout": max_wait,
+        }
+        if cursor.connection.info.server_version >= _HAS_TRANSACTION_TIMEOUT:
+            # No other timeout applies between the statements of a pipeline. Without this, a pump
+            # that is frozen there keeps its leases locked, and nobody can recover its jobs.
+            settings["transaction_timeout"] = f"{min(6 * self._max_wait_ms, _LONGEST_WAIT_MS)}ms"
+        if not local:
+            settings.update(ENDS_WHEN_CUT)
+        role = connections[self.using].settings_dict["OPTIONS"].get("assume_role")
+        if role and local:  # Django has set it for the session
+            settings["role"] = role
+        calls = ", ".join(
+            f"set_config(${3 * number + 1}, ${3 * number + 2}, ${3 * number + 3})"
+            for number in range(len(settings))
+        )
+        values = [part for name, value in settings.items() for part in (name, value, local)]
+        cursor.execute(f"SELECT {calls}", values)
+
+
+def array(items: list[Any]) -> str:
+    """Return a list as PostgreSQL reads it.
+
+    psycopg asks a dumper for each item, which is a quarter of the pump's own time.
+    """
+    with suppress(TypeError, UnicodeError):
+        # Without an escape in it, only the brackets differ from JSON.
+        if "\\" not in (text := json.encode(items).decode()):
+            return "{" + text[1:-1] + "}"
+    written = [
+        "NULL"
+        if item is None
+        else item.hex
+        if type(item) is UUID
+        else '"' + str(item).replace("\\", "\\\\").replace('"', '\\"') + '"'
+        for item in items
+    ]
+    return "{" + ",".join(written) + "}"
+
+
+def _cursor(connection: psycopg.Connection[Any]) -> psycopg.Cursor[Any]:
+    # Numbered parameters: psycopg would parse named ones again in each long statement.
+    cursor = psycopg.RawCursor(connection, row_factory=tuple_row)
+    cursor.format = Format.BINARY
+    return cursor

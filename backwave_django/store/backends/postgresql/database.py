@@ -1,0 +1,129 @@
+"""PostgreSQL's SQL, and its own forms of the store's operations."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from backwave_django.store import insert
+from backwave_django.store.backends.base import COMMON_WORDS, Database
+from backwave_django.store.claim import postgresql as claim_postgresql
+from backwave_django.store.report import postgresql as report_postgresql
+from backwave_django.store.sql import time_limits
+from backwave_django.store.sql.statements import Delete, Statement, Word, table
+from backwave_django.store.sql.values import DjangosValues
+
+if TYPE_CHECKING:
+    from datetime import timedelta, tzinfo
+
+    from backwave_django.store.sql.executor import Executor
+    from backwave_django.store.sql.values import Values
+
+#: libpq's states of a transaction: active, open, failed.
+_BEGUN: Final = range(1, 4)
+#: How long PostgreSQL may take to end a session; it takes a millisecond.
+_CLOSE_SECONDS: Final = 0.25
+_LOCK_GATHERS: Final = Statement(
+    f"SELECT 1 FROM pg_advisory_xact_lock('{table('dependency')}'::regclass::oid::int, 0)"  # noqa: S608 - a constant
+)
+_DJANGOS_VALUES: Final = DjangosValues()
+
+
+class PostgreSQL(Database):
+    """PostgreSQL runs each hot operation in one statement, and skips rows that are locked."""
+
+    name = "postgresql"
+    words = COMMON_WORDS | {
+        "skip_locked": Word("FOR UPDATE OF ? SKIP LOCKED"),
+        "skip_locked_no_key": Word("FOR NO KEY UPDATE OF ? SKIP LOCKED"),
+        "lock": Word("FOR UPDATE OF ?"),
+        "any": Word("= ANY(%(?)s)"),
+        "delete": Delete("DELETE FROM {table} WHERE id = ANY(%({ids})s)"),
+        "texts": Word("unnest(%(?)s::text[]) AS s(value)"),
+        "ids": Word("unnest(%(?)s::uuid[]) WITH ORDINALITY AS o(id, place)"),
+        # Those keys that this transaction has to itself until it ends.
+        "locked": Word(
+            "unnest(%(?)s::text[]) AS k(key) WHERE pg_try_advisory_xact_lock("
+            f"'{table('limit')}'::regclass::oid::int, hashtext(k.key))"
+        ),
+        "spared": "unnest(%(pumps)s::uuid[], %(untils)s::timestamptz[]) AS s(pump, until)",
+        "instant": Word("%(?)s::timestamptz"),
+        "now": "statement_timestamp()",
+        "clock": "clock_timestamp()",
+        # Whole hours up to %(now)s.
+        "hours_since": Word("floor(date_part('epoch', %(now)s::timestamptz - ?) / 3600)::int"),
+        "true": "true",
+        "false": "false",
+        "open": Word("NOT ?.settled"),
+        "json": Word("%(?)s::jsonb"),
+        "text": Word("?::text"),
+        "bytewise": Word('? COLLATE "C"'),
+        "minute": Word("date_trunc('minute', ?)"),
+        # A stored retry policy, or NULL if it is none: a cast that fails would end the claim.
+        "policy": Word("substring(? FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})')"),
+    }
+    has_lateral = True
+    has_now = True
+    notify = Statement("SELECT pg_notify(%(channel)s, %(payload)s)")
+    read_only = "SET TRANSACTION READ ONLY"
+    read_committed = Statement("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+
+    insert = staticmethod(insert.insert_at_once)
+    claim = staticmethod(claim_postgresql.claim)
+    claim_known = staticmethod(claim_postgresql.claim_known)
+    lease = staticmethod(claim_postgresql.lease)
+    apply = staticmethod(report_postgresql.apply)
+    lock_lease = staticmethod(report_postgresql.lock_lease)
+    time_limit = staticmethod(time_limits.by_timeout)
+    turn = staticmethod(claim_postgresql.turn)
+    # Nothing here limits how long a statement takes: a server that works on it answers.
+    timeouts = {
+        "connect_timeout": 10,
+        "keepalives": 1,
+        "keepalives_idle": 30,
+        "keepalives_interval": 10,
+        "keepalives_count": 3,
+        "tcp_user_timeout": 30_000,
+    }
+
+    def has_begun(self, raw: Any) -> bool:
+        """Return whether a driver's connection is in a transaction."""
+        return raw.info.transaction_status in _BEGUN
+
+    def end_session(self, raw: Any) -> None:
+        """Close a driver's connection, and wait a moment for the server's side of it."""
+        if not raw.closed:
+            with socket.socket(fileno=socket.dup(raw.fileno())) as other_end:
+                # Closed here, because Django would give it back to its pool as it is.
+                raw.close()
+                other_end.settimeout(_CLOSE_SECONDS)
+                with suppress(OSError):
+                    while other_end.recv(4096):
+                        continue
+
+    def values(self, zone: tzinfo | None) -> Values:  # noqa: ARG002 - instants know their own
+        """Return how values pass through Django's connection."""
+        return _DJANGOS_VALUES
+
+    def open_pump(
+        self, using: str, *, application_name: str, lease_duration: timedelta, pooler: bool
+    ) -> Executor:
+        """Return a pump's own connection.
+
+        ``pooler`` means that it leads to a transaction pooler.
+        """
+        # Here, because a project on SQLite has no psycopg.
+        from backwave_django.store.backends.postgresql.connection import PostgresPump  # noqa: PLC0415
+
+        return PostgresPump(
+            using,
+            self,
+            application_name=application_name,
+            lease_duration=lease_duration,
+            pooler=pooler,
+        )
+
+    def lock_gathers(self, executor: Executor) -> None:
+        """Take an advisory lock, until the transaction ends."""
+        executor.fetch(_LOCK_GATHERS, {})

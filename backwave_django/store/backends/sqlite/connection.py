@@ -1,0 +1,139 @@
+"""A pump's own connection to SQLite."""
+
+from __future__ import annotations
+
+import math
+import sqlite3
+from contextlib import suppress
+from functools import cache
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from django.db import connections
+
+from backwave_django.store.sql.connecting import connect_as_django
+from backwave_django.store.sql.executor import OwnConnection
+from backwave_django.store.sql.values import TextValues, Values
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from datetime import timedelta
+
+    from backwave_django.store.sql.executor import Query
+    from backwave_django.store.sql.statements import Dialect, Statement
+
+R = TypeVar("R", bound=tuple[Any, ...])
+
+_TRY_MILLISECONDS = 100
+
+
+#: One for each zone, since it learns how rows are read.
+sqlite_values = cache(TextValues)
+
+
+class SqlitePump(OwnConnection):
+    """A pump's own connection, opened as Django opens its own."""
+
+    #: The write lock is taken immediately, because a transaction that began by reading cannot wait
+    #: for it later.
+    begin = "BEGIN IMMEDIATE"
+
+    def __init__(self, using: str, database: Dialect, *, lease_duration: timedelta) -> None:
+        super().__init__(using, database)
+        self._max_wait = lease_duration.total_seconds() / 6
+        self._wait_seconds = self._max_wait
+        self._connection: sqlite3.Connection | None = None
+        self.values: Values = sqlite_values(connections[using].timezone)
+
+    def command(self, text: str) -> object:
+        """Run a statement without values and rows, like BEGIN."""
+        return self._open().execute(text)
+
+    def relax(self) -> None:
+        """Do nothing, because no planner setting was made."""
+
+    def limit_lock_wait(self, seconds: float | None) -> None:
+        """Wait no longer than this for the write lock, in steps of half a second."""
+        wait = self._max_wait
+        if seconds is not None:
+            wait = min(wait, max(math.ceil(seconds * 2), 1) / 2)
+        if wait != self._wait_seconds:
+            self._wait_seconds = wait
+            if self._connection is not None:
+                self._connection.execute(self._busy_timeout())
+
+    def _busy_timeout(self) -> str:
+        return f"PRAGMA busy_timeout = {int(self._wait_seconds * 1000)}"
+
+    def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+        """Run one statement and return its rows."""
+        cursor = self._run(statement, parameters)
+        return self.values.rows(statement, cursor)
+
+    def fetch_all(self, *queries: Query) -> list[list[Any]]:
+        """Run statements in order and at one commit; return the rows of each."""
+        with self.transaction():
+            return [self.fetch(*query) for query in queries]
+
+    def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
+        """Run one statement and return how many rows it changed."""
+        return self._run(statement, parameters).rowcount
+
+    def execute_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> None:
+        """Run one statement for each of ``parameters``."""
+        if parameters:
+            reading = statement.on(self.database)
+            bound = [self.values.bound(each, reading.names) for each in parameters]
+            self._open().executemany(reading.colons, bound)
+
+    def try_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> bool:
+        """Run one statement for each of ``parameters``, unless the write lock stays taken.
+
+        A job may hold that lock for a long time, and its pump has other things to do.
+        """
+        self.command(f"PRAGMA busy_timeout = {_TRY_MILLISECONDS}")
+        try:
+            with self.transaction():
+                self.execute_many(statement, parameters)
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:
+                raise
+            return False
+        finally:
+            self.command(self._busy_timeout())
+        return True
+
+    def drop(self) -> None:
+        """Close the connection; the next statement opens a new one."""
+        super().drop()
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            with suppress(sqlite3.Error):
+                connection.close()
+
+    def _run(self, statement: Statement[Any], parameters: Mapping[str, object]) -> sqlite3.Cursor:
+        connection, reading = self._connection or self._open(), statement.on(self.database)
+        return connection.execute(reading.colons, self.values.bound(parameters, reading.names))
+
+    def _open(self) -> sqlite3.Connection:
+        if self._connection is None:
+            self._connection = self._connect()
+        return self._connection
+
+    def _connect(self) -> sqlite3.Connection:
+        commands = connections[self.using].settings_dict["OPTIONS"].get("init_command", "")
+        # Values are read by hand, and no statement waits past a sixth of the lease, whatever
+        # timeout the project's own requests have. The project's commands come last, so that they
+        # take precedence.
+        options = {
+            "detect_types": 0,
+            "timeout": self._max_wait,
+            "init_command": f"PRAGMA journal_mode = WAL; {commands}",
+        }
+        connection: sqlite3.Connection = connect_as_django(self.using, options)
+        connection.execute(self._busy_timeout())
+        connection.row_factory = None
+        return connection

@@ -1,0 +1,69 @@
+"""SQLite's SQL. It uses the plain forms of all operations."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from backwave_django.store.backends.base import COMMON_WORDS, Database
+from backwave_django.store.backends.sqlite.connection import SqlitePump, sqlite_values
+from backwave_django.store.sql import time_limits
+from backwave_django.store.sql.statements import Delete, Statement, Word
+
+if TYPE_CHECKING:
+    from datetime import timedelta, tzinfo
+
+    from backwave_django.store.sql.executor import Executor
+    from backwave_django.store.sql.values import Values
+
+
+class SQLite(Database):
+    """SQLite has one writer at a time and no round trips, so that steps cost it nothing."""
+
+    name = "sqlite"
+    words = COMMON_WORDS | {
+        "skip_locked": Word(""),
+        "skip_locked_no_key": Word(""),
+        "lock": Word(""),
+        "any": Word("IN (SELECT value FROM json_each(%(?)s))"),
+        "delete": Delete(
+            "DELETE FROM {table} WHERE id IN (SELECT value FROM json_each(%({ids})s))"
+        ),
+        "texts": Word("json_each(%(?)s) AS s"),
+        "ids": Word("(SELECT value AS id, key AS place FROM json_each(%(?)s)) AS o"),
+        "locked": Word("(SELECT value AS key FROM json_each(%(?)s)) AS k"),
+        "spared": "(SELECT p.value AS pump, u.value AS until FROM json_each(%(pumps)s) p"
+        " JOIN json_each(%(untils)s) u ON u.key = p.key) AS s",
+        "instant": Word("%(?)s"),
+        "now": "NULL",
+        # SQLite 3.35 has only milliseconds. It truncates, so nothing is due in the future.
+        # The Z tells the clock from stored instants, which may be in another zone.
+        "clock": "strftime('%%Y-%%m-%%d %%H:%%M:%%fZ', 'now')",
+        "hours_since": Word("CAST((julianday(%(now)s) - julianday(?)) * 24 AS INTEGER)"),
+        "true": "1",
+        "false": "0",
+        # SQLite takes a partial index only if its condition stands in the text, word by word, and
+        # Django 5.2 and 6.1 write the one of open edges differently.
+        "open": Word("(NOT ?.settled AND ?.settled = 0)"),
+        "json": Word("%(?)s"),
+        "text": Word("?"),
+        "bytewise": Word("?"),
+        "minute": Word("substr(?, 1, 16)"),  # "2027-03-01 14:30"
+    }
+    has_one_writer = True
+    take_write_lock = Statement("DELETE FROM {settle} WHERE 0")
+    time_limit = staticmethod(time_limits.by_steps)
+
+    def values(self, zone: tzinfo | None) -> Values:
+        """Return how values pass through Django's connection, which keeps instants in ``zone``."""
+        return sqlite_values(zone)
+
+    def open_pump(
+        self,
+        using: str,
+        *,
+        application_name: str,  # noqa: ARG002 - nobody sees it
+        lease_duration: timedelta,
+        pooler: bool,  # noqa: ARG002 - there is none
+    ) -> Executor:
+        """Return a pump's own connection."""
+        return SqlitePump(using, self, lease_duration=lease_duration)

@@ -1,0 +1,216 @@
+"""The results, marks and chords of Celery's tasks, on Django's connection."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final
+
+from django.db import connections
+from django.db.models import BinaryField, F, Func, Value
+from django.utils import timezone
+from msgspec import Struct
+
+from backwave_django.conf import get_config
+from backwave_django.core.bounds import PURGE_BATCH
+from backwave_django.models import Job
+from backwave_django.models.celery import CeleryChord, CeleryPart, CeleryValue
+from backwave_django.store.opening import DjangoExecutor, load_database
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import in_turn
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from contextlib import AbstractContextManager
+    from datetime import datetime
+    from uuid import UUID
+
+    from django.db.models import QuerySet
+
+#: How long a revocation, the end of a step, or an ended chord is remembered.
+REMEMBERED_FOR: Final = timedelta(days=30)
+_NAMES_PER_QUERY: Final = 500
+
+# Each task runs these two statements, and the ORM would take longer to write them than a short
+# task runs.
+_READ: Final = "SELECT name, value FROM backwave_celeryvalue WHERE name IN ({})"
+_INSERT: Final = """
+INSERT INTO backwave_celeryvalue (name, value, is_final, expires_at) VALUES (%(name)s, """
+_WRITE: Final = Statement(
+    _INSERT
+    + """%(value)s, %(is_final)s, %(expires_at)s)
+ON CONFLICT (name) DO UPDATE
+SET value = excluded.value, is_final = excluded.is_final, expires_at = excluded.expires_at
+WHERE NOT backwave_celeryvalue.is_final
+""",
+    stepwise=in_turn(
+        _INSERT + "'', {false}, NULL) {or_nothing:name}",
+        "SELECT name FROM backwave_celeryvalue WHERE name = %(name)s AND NOT is_final",
+        "UPDATE backwave_celeryvalue SET value = UNHEX(%(hex)s), is_final = %(is_final)s,"
+        " expires_at = %(expires_at)s WHERE name = %(name)s",
+    ),
+)
+
+
+def transaction() -> AbstractContextManager[None]:
+    """Open a transaction on the jobs' database, or a savepoint in the caller's."""
+    return DjangoExecutor(get_config().database).transaction()
+
+
+def read(names: Sequence[str]) -> dict[str, bytes]:
+    """Return the values that exist under these names."""
+    found: dict[str, bytes] = {}
+    with connections[get_config().database].cursor() as cursor:
+        for first in range(0, len(names), _NAMES_PER_QUERY):
+            some = names[first : first + _NAMES_PER_QUERY]
+            cursor.execute(_READ.format(", ".join(["%s"] * len(some))), some)
+            found.update((name, bytes(value)) for name, value in cursor.fetchall())
+    return found
+
+
+def names_between(first: str, last: str) -> list[str]:
+    """Return the names in a range of the primary key."""
+    values = CeleryValue.objects.using(get_config().database)
+    return list(values.filter(name__range=(first, last)).values_list("name", flat=True))
+
+
+def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None) -> bool:
+    """Store a value. Return false, and change nothing, if the name has a final value."""
+    expires_at = None if keep_for is None else timezone.now() + keep_for
+    row = {"name": name, "value": value, "is_final": is_final, "expires_at": expires_at}
+    executor = DjangoExecutor(get_config().database)
+    return bool(executor.execute(_WRITE, row | {"hex": _in_hex(value)}))
+
+
+def _in_hex(value: bytes) -> str | None:
+    """Return bytes for MySQL, whose driver and Django may both mark them, which is an error."""
+    return value.hex() if load_database(get_config().database).is_stepwise else None
+
+
+def mark(name: str) -> bool:
+    """Remember a fact under this name. Return false if it was known already."""
+    return write(name, b"", is_final=True, keep_for=REMEMBERED_FOR)
+
+
+def delete(name: str) -> None:
+    """Delete a value or mark."""
+    CeleryValue.objects.using(get_config().database).filter(name=name).delete()
+
+
+class Part(Struct, frozen=True, kw_only=True):
+    """How one member of a chord ended. Parts without a ``position`` come last."""
+
+    task: str
+    position: int | None
+    value: bytes
+    has_failed: bool
+
+
+def size_chord(name: str, size: int) -> None:
+    """Set how many members a chord has. A chord that has ended begins again."""
+    with transaction():
+        chord = _lock_chord(name)
+        if chord.expires_at is not None:
+            _parts(name).delete()
+            chord = CeleryChord(name=name)
+        chord.size = size
+        chord.save(using=get_config().database)
+
+
+def grow_chord(name: str) -> None:
+    """Let a chord wait for one more member."""
+    with transaction():
+        chord = _lock_chord(name)
+        chord.added += 1
+        chord.save(using=get_config().database)
+
+
+def add_part(name: str, part: Part) -> list[bytes] | None:
+    """Count a member's end, once. If it completes the chord, return the values of all members.
+
+    Call this in a transaction. A member that failed and then succeeds completes the chord again,
+    unless others have failed too.
+    """
+    chord, parts = _lock_chord(name), _parts(name)
+    if chord.is_done:
+        return None
+    digits = _in_hex(part.value)
+    value = (
+        part.value
+        if digits is None
+        else Func(Value(digits), function="UNHEX", output_field=BinaryField())
+    )
+    fields = {"value": value, "has_failed": part.has_failed}
+    had_failed = parts.filter(task=part.task).values_list("has_failed", flat=True).first()
+    if had_failed is None:
+        parts.create(chord_id=name, task=part.task, position=part.position, **fields)
+        chord.ended += 1
+    elif had_failed and not part.has_failed:
+        parts.filter(task=part.task).update(**fields)
+    else:
+        return None
+    values = None
+    if chord.size is not None and chord.ended >= chord.size + chord.added:
+        chord.is_done = not parts.filter(has_failed=True).exists()
+        if chord.is_done or chord.expires_at is None:
+            ordered = parts.order_by(F("position").asc(nulls_last=True), "id")
+            values = [bytes(each) for each in ordered.values_list("value", flat=True)]
+        chord.expires_at = timezone.now() + REMEMBERED_FOR
+    if chord.is_done:
+        parts.delete()
+    chord.save(using=get_config().database)
+    return values
+
+
+def _lock_chord(name: str) -> CeleryChord:
+    using = get_config().database
+    chords = CeleryChord.objects.using(using).select_for_update()
+    for chord in chords.filter(name=name):
+        return chord
+    load_database(using).lock_keys(DjangoExecutor(using), [f"chord {name}"])
+    return chords.get_or_create(name=name)[0]
+
+
+def _parts(name: str) -> QuerySet[CeleryPart]:
+    return CeleryPart.objects.using(get_config().database).filter(chord_id=name)
+
+
+def purge(*, now: datetime) -> None:
+    """Delete the values and chords that have expired, in short statements."""
+    using = get_config().database
+    for model in (CeleryValue, CeleryChord):
+        expired = model.objects.using(using).filter(expires_at__lte=now)
+        while names := list(expired.values_list("name", flat=True)[:PURGE_BATCH]):
+            if model is CeleryChord:
+                CeleryPart.objects.using(using).filter(chord_id__in=names).delete()
+            expired.filter(name__in=names).delete()
+
+
+def _jobs(prefix: str) -> QuerySet[Job]:
+    return Job.objects.using(get_config().database).filter(wire_name__startswith=prefix)
+
+
+def unfinished(prefix: str, about: str) -> list[tuple[UUID, str]]:
+    """Return the ID and state of each unfinished job of a task ID."""
+    return list(_jobs(prefix).filter(about=about, terminal_at=None).values_list("id", "state"))
+
+
+def _waiting(prefix: str, queue: str) -> list[QuerySet[Job]]:
+    jobs = _jobs(prefix).filter(queue=queue, state="scheduled")
+    # Each half has an index of its own.
+    return [jobs.filter(limit_key__isnull=each) for each in (True, False)]
+
+
+def waiting(prefix: str, queue: str) -> list[UUID]:
+    """Return the IDs of the tasks' jobs that are waiting in a queue."""
+    return [each for half in _waiting(prefix, queue) for each in half.values_list("id", flat=True)]
+
+
+def count_due(prefix: str, queue: str, *, now: datetime) -> int:
+    """Return how many jobs of tasks are due in a queue."""
+    return sum(half.filter(due_at__lte=now).count() for half in _waiting(prefix, queue))
+
+
+def running(prefix: str) -> Iterable[tuple[UUID, str, str, UUID, datetime]]:
+    """Return the ID, wire name, payload, pump and start of each running job of a task."""
+    columns = ("id", "wire_name", "payload", "lease__pump_id", "lease__acquired_at")
+    return _jobs(prefix).filter(state="leased").values_list(*columns)

@@ -1,0 +1,56 @@
+"""Adds to the counts of ended attempts.
+
+No driver decides anything by them, so they are not part of the storage contract. Rows are shared by
+all pumps, and each transaction here is short and takes them in the same order.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, AttemptCount
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import delete_where
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from datetime import datetime
+
+    from backwave_django.store.sql.session import Session
+
+_ADD: Final = Statement(
+    """
+INSERT INTO {attempt_count} (period, wire_name, queue, kind, wait_step, run_step, number,
+  wait_seconds, run_seconds)
+VALUES (%(period)s, %(wire_name)s, %(queue)s, %(kind)s, %(wait_step)s, %(run_step)s, %(number)s,
+  %(wait_seconds)s, %(run_seconds)s)
+{or_update:period, wire_name, queue, kind, wait_step, run_step}
+  number = {attempt_count}.number + {new:number},
+  wait_seconds = {attempt_count}.wait_seconds + {new:wait_seconds},
+  run_seconds = {attempt_count}.run_seconds + {new:run_seconds}
+"""
+)
+_FORGET: Final = delete_where("attempt_count", "period > %(all_time)s AND period < %(horizon)s")
+
+
+def add_attempts(session: Session, counts: Iterable[AttemptCount]) -> None:
+    """Add to the counts of their periods and of all time."""
+    rows = sorted(row for count in counts for row in _with_total(count))
+    if rows:
+        with session.executor.transaction():
+            session.executor.execute_many(_ADD, [_parameters(row) for row in rows])
+
+
+def forget_attempts(session: Session, *, before: datetime) -> None:
+    """Delete the counts of earlier periods. Those of all time stay."""
+    session.executor.execute(_FORGET, {"all_time": ALL_TIME, "horizon": before})
+
+
+def _with_total(count: AttemptCount) -> Iterator[AttemptCount]:
+    yield count
+    yield count._replace(key=count.key._replace(period=ALL_TIME))
+
+
+def _parameters(count: AttemptCount) -> dict[str, object]:
+    sums = {name: getattr(count, name) for name in ("number", "wait_seconds", "run_seconds")}
+    return {**count.key._asdict(), "kind": count.key.kind.value, **sums}

@@ -1,0 +1,190 @@
+"""How statements reach a database.
+
+An executor does not know the contract. It runs statements, makes transactions, and converts values
+to and from its database's types.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from contextlib import AbstractContextManager
+
+    from backwave_django.store.sql.statements import Dialect, Statement
+    from backwave_django.store.sql.values import Values
+
+R = TypeVar("R", bound=tuple[Any, ...])
+Row = tuple[Any, ...]
+Query = tuple["Statement[Any]", "Mapping[str, object]"]
+
+
+class Executor(Protocol):
+    """Runs statements on one connection. Used by one thread at a time."""
+
+    #: The alias of the database.
+    using: str
+    #: The dialect of this database.
+    database: Dialect
+    #: Whether a failing statement may spoil a transaction that is not ours.
+    guards_statements: bool
+    #: How values are written and read.
+    values: Values
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+
+    def transaction(self) -> AbstractContextManager[None]:
+        """Commit what happens inside, or nothing; inside another one, be a savepoint of it."""
+
+    def relax(self) -> None:
+        """Let the planner plan for this transaction as the server is set up to."""
+
+    def limit_lock_wait(self, seconds: float | None) -> None:
+        """Wait no longer than this for a lock that a job may hold; ``None`` ends the limit."""
+
+    def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+        """Run one statement and return its rows."""
+
+    def fetch_all(self, *queries: Query) -> list[list[Any]]:
+        """Run statements in order and at one commit; return the rows of each.
+
+        In one round trip, where the connection can do that.
+        """
+
+    def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
+        """Run one statement and return how many rows it changed."""
+
+    def execute_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> None:
+        """Run one statement for each of ``parameters``, in few round trips."""
+
+    def try_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> bool:
+        """Like ``execute_many``, but may return false instead of waiting for another writer."""
+
+    def on_commit(self, callback: Callable[[], object]) -> None:
+        """Call ``callback`` once the writes are committed; never after a rollback."""
+
+    def last_commit_callback(self) -> Callable[[], object] | None:
+        """Return the last callback that still waits for the commit of this transaction."""
+
+    def close(self) -> None:
+        """Close the connection for good."""
+
+    def drop(self) -> None:
+        """Forget a connection that may be broken; the next statement opens a new one."""
+
+
+class OwnConnection(ABC):
+    """The base class for the connections of pumps, which open on first use.
+
+    No other code uses them, so a transaction is ours or there is none.
+    """
+
+    guards_statements = False
+    begin: ClassVar[str] = "BEGIN"
+
+    def __init__(self, using: str, database: Dialect) -> None:
+        self.using = using
+        self.database = database
+        self._inside = False
+        self._savepoints = 0
+        self._after: list[Callable[[], object]] = []
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+        return self._inside
+
+    @abstractmethod
+    def command(self, text: str) -> object:
+        """Run a statement without values and rows, like BEGIN."""
+
+    @abstractmethod
+    def drop(self) -> None:
+        """Close the connection; the next statement opens a new one."""
+        self._inside = False
+        self._after.clear()
+
+    @abstractmethod
+    def execute_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> None:
+        """Run one statement for each of ``parameters``."""
+
+    def try_many(
+        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
+    ) -> bool:
+        """Run one statement for each of ``parameters``: writers do not wait for each other."""
+        self.execute_many(statement, parameters)
+        return True
+
+    def close(self) -> None:
+        """Close the connection."""
+        self.drop()
+
+    def limit_lock_wait(self, seconds: float | None) -> None:  # noqa: B027 - most need nothing
+        """Do nothing, because jobs lock only rows, which pumps skip."""
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        """A transaction around the block; inside another one, a savepoint."""
+        if self._inside:
+            with self._savepoint():
+                yield
+            return
+        self.command(self.begin)
+        self._inside, self._savepoints = True, 0
+        try:
+            self._on_begin()
+            yield
+            self.command("COMMIT")
+        except BaseException:
+            self._after.clear()
+            with suppress(Exception):
+                self.command("ROLLBACK")
+            raise
+        finally:
+            self._inside = False
+        self._run_callbacks()
+
+    def on_commit(self, callback: Callable[[], object]) -> None:
+        """Call ``callback`` after the transaction, or now if there is none."""
+        self._after.append(callback)
+        if not self._inside:
+            self._run_callbacks()
+
+    def last_commit_callback(self) -> Callable[[], object] | None:
+        """Return the last callback that waits for the transaction."""
+        return self._after[-1] if self._after else None
+
+    def _on_begin(self) -> None:  # noqa: B027 - most need nothing
+        """Prepare a transaction that has just begun."""
+
+    @contextmanager
+    def _savepoint(self) -> Iterator[None]:
+        # Each has a name of its own, because one of the same name would hide or replace it.
+        self._savepoints += 1
+        name = f"SAVEPOINT part_{self._savepoints}"
+        self.command(name)
+        try:
+            yield
+        except BaseException:
+            # The savepoint's writes are undone; the transaction continues if the caller wants it
+            # to.
+            with suppress(Exception):
+                self.command(f"ROLLBACK TO {name}")
+            raise
+        self.command(f"RELEASE {name}")
+
+    def _run_callbacks(self) -> None:
+        callbacks, self._after = self._after, []
+        for callback in callbacks:
+            callback()

@@ -1,0 +1,41 @@
+"""Pauses between batches, on a database that has only one write lock.
+
+SQLite keeps no queue for its lock. Waiting writers try again every 100 ms, and almost never hit
+the moment between two batches. Without pauses, a long purge would lock out the site and all pumps.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from typing import TYPE_CHECKING, Final
+
+from django.db import connections
+from msgspec import Struct
+
+if TYPE_CHECKING:
+    from backwave_django.store.sql.session import Session
+
+#: How long batches may follow each other without a pause.
+WORK_SECONDS: Final = 0.3
+#: Long enough for each waiting writer to try once.
+_PAUSE_SECONDS: Final = 0.11
+_pause: Final = threading.Event().wait
+
+
+class _Work(Struct):
+    since: float | None = None
+
+
+def give_way(session: Session) -> None:
+    """Let others write, if it is their turn. Call it between the transactions of two batches.
+
+    Inside the caller's transaction, this does nothing, because the lock stays taken.
+    """
+    if not session.database.has_one_writer or connections[session.executor.using].in_atomic_block:
+        return
+    work, now = session.memory(_Work), time.perf_counter()
+    work.since = work.since or now
+    if now - work.since >= WORK_SECONDS:
+        _pause(_PAUSE_SECONDS)
+        work.since = time.perf_counter()

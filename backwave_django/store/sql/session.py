@@ -1,0 +1,207 @@
+"""The session that every store method works with: one connection, and its cached state."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from dataclasses import KW_ONLY, dataclass, field
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+
+from backwave_django.jobs.ids import new_id
+from backwave_django.store.sql.faults import database_errors, is_deadlock
+from backwave_django.store.sql.statements import Dialect, Statement
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Mapping, Sequence
+    from datetime import datetime, timedelta
+    from uuid import UUID
+
+    from backwave_django.core.contract import ClaimRequest
+    from backwave_django.core.lifecycle.job import LeasedJob
+    from backwave_django.core.lifecycle.outcomes import Outcome
+    from backwave_django.core.store_settings import StoreSettings
+    from backwave_django.store.sql.executor import Executor
+    from backwave_django.store.sql.rows import Applied, Fence, Lane
+
+T = TypeVar("T")
+R = TypeVar("R", bound=tuple[Any, ...])
+
+#: A conflict may have changed at each try. When many transactions compete for a few keys, a plain
+#: enqueue can see that three times in a row.
+_TRIES: Final = 10
+
+#: A server takes a second to notice one.
+_MAX_DEADLOCKS: Final = 3
+
+
+class _Clock(NamedTuple):
+    clock: datetime
+
+
+_CLOCK: Final = Statement("SELECT {clock} AS clock", _Clock)
+
+
+class Operations(Dialect, ABC):
+    """The operations that each database may implement differently, in ``store.databases``."""
+
+    @abstractmethod
+    def insert(
+        self, session: Session, rows: Sequence[Mapping[str, Any]], *, keyed: bool
+    ) -> dict[UUID, datetime]:
+        """Insert rows of jobs. Return the creation time of those whose unique keys were free."""
+
+    @abstractmethod
+    def lock_gathers(self, executor: Executor) -> None:
+        """Wait until no other transaction lets a job wait for jobs that existed before."""
+
+    @abstractmethod
+    def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
+        """Keep others from inserting these keys until the commit, unless a unique index does."""
+
+    @abstractmethod
+    def hold_keys(self, executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:
+        """Keep the holders of keys from changing, if a retry could deadlock. Return these keys."""
+
+    @abstractmethod
+    def try_locks(self, executor: Executor, keys: Sequence[str]) -> set[str]:
+        """Return those limit keys that this transaction has to itself until it ends."""
+
+    @abstractmethod
+    def claim(
+        self,
+        session: Session,
+        request: ClaimRequest,
+        lanes: Sequence[Lane],
+        limit: int,
+        *,
+        now: datetime,
+    ) -> list[LeasedJob]:
+        """Lease due jobs of lanes that a survey found unlimited, in their order."""
+
+    @abstractmethod
+    def claim_known(
+        self, session: Session, request: ClaimRequest, *, now: datetime
+    ) -> list[LeasedJob] | None:
+        """Lease due jobs without a survey, if their lanes are known."""
+
+    @abstractmethod
+    def lease(
+        self, session: Session, request: ClaimRequest, ids: Sequence[UUID], *, now: datetime
+    ) -> list[LeasedJob]:
+        """Lease jobs that the transaction has locked."""
+
+    @abstractmethod
+    def apply(
+        self, session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
+    ) -> tuple[list[Applied], datetime]:
+        """Apply a batch of outcomes under their fences."""
+
+    @abstractmethod
+    def lock_lease(self, session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
+        """Lock a lease and its job, to report under it next."""
+
+    @abstractmethod
+    def save(
+        self, session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None
+    ) -> UUID | None:
+        """Save a checkpoint under the fence of its lease. Return its job's ID if it was saved."""
+
+    @abstractmethod
+    def turn(
+        self, session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
+    ) -> tuple[list[Applied], list[LeasedJob]] | None:
+        """Apply outcomes and lease jobs at one commit, if their lanes are known."""
+
+
+@dataclass(slots=True)
+class Session:
+    """One executor, with the settings and factories that the store's methods need.
+
+    ``exact`` forbids passing over a due job even for a moment. ``hints`` sends wake-up
+    notifications. ``fixed_clock`` replaces the database's clock, and ``new_id`` makes lease ids
+    where the database does not: both for tests.
+    """
+
+    executor: Executor
+    settings: StoreSettings
+    _: KW_ONLY
+    exact: bool = False
+    hints: bool = True
+    fixed_clock: Callable[[], datetime] | None = None
+    new_id: Callable[[], UUID] = new_id
+    #: The clock of the last answer that carried one.
+    last_clock: datetime | None = None
+    _memories: dict[type, Any] = field(default_factory=dict)
+
+    @property
+    def database(self) -> Operations:
+        """The operations of this database."""
+        return cast("Operations", self.executor.database)
+
+    def memory(self, kind: type[T]) -> T:
+        """Return the state that is kept between calls: one ``kind`` for each session."""
+        found: T | None = self._memories.get(kind)
+        if found is None:
+            found = self._memories[kind] = kind()
+        return found
+
+    def retry_atomic(
+        self, act: Callable[[bool], T], *, again_on: type[Exception], tries: int = _TRIES
+    ) -> T:
+        """Return what ``act`` returns in a transaction, or raise what it raises at last.
+
+        After ``again_on``, the transaction is rolled back and ``act`` runs again on the current
+        data. Its argument is true on the last try. A deadlock is retried too, because the rollback
+        lets the others continue. A retry cannot end a deadlock on locks that the caller's own
+        transaction holds, nor bring that transaction back where the deadlock has ended it.
+        """
+        is_fatal = self.database.loses_transactions and self.executor.in_transaction
+        deadlocks_left = 1 if is_fatal else _MAX_DEADLOCKS
+        for tries_left in reversed(range(tries)):
+            try:
+                with self.executor.transaction():
+                    return act(tries_left == 0)
+            except again_on:
+                if not tries_left:
+                    raise
+            except database_errors() as error:
+                deadlocks_left -= 1
+                if not (tries_left and deadlocks_left and is_deadlock(error)):
+                    raise
+        raise AssertionError("the last try returns or raises")
+
+    def fetch_alone(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
+        """Run a statement that may be refused; it spoils no transaction of the caller's."""
+        if not self.executor.guards_statements:
+            return self.executor.fetch(statement, parameters)
+        with self.executor.transaction():
+            return self.executor.fetch(statement, parameters)
+
+    def close(self) -> None:
+        """Close the connection for good."""
+        self.executor.close()
+
+    def drop(self) -> None:
+        """Forget a connection that may be broken; the next call opens a new one."""
+        self.executor.drop()
+
+    def limit_lock_wait(self, seconds: float | None) -> None:
+        """Wait no longer than this for a lock that a job may hold; ``None`` ends the limit."""
+        self.executor.limit_lock_wait(seconds)
+
+    def clock(self) -> datetime:
+        """Return the database's clock."""
+        if self.fixed_clock is not None:
+            return self.fixed_clock()
+        return self.clock_of(self.executor.fetch(_CLOCK, {})[0].clock)
+
+    def clock_of(self, value: datetime) -> datetime:
+        """Return the clock that came with an answer of the database."""
+        if self.fixed_clock is not None:
+            return self.fixed_clock()
+        self.last_clock = value
+        return value
+
+    def present(self) -> datetime | None:
+        """Return the database's clock, or ``None`` where statements can read it as ``{now}``."""
+        own = self.fixed_clock is None and self.database.has_now
+        return None if own else self.clock()

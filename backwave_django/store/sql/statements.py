@@ -1,0 +1,247 @@
+"""The names of tables, and SQL texts in which they stand as ``{job}``, ``{lease}``, ...
+
+A statement is written once. Where databases differ in a word, the text has a placeholder, like
+``{skip_locked:alias}`` or ``{any:parameter}``, and ``backends`` has the word of each. Comments
+after ``--`` are removed. Values are always parameters: ``%(name)s``.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Final,
+    Generic,
+    NamedTuple,
+    TypeAlias,
+    TypeVar,
+    overload,
+)
+
+from backwave_django.core.lifecycle.outcomes import FAILING, NOT_STARTED, SPENDING, SURVIVED
+from backwave_django.models import (
+    AttemptCount,
+    Bucket,
+    Checkpoint,
+    Dependency,
+    FailureGroup,
+    FormerPump,
+    Job,
+    Lease,
+    Limit,
+    OperatorAction,
+    Outcome,
+    Pump,
+    Queue,
+    Schedule,
+    SettleQueue,
+    Workflow,
+)
+from backwave_django.models.choices import FAILING_STATES, TERMINAL_STATES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+    from uuid import UUID
+
+    from django.db import models
+
+#: A function of an executor and parameters, which returns the rows of a statement.
+Steps: TypeAlias = "Callable[[Any, Mapping[str, Any]], list[Any]]"
+
+R_co = TypeVar("R_co", bound=tuple[Any, ...], covariant=True)
+
+_MODELS: Final[dict[str, type[models.Model]]] = {
+    "job": Job,
+    "lease": Lease,
+    "checkpoint": Checkpoint,
+    "outcome": Outcome,
+    "failure": FailureGroup,
+    "dependency": Dependency,
+    "settle": SettleQueue,
+    "workflow": Workflow,
+    "pump": Pump,
+    "former_pump": FormerPump,
+    "queue": Queue,
+    "limit": Limit,
+    "bucket": Bucket,
+    "action": OperatorAction,
+    "schedule": Schedule,
+    "attempt_count": AttemptCount,
+}
+_TABLES: Final[dict[str, object]] = {
+    word: f'"{model._meta.db_table}"'  # noqa: SLF001 - the documented way to a table's name
+    for word, model in _MODELS.items()
+}
+
+
+def _sql_list(words: Iterable[str]) -> str:
+    return "(" + ", ".join(f"'{word}'" for word in words) + ")"
+
+
+#: Lists that are rules of the core, so that no statement has a copy of one.
+_SETS: Final[dict[str, object]] = {
+    # As the model has it: SQLite takes a partial index only if its condition stands in the text.
+    "terminal": _sql_list(TERMINAL_STATES),
+    "may_fail": _sql_list(FAILING_STATES),
+    "spending": _sql_list(sorted(SPENDING)),
+    "bodiless": _sql_list(sorted(NOT_STARTED)),
+    "failing": _sql_list(sorted(FAILING)),
+    "survived": _sql_list(sorted(SURVIVED)),
+}
+_COMMENT: Final = re.compile(r"^ *--.*\n| *--.*", re.MULTILINE)
+
+
+class Dialect:
+    """The words and abilities of one database, which statements and executors need to know."""
+
+    #: As Django calls it.
+    name: ClassVar[str]
+    #: The SQL for the placeholders ``{word}`` and ``{word:argument}`` in a statement.
+    words: ClassVar[Mapping[str, object]]
+    #: Whether it knows LATERAL. Some statements have a second text without.
+    has_lateral: ClassVar[bool] = False
+    #: Whether it needs the ``stepwise`` forms of statements. It has no RETURNING, recursion stops
+    #: early, and neither a comparison of rows nor a value of an outer query enters an index well.
+    is_stepwise: ClassVar[bool] = False
+    #: The character that stands for the double quotes around names.
+    quote: ClassVar[str] = '"'
+    #: Whether a deadlock rolls back the whole transaction, with its savepoints.
+    loses_transactions: ClassVar[bool] = False
+    #: Whether ``{now}`` is its clock, in the form in which instants are kept.
+    has_now: ClassVar[bool] = False
+    #: Whether one transaction at a time can write.
+    has_one_writer: ClassVar[bool] = False
+    #: Takes the only write lock, because a transaction that began by reading cannot wait for it
+    #: later.
+    take_write_lock: ClassVar[Statement[Any] | None] = None
+    #: Sends a hint to other processes, on ``%(channel)s``.
+    notify: ClassVar[Statement[Any] | None] = None
+
+    #: Forbids writing in the rest of a transaction. Empty where there is no such statement.
+    read_only: ClassVar[str] = ""
+    #: Lets a transaction see what others commit meanwhile, whatever the project or the server sets.
+    read_committed: ClassVar[Statement[Any] | None] = None
+
+
+class Word:
+    """Words that differ between databases. The part after the colon takes the place of ``?``."""
+
+    def __init__(self, template: str) -> None:
+        self._template = template
+
+    def __format__(self, argument: str) -> str:
+        return self._template.replace("?", argument)
+
+
+class Delete(Word):
+    """``{delete:table ids}``: a DELETE of the rows whose IDs are in the list ``ids``."""
+
+    def __format__(self, argument: str) -> str:
+        word, ids = argument.split()
+        return self._template.format(table=_TABLES.get(word, word), ids=ids)
+
+
+class _Colons(dict[str, str]):
+    """Turns ``%(name)s`` into ``:name``."""
+
+    def __missing__(self, name: str) -> str:
+        return f":{name}"
+
+
+class _Numbers(dict[str, str]):
+    """Turns ``%(name)s`` into ``$1``, ``$2``, ..., the same name into the same number."""
+
+    def __missing__(self, name: str) -> str:
+        self[name] = number = f"${len(self) + 1}"
+        return number
+
+
+class Reading(NamedTuple):
+    """One text as a database reads it, with its parameters as each driver wants them.
+
+    ``named`` has them as ``%(name)s``, for Django's cursors; ``colons`` as ``:name``, for sqlite3;
+    ``numbered`` as ``$1``, for PostgreSQL's own protocol, in the order of ``names``.
+    """
+
+    named: str
+    colons: str
+    numbered: bytes
+    names: tuple[str, ...]
+
+
+class Id(NamedTuple):
+    """A row of nothing but the identifier of a job or a lease."""
+
+    id: UUID
+
+
+class Statement(Generic[R_co]):
+    """One SQL text for all databases.
+
+    ``rows`` is the type of the rows that it answers with: a named tuple whose fields are called as
+    the columns. Without it they are plain tuples. ``without_lateral`` is the same statement for a
+    database that knows no LATERAL. ``stepwise`` is another text, or steps, for a database that
+    ``is_stepwise``.
+    """
+
+    __slots__ = ("_readings", "_stepwise", "_without_lateral", "rows", "steps", "text")
+
+    @overload
+    def __init__(
+        self: Statement[tuple[Any, ...]],
+        text: str,
+        *,
+        without_lateral: str | None = None,
+        stepwise: str | Steps | None = None,
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self,
+        text: str,
+        rows: type[R_co],
+        *,
+        without_lateral: str | None = None,
+        stepwise: str | Steps | None = None,
+    ) -> None: ...
+
+    def __init__(
+        self,
+        text: str,
+        rows: type[Any] = tuple,
+        *,
+        without_lateral: str | None = None,
+        stepwise: str | Steps | None = None,
+    ) -> None:
+        self.text = text
+        self.rows = rows
+        self.steps = stepwise if callable(stepwise) else None
+        self._without_lateral = without_lateral or text
+        self._stepwise = stepwise if isinstance(stepwise, str) else self._without_lateral
+        self._readings: dict[Dialect, Reading] = {}
+
+    def on(self, database: Dialect) -> Reading:
+        """Return the text for one database."""
+        found = self._readings.get(database)
+        if found is None:
+            other = self._stepwise if database.is_stepwise else self._without_lateral
+            text = self.text if database.has_lateral else other
+            found = self._readings[database] = read(text, database)
+        return found
+
+
+def read(text: str, database: Dialect) -> Reading:
+    """Put the words of ``database`` into a text."""
+    plain = _COMMENT.sub("", text)
+    named = plain.format_map({**_TABLES, **_SETS, **database.words}).strip()
+    named = named.replace('"', database.quote)
+    numbers = _Numbers()
+    numbered = (named % numbers).encode()
+    return Reading(named, named % _Colons(), numbered, tuple(numbers))
+
+
+def table(word: str) -> str:
+    """Return the name of a table, in double quotes."""
+    return str(_TABLES[word])

@@ -1,0 +1,176 @@
+"""The means to do in several statements what other databases do in one."""
+
+from __future__ import annotations
+
+import re
+from contextlib import nullcontext
+from functools import cache
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from backwave_django.store.sql.faults import database_errors, is_duplicate
+from backwave_django.store.sql.statements import Statement
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+    from uuid import UUID
+
+    from backwave_django.store.sql.executor import Executor
+    from backwave_django.store.sql.statements import Id, Steps
+
+R = TypeVar("R", bound=tuple[Any, ...])
+
+
+def in_turn(*texts: str, rows: type[Any] = tuple) -> Steps:
+    """Run texts in one transaction, until a SELECT finds nothing. Return the rows of the last one.
+
+    The first column of each SELECT is the list ``found`` for the texts after it.
+    """
+    last = max(place for place, text in enumerate(texts) if _reads(text))
+    steps = [Statement(text, rows if place == last else tuple) for place, text in enumerate(texts)]
+
+    def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
+        found: list[Any] = []
+        with nullcontext() if executor.in_transaction else executor.transaction():
+            for step in steps:
+                given = {**parameters, "found": [row[0] for row in found]}
+                if not _reads(step.text):
+                    executor.execute(step, given)
+                elif not (found := executor.fetch(step, given)):
+                    break
+        return found
+
+    return run
+
+
+def _reads(text: str) -> bool:
+    return text.lstrip().startswith("SELECT")
+
+
+def lock_found(
+    table: str,
+    *,
+    among: str = "found",
+    how: str = "skip_locked",
+    columns: str = "",
+    still: str = "",
+) -> str:
+    """Return the step that locks rows of a list, as ``t``, if they ``still`` meet a condition.
+
+    A lock that came through another index would stay on that index while the row is skipped or
+    awaited. The row's owner needs that entry too, and would wait or deadlock.
+    """
+    if table == "job" and not still:
+        # For the ID alone, MySQL scans a small table, and waits for rows that are not in the list.
+        still = "AND t.run >= 0"
+    return (
+        f"SELECT t.id{columns} FROM {{{table}}} t{{index:PRIMARY}}"  # noqa: S608 - constants
+        f" WHERE t.id {{any:{among}}} {still} ORDER BY t.id {{{how}:t}}"
+    )
+
+
+def delete_found(table: str) -> str:
+    """Return the step that deletes ``found`` rows."""
+    return f"{{delete:{table} found}}"
+
+
+def delete_where(table: str, condition: str, *, still: str = "") -> Statement[Any]:
+    """Return a DELETE. In steps it locks only its own rows, and none that the condition reads.
+
+    ``still`` repeats, for ``t``, the part of the condition that others may change meanwhile.
+    """
+    rows = f"FROM {{{table}}} WHERE {condition}"
+    lock = [lock_found(table, still=f"AND {still}")] if still else []
+    steps = in_turn("SELECT id " + rows, *lock, delete_found(table))
+    return Statement("DELETE " + rows, stepwise=steps)
+
+
+def for_each(name: str, text: str, rows: type[Any], *, fields: tuple[str, ...] = ()) -> Steps:
+    """Repeat a SELECT for each ``%(value)s`` of the list ``name``, in one statement.
+
+    With ``fields``, the list has tuples, and these are the names of their parts.
+    """
+    names = fields or ("value",)
+
+    @cache
+    def statement(count: int) -> Statement[Any]:
+        own = re.compile(rf"%\(({'|'.join(names)})\)s")
+        parts = (own.sub(rf"%(\g<1>_{place})s", text) for place in range(count))
+        return Statement("(" + ") UNION ALL (".join(parts) + ")", rows)
+
+    def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
+        values = {
+            f"{field}_{place}": value
+            for place, item in enumerate(parameters[name])
+            for field, value in zip(names, item if fields else [item], strict=True)
+        }
+        count = len(parameters[name])
+        return executor.fetch(statement(count), {**parameters, **values}) if count else []
+
+    return run
+
+
+def unless_taken(insert: str) -> Steps:
+    """Run an INSERT. Return one row, or none if a unique value is taken."""
+    statement = Statement(insert)
+
+    def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
+        try:
+            executor.execute(statement, parameters)
+        except database_errors() as error:
+            if not is_duplicate(error):
+                raise
+            return []
+        return [()]
+
+    return run
+
+
+def reachable(
+    executor: Executor, step: Statement[Id], start: Iterable[UUID], **parameters: object
+) -> set[UUID]:
+    """Return the jobs that ``step`` leads to, from its list ``jobs``, however far they are."""
+    seen: set[UUID] = set()
+    level = set(start)
+    while level:
+        level = {row.id for row in executor.fetch(step, parameters | {"jobs": list(level)})} - seen
+        seen |= level
+    return seen
+
+
+class SkipScan(Generic[R]):
+    """The first job of each group in an index, however many jobs a group has.
+
+    ``select`` ends in its conditions, and calls the table ``j``. In the index, the columns ``by``
+    make a group, and ``then`` follows them. None of them may be a constant, or the
+    database sorts. A step reads ``page`` entries, so that small groups share a round trip.
+    """
+
+    def __init__(
+        self, select: str, rows: type[R], *, by: tuple[str, ...], then: str, page: int = 32
+    ) -> None:
+        self._by, self._page = by, page
+        # As a comparison of rows, this would read all entries before the one that it wants.
+        beyond = " OR ".join(
+            " AND ".join(
+                [*(f"j.{name} = %(last_{name})s" for name in by[:at]), f"j.{one} > %(last_{one})s"]
+            )
+            for at, one in enumerate(by)
+        )
+        order = f" ORDER BY {', '.join(f'j.{name}' for name in (*by, then))} LIMIT {page}"
+        self._first = Statement(select + order, rows)
+        self._next = Statement(f"{select} AND ({beyond}){order}", rows)
+
+    def __call__(self, executor: Executor, parameters: Mapping[str, object]) -> Iterator[R]:
+        """Yield the rows in the order of the index, and read on as they are asked for."""
+        statement = self._first
+        last: dict[str, object] = {}
+        while True:
+            page = executor.fetch(statement, {**parameters, **last})
+            for row in page:
+                group = {f"last_{name}": getattr(row, name) for name in self._by}
+                if group != last:
+                    last = group
+                    yield row
+            if len(page) < self._page:
+                return
+            statement = self._next

@@ -1,0 +1,38 @@
+"""The transaction of a job on Django's connection."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from django.db import transaction
+
+from backwave_django.core.signals import Cancelled
+from backwave_django.store.sql.faults import database_errors
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+@contextmanager
+def atomic_keeping_error(using: str, *, durable: bool) -> Iterator[None]:
+    """Like ``atomic()``, but the block's exception comes out even if the server is down.
+
+    After a failed rollback, Django connects again to restore autocommit. An error of that would
+    replace the exception, which decides whether the job is released, retried or given up.
+    """
+    raised: list[BaseException] = []
+    # Cancelled ends the wait for a connection.
+    of_reconnecting: tuple[type[BaseException], ...] = (*database_errors(), Cancelled)
+    try:
+        with transaction.atomic(using=using, durable=durable):
+            try:
+                yield
+            except BaseException as error:
+                raised.append(error)
+                raise
+    except of_reconnecting as error:
+        if not raised or error is raised[0]:
+            raise
+    if raised:
+        raise raised[0]
