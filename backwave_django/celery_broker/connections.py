@@ -32,6 +32,15 @@ def jobs_connection() -> BaseDatabaseWrapper:
     return connections[get_config().database]
 
 
+def is_autocommit_off() -> bool:
+    """Return whether code has turned autocommit off itself. Creates no connection."""
+    using = get_config().database
+    for each in connections.all(initialized_only=True):
+        if each.alias == using and each.connection is not None:
+            return not (each.autocommit or each.in_atomic_block)
+    return False
+
+
 def in_harness() -> bool:
     """Return whether a harness runs the jobs, on the test's connection."""
     return ports.get_ports().advance is not None
@@ -61,8 +70,8 @@ def reconnecting(call: Callable[[], T]) -> T:
         except DatabaseError as error:
             ctx = current()
             may_wait = ctx is not None and timedelta(0) < ctx.lease_left < timedelta.max
-            is_hopeless = jobs_connection().in_atomic_block or not is_transient(error)
-            if is_hopeless or (has_tried and not may_wait):
+            in_transaction = jobs_connection().in_atomic_block or is_autocommit_off()
+            if in_transaction or not is_transient(error) or (has_tried and not may_wait):
                 raise
         here(lambda: jobs_connection().close())
         if has_tried and ctx is not None:

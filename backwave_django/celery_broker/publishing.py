@@ -10,11 +10,16 @@ from kombu.exceptions import OperationalError
 from msgspec.structs import replace
 
 from backwave_django.celery_broker.apps import guess_priorities, main_app, queue_name
-from backwave_django.celery_broker.connections import here, in_harness, outside_transaction
+from backwave_django.celery_broker.connections import (
+    here,
+    in_harness,
+    jobs_connection,
+    outside_transaction,
+)
 from backwave_django.celery_broker.job_type import job_type_of
 from backwave_django.celery_broker.messages import shorten, wire_name_of
 from backwave_django.celery_broker.results import adopt, note_publication
-from backwave_django.celery_broker.steps import current_step, insert_jobs
+from backwave_django.celery_broker.steps import current_step, exists, insert_jobs
 from backwave_django.core.bounds import MAX_PRIORITY
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.jobs import ports
@@ -64,10 +69,25 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
         if options.is_outside(name) and not (step and step.is_ending):
             outside_transaction(partial(insert_jobs, [job]))
         else:
-            here(partial(insert_jobs, [job]))
+            here(partial(_insert, job))
+            if step is not None:
+                step.last_sent = job.id
             note_publication(message.headers["id"])
     except StoreUnavailable as error:  # Callers of Celery catch this class.
         raise OperationalError(str(error)) from error
+
+
+def _insert(job: NewJob) -> None:
+    """Insert a job. Like Celery, connect again if the connection was lost while it was idle."""
+    try:
+        insert_jobs([job])
+    except StoreUnavailable:
+        connection = jobs_connection()
+        if connection.connection is None or not connection.autocommit or connection.is_usable():
+            raise
+        connection.close()
+        if not exists(job.id):  # Maybe only the answer was lost.
+            insert_jobs([job])
 
 
 def _elsewhere(task_name: str) -> JobType[..., Any]:

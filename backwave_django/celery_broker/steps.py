@@ -17,7 +17,11 @@ from typing import TYPE_CHECKING, Any, Final
 from django.db.transaction import TransactionManagementError
 
 from backwave_django import telemetry
-from backwave_django.celery_broker.connections import jobs_connection, reconnecting
+from backwave_django.celery_broker.connections import (
+    is_autocommit_off,
+    jobs_connection,
+    reconnecting,
+)
 from backwave_django.jobs import ports
 from backwave_django.store import celery as tables
 
@@ -33,6 +37,11 @@ if TYPE_CHECKING:
 def insert_jobs(jobs: list[NewJob]) -> None:
     """Insert jobs on this thread's connection."""
     telemetry.send(jobs, ports.get_ports().intake.enqueue)
+
+
+def exists(job_id: UUID | None) -> bool:
+    """Return whether this thread's connection sees a job."""
+    return job_id is not None and ports.get_ports().monitor.read_history(job_id) is not None
 
 
 def end_mark(job_id: UUID) -> str:
@@ -58,6 +67,30 @@ class Step:
         #: The calls that publish the task's replacement.
         self.replacements: list[Callable[[], object]] = []
         self.is_ending = False
+        #: The job of the last message that was written on the task's own connection.
+        self.last_sent: UUID | None = None
+
+    def without_open_transaction(self, call: Callable[[], object]) -> object:
+        """Call the task. If it leaves autocommit off, close its connection, as a worker does.
+
+        Nobody would commit the result and the next steps. Raises if this undoes a message.
+        """
+        if is_autocommit_off():  # A hook has done that, so another one commits.
+            return call()
+        sent = None
+        try:
+            value = call()
+            if is_autocommit_off() and exists(self.last_sent):
+                sent = self.last_sent
+        finally:
+            if is_autocommit_off():
+                jobs_connection().close()
+        if sent is not None and not exists(sent):
+            raise TransactionManagementError(
+                "the task has sent tasks with autocommit off, and has not committed them: "
+                "call transaction.commit() before it returns"
+            )
+        return value
 
     def holds(self, job: NewJob, message: Message) -> bool:
         """Keep a message until the end if it is a retry or a next step, and return whether."""

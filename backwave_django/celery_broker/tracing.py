@@ -105,6 +105,8 @@ class Tracer:
                 task.run = _guarded(task, task.run)
                 if self._trace is None:
                     task.on_replace = partial(_replace_later, task, task.on_replace)
+                    if trace.task_has_custom(task, "__call__"):  # The tracer then calls that.
+                        type(task).__call__ = _guarded(task, type(task).__call__)
                 self._trace = trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app)
                 self._run = task.run  # Monitoring libraries wrap it while the tracer is built.
 
@@ -121,7 +123,10 @@ def _headers_of_retry(message: Message, ctx: JobContext) -> dict[str, object]:
 
 
 def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a task's function, so that only this is interrupted, and its return is noticed."""
+    """Wrap a task's function, so that only this is interrupted, and its return is noticed.
+
+    Of a ``__call__`` and the ``run`` inside it, only the outer one is guarded.
+    """
 
     @wraps(run)
     def guarded(*args: Any, **kwargs: Any) -> Any:
@@ -135,7 +140,7 @@ def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
             announce = partial(step.request.on_timeout, True, seconds)  # noqa: FBT003 - Celery's
             call = partial(within_soft_limit, call, seconds, announce)
         try:
-            value = until_terminated(call, step.ctx)
+            value = step.without_open_transaction(partial(until_terminated, call, step.ctx))
         except (RetryAfter, Snooze) as error:  # Celery would fail the task, and we would run it.
             raise UsageError(f"a Celery task cannot raise {error!r}: use self.retry()") from error
         if step.ctx.signals.timed_out or step.ctx.signals.cancel_reason == "lease_lost":
