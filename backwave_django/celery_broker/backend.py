@@ -17,13 +17,11 @@ from kombu.utils.encoding import ensure_bytes
 
 from backwave_django.celery_broker.apps import NoRedis
 from backwave_django.celery_broker.connections import here, jobs_connection, reconnecting
-from backwave_django.celery_broker.group_commit import store_together
 from backwave_django.celery_broker.messages import shorten
-from backwave_django.celery_broker.results import adopt
+from backwave_django.celery_broker.results import adopt, leave_to_pump
 from backwave_django.jobs import ports
 from backwave_django.logs import SafeLogger
 from backwave_django.store import celery as tables
-from backwave_django.store.celery_successes import Success
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -63,7 +61,7 @@ class Backend(KeyValueStoreBackend):
         seconds = self.expires if own is None else self.prepare_expires(own)
         name, data, is_final = shorten(key), ensure_bytes(value), state == states.SUCCESS
         keep_for = timedelta(seconds=float(seconds)) if seconds else None
-        if not (is_final and here(partial(store_together, Success(name, data, keep_for)))):
+        if not (is_final and leave_to_pump(name, data, keep_for=keep_for)):
             reconnecting(partial(tables.write, name, data, is_final=is_final, keep_for=keep_for))
 
     def delete(self, key: bytes) -> None:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import time
+from contextvars import ContextVar
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from celery import exceptions, states
+from celery import Task, exceptions, signals, states
 from celery.backends.base import DisabledBackend
+from celery.worker.request import Request
+from django.utils import timezone
 
 from backwave_django.celery_broker.connections import (
     in_harness,
@@ -18,6 +21,8 @@ from backwave_django.celery_broker.connections import (
 from backwave_django.celery_broker.steps import step_of
 from backwave_django.core.errors import InsideTransaction
 from backwave_django.jobs import ports
+from backwave_django.pumps.joblog import current_log
+from backwave_django.store.celery import Success
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -27,6 +32,10 @@ _WITHOUT_TIMEOUT: Final = timedelta(days=1)
 #: How long a transaction may keep asking for the state of a task that it has published.
 _POLLING_SECONDS: Final = 5.0
 _LOOKS: Final = 10
+#: A task stores a larger result itself, so that it does not delay the pump.
+_MAX_LEFT: Final = 10_000
+#: Whether storing its result is the last thing that the running task does.
+_is_last: Final = ContextVar("backwave_celery_is_last", default=False)
 _UNSEEN: Final = (
     "cannot wait for a task in the transaction that published tasks: pumps see "
     "them only after the commit; wait after it, or use transaction.non_atomic_requests"
@@ -84,8 +93,40 @@ def _mark_as_done(original: Callable[..., Any], task_id: str, *args: Any, **kwar
     call, step = partial(original, task_id, *args, **kwargs), step_of(task_id)
     if step is not None and step.has_returned and step.has_next_steps:
         step.end(call)
+    elif step is not None and step.has_returned and not _has_hooks(step.request):
+        token = _is_last.set(True)
+        try:
+            call()
+        finally:
+            _is_last.reset(token)
     else:
         call()
+
+
+def _has_hooks(request: Any) -> bool:
+    """Return whether code of the project runs after a success, and may read the result."""
+    task = request.task
+    return bool(
+        type(request) is not Request
+        or signals.task_success.receivers
+        or signals.task_postrun.receivers
+        or getattr(task.on_success, "__func__", None) is not Task.on_success
+        or getattr(task.after_return, "__func__", None) is not Task.after_return
+    )
+
+
+def leave_to_pump(name: str, value: bytes, *, keep_for: timedelta | None) -> bool:
+    """Let the pump store a task's result before its job's outcome. Return false if it cannot.
+
+    A pump stores many results at once. A connection and a commit for each would cost more than a
+    short task does.
+    """
+    log = current_log.get(None)
+    if not _is_last.get() or log is None or log.board.results is None or len(value) > _MAX_LEFT:
+        return False
+    expires_at = None if keep_for is None else timezone.now() + keep_for
+    log.board.results.append(Success(name, value, expires_at))
+    return True
 
 
 def _store_result(

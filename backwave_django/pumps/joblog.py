@@ -44,14 +44,14 @@ _NO_JOB_FIELDS: Final = dict.fromkeys(FIELDS)
 class JobLog:
     """The lines that one attempt has logged so far."""
 
-    __slots__ = ("_board", "_dropped", "_job", "_last", "_lines", "_pump")
+    __slots__ = ("_dropped", "_job", "_last", "_lines", "_pump", "board")
 
     def __init__(self, job: LeasedJob, *, pump: PumpInfo | None, board: ProgressBoard) -> None:
         self._job = job
         self._pump = pump
         self._lines: list[str] = []
         self._dropped = 0
-        self._board = board
+        self.board = board
         self._last: tuple[str, ...] = ()
 
     def add(self, record: logging.LogRecord) -> None:
@@ -70,7 +70,7 @@ class JobLog:
         else:
             self._dropped += 1
         self._last = (*self._last[1 - _LAST_LINES :], line)
-        self._board.note_lines(self._job.lease_id, self._last)
+        self.board.note_lines(self._job.lease_id, self._last)
 
     def wants_info_of(self, logger: logging.Logger) -> bool:
         """Return whether to keep the ``INFO`` lines of a logger that would drop them by default.

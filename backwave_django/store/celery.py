@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from django.db import connections
 from django.db.models import BinaryField, F, Func, Value
@@ -26,24 +27,26 @@ if TYPE_CHECKING:
 
     from django.db.models import QuerySet
 
+    from backwave_django.store.database.session import Session
+
 #: How long a revocation, the end of a step, or an ended chord is remembered.
 REMEMBERED_FOR: Final = timedelta(days=30)
 _NAMES_PER_QUERY: Final = 500
+_ROWS_PER_WRITE: Final = 20
 
 # Each task runs these two statements, and the ORM would take longer to write them than a short
 # task runs.
 _READ: Final = "SELECT name, value FROM backwave_celeryvalue WHERE name IN ({})"
-_INSERT: Final = """
-INSERT INTO backwave_celeryvalue (name, value, is_final, expires_at) VALUES (%(name)s, """
-_WRITE: Final = Statement(
-    _INSERT
-    + """%(value)s, %(is_final)s, %(expires_at)s)
+_INSERT: Final = "INSERT INTO backwave_celeryvalue (name, value, is_final, expires_at) VALUES"
+_UNLESS_FINAL: Final = """
 ON CONFLICT (name) DO UPDATE
 SET value = excluded.value, is_final = excluded.is_final, expires_at = excluded.expires_at
 WHERE NOT backwave_celeryvalue.is_final
-""",
+"""
+_WRITE: Final = Statement(
+    f"{_INSERT} (%(name)s, %(value)s, %(is_final)s, %(expires_at)s){_UNLESS_FINAL}",
     stepwise=in_turn(
-        _INSERT + "'', {false}, NULL) {or_nothing:name}",
+        _INSERT + " (%(name)s, '', {false}, NULL) {or_nothing:name}",
         "SELECT name FROM backwave_celeryvalue WHERE name = %(name)s AND NOT is_final",
         "UPDATE backwave_celeryvalue SET value = UNHEX(%(hex)s), is_final = %(is_final)s,"
         " expires_at = %(expires_at)s WHERE name = %(name)s",
@@ -79,6 +82,40 @@ def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None
     row = {"name": name, "value": value, "is_final": is_final, "expires_at": expires_at}
     executor = DjangoExecutor(get_config().database)
     return bool(executor.execute(_WRITE, row | {"hex": _in_hex(value)}))
+
+
+class Success(NamedTuple):
+    """The result of a task that has succeeded."""
+
+    name: str
+    value: bytes
+    expires_at: datetime | None
+
+
+def write_successes(session: Session, successes: Sequence[Success]) -> None:
+    """Store final values. As in ``write``, a name keeps the first final value that it gets."""
+    # In one order, because two pumps could otherwise lock each other's rows.
+    rows = sorted({each.name: each for each in reversed(successes)}.values())
+    if session.database.is_stepwise:
+        with session.executor.transaction():
+            for row in rows:
+                final = {"is_final": True, "hex": row.value.hex()}
+                session.executor.execute(_WRITE, row._asdict() | final)
+        return
+    for first in range(0, len(rows), _ROWS_PER_WRITE):
+        some = rows[first : first + _ROWS_PER_WRITE]
+        values = {
+            f"{key}{n}": each
+            for n, row in enumerate(some)
+            for key, each in zip("nve", row, strict=True)
+        }
+        session.executor.execute(_write_of(len(some)), values)
+
+
+@cache
+def _write_of(rows: int) -> Statement[Any]:
+    values = ", ".join(f"(%(n{n})s, %(v{n})s, {{true}}, %(e{n})s)" for n in range(rows))
+    return Statement(f"{_INSERT} {values}{_UNLESS_FINAL}")
 
 
 def _in_hex(value: bytes) -> str | None:

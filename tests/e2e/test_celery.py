@@ -3,11 +3,9 @@
 import re
 import socket
 from collections import Counter
-from contextlib import ExitStack
 
 import pytest
 from celery import chord, exceptions
-from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django import operations
@@ -90,19 +88,16 @@ def test_a_pump_is_a_worker(mill, database_vendor):
     assert (mill.notes.count("worker_ready"), work.app.control.ping()) == (1, [])
 
 
-def test_results_that_are_committed_together_stay_apart(mill, database_vendor):
-    results = [work.add.delay(number, 1) for number in range(200)]
-    backend = results[0].backend
-    backend.store_result(results[50].id, "first", "SUCCESS")
-    backend.store_result(results[60].id, None, "STARTED")
-    with ExitStack() as stack:
-        mill.start(slots=20)
-        if database_vendor == "postgresql":
-            stack.enter_context(transaction.atomic())
-            backend.store_result(results[100].id, None, "STARTED")  # This locks its row.
-        mill.field.until(results[-1].ready)
-    expected = ["first" if number == 50 else number + 1 for number in range(200)]
-    assert [each.get(PATIENCE) for each in results] == expected
+def test_results_that_a_pump_stores_together_stay_apart(mill):
+    results = [work.add.delay(number, 1) for number in range(100)]
+    results[50].backend.store_result(results[50].id, "first", "SUCCESS")
+    results[60].backend.store_result(results[60].id, None, "STARTED")
+    mill.start(slots=50)
+    mill.field.until(
+        lambda: Job.objects.filter(wire_name="celery:mill.add", state="succeeded").count() == 100
+    )
+    expected = ["first" if number == 50 else number + 1 for number in range(100)]
+    assert [each.result for each in results] == expected
 
 
 def test_prefork_runs_one_task_in_each_process_and_replaces_it_after_its_count(mill):

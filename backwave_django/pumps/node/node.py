@@ -278,7 +278,8 @@ class Node:
         return ABANDONED if stuck or left else DRAINED
 
     def _pump(self, group: GroupSettings, number: int, *, first: bool) -> Pump:
-        clock, inbox, progress, tally = SystemClock(), Inbox(), ProgressBoard(), AttemptCounter()
+        clock, inbox, tally = SystemClock(), Inbox(), AttemptCounter()
+        progress = ProgressBoard(takes_results=True)
         if self._config.services is not None:
             services.registry()  # an invalid registry ends the command, not the first job
         processes, main = self._own_processes, self._main_thread

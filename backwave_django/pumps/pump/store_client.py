@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.pump.health import HealthTracker
     from backwave_django.pumps.reporting.counts import AttemptCounter
     from backwave_django.pumps.reporting.progress import ProgressBoard
+    from backwave_django.store.celery import Success
 
 logger = SafeLogger("backwave.pump")
 
@@ -51,6 +52,9 @@ class PumpStore(Store, Protocol):
 
     def add_attempts(self, counts: Iterable[AttemptCount]) -> None:
         """Add to the counts of ended attempts."""
+
+    def write_successes(self, successes: Sequence[Success]) -> None:
+        """Store the results of Celery's tasks."""
 
 
 class Clocked(Protocol):
@@ -126,9 +130,9 @@ class StoreClient:
     ) -> tuple[e.ReportReturned | e.StoreFaulted, e.Claimed | e.StoreFaulted | None]:
         """Run a report and a claim. Return an event for each, or one fault for both."""
         report, claim = turn.report, turn.claim
-        outcomes = self._to_store(report.outcomes)
-        sent_at, now = self._clock.mark(), self._clock.now()
         try:
+            outcomes = self._prepare_report(report.outcomes)
+            sent_at, now = self._clock.mark(), self._clock.now()
             reported, claimed = self._store.turn(outcomes, claim.request, now=now)
             self._observe_clock(claimed, sent_at=sent_at)
         except TurnFailed as error:
@@ -160,7 +164,12 @@ class StoreClient:
         """Close the connection permanently."""
         self._store.close()
 
-    def _to_store(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
+    def _prepare_report(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
+        """Store the results of Celery's tasks, and return the outcomes as the store gets them."""
+        if results := self._progress.results:
+            count = len(results)  # Workers may append more meanwhile.
+            self._store.write_successes(results[:count])
+            del results[:count]
         return without_details(self._progress.attach(outcomes), history=self._history)
 
     def _execute(self, command: c.StoreCommand) -> e.Event:
@@ -171,7 +180,7 @@ class StoreClient:
                 claimed = store.claim(command.request, now=now)
                 return e.Claimed(answer=self._observe_clock(claimed, sent_at=sent_at))
             case c.Report() | c.Release():
-                reported = store.report(self._to_store(command.outcomes), now=now)
+                reported = store.report(self._prepare_report(command.outcomes), now=now)
                 return e.ReportReturned(answer=self._observe_clock(reported, sent_at=sent_at))
             case c.Heartbeat():
                 return self._beat(command, now=now, sent_at=sent_at)

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.jobs.outcomes import Outcome
+    from backwave_django.store.celery import Success
 
 MAX_MESSAGE_CHARS: Final = 200
 #: A heartbeat takes the progress and the log lines of this many attempts.
@@ -24,7 +25,9 @@ _LARGEST: Final = 2**63 - 1
 class ProgressBoard:
     """The latest progress of each running job. Jobs write, the pump takes; thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, takes_results: bool = False) -> None:
+        #: The results of Celery's tasks, which the pump stores before its next report.
+        self.results: list[Success] | None = [] if takes_results else None
         self._notes: dict[UUID, Progress] = {}
         self._logs: dict[UUID, Sequence[str]] = {}
         #: The last progress of each attempt, until its outcome is recorded.
