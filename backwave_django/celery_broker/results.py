@@ -22,7 +22,7 @@ from backwave_django.celery_broker.steps import step_of
 from backwave_django.core.errors import InsideTransaction
 from backwave_django.jobs import ports
 from backwave_django.pumps.joblog import current_log
-from backwave_django.store.celery import Success
+from backwave_django.store.report.celery_values import Success
 
 if TYPE_CHECKING:
     from collections.abc import Callable

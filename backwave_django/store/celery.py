@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from functools import cache
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from django.db import connections
 from django.db.models import BinaryField, F, Func, Value
@@ -15,9 +14,8 @@ from backwave_django.conf import get_config
 from backwave_django.core.bounds import PURGE_BATCH
 from backwave_django.models import Job
 from backwave_django.models.celery import CeleryChord, CeleryPart, CeleryValue
-from backwave_django.store.database.statements import Statement
-from backwave_django.store.database.steps import in_turn
 from backwave_django.store.opening import DjangoExecutor, load_database
+from backwave_django.store.report.celery_values import WRITE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -27,31 +25,14 @@ if TYPE_CHECKING:
 
     from django.db.models import QuerySet
 
-    from backwave_django.store.database.session import Session
 
 #: How long a revocation, the end of a step, or an ended chord is remembered.
 REMEMBERED_FOR: Final = timedelta(days=30)
 _NAMES_PER_QUERY: Final = 500
-_ROWS_PER_WRITE: Final = 20
 
-# Each task runs these two statements, and the ORM would take longer to write them than a short
+# Each task runs this statement, and the ORM would take longer to write it than a short
 # task runs.
 _READ: Final = "SELECT name, value FROM backwave_celeryvalue WHERE name IN ({})"
-_INSERT: Final = "INSERT INTO backwave_celeryvalue (name, value, is_final, expires_at) VALUES"
-_UNLESS_FINAL: Final = """
-ON CONFLICT (name) DO UPDATE
-SET value = excluded.value, is_final = excluded.is_final, expires_at = excluded.expires_at
-WHERE NOT backwave_celeryvalue.is_final
-"""
-_WRITE: Final = Statement(
-    f"{_INSERT} (%(name)s, %(value)s, %(is_final)s, %(expires_at)s){_UNLESS_FINAL}",
-    stepwise=in_turn(
-        _INSERT + " (%(name)s, '', {false}, NULL) {or_nothing:name}",
-        "SELECT name FROM backwave_celeryvalue WHERE name = %(name)s AND NOT is_final",
-        "UPDATE backwave_celeryvalue SET value = UNHEX(%(hex)s), is_final = %(is_final)s,"
-        " expires_at = %(expires_at)s WHERE name = %(name)s",
-    ),
-)
 
 
 def transaction() -> AbstractContextManager[None]:
@@ -81,41 +62,7 @@ def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None
     expires_at = None if keep_for is None else timezone.now() + keep_for
     row = {"name": name, "value": value, "is_final": is_final, "expires_at": expires_at}
     executor = DjangoExecutor(get_config().database)
-    return bool(executor.execute(_WRITE, row | {"hex": _in_hex(value)}))
-
-
-class Success(NamedTuple):
-    """The result of a task that has succeeded."""
-
-    name: str
-    value: bytes
-    expires_at: datetime | None
-
-
-def write_successes(session: Session, successes: Sequence[Success]) -> None:
-    """Store final values. As in ``write``, a name keeps the first final value that it gets."""
-    # In one order, because two pumps could otherwise lock each other's rows.
-    rows = sorted({each.name: each for each in reversed(successes)}.values())
-    if session.database.is_stepwise:
-        with session.executor.transaction():
-            for row in rows:
-                final = {"is_final": True, "hex": row.value.hex()}
-                session.executor.execute(_WRITE, row._asdict() | final)
-        return
-    for first in range(0, len(rows), _ROWS_PER_WRITE):
-        some = rows[first : first + _ROWS_PER_WRITE]
-        values = {
-            f"{key}{n}": each
-            for n, row in enumerate(some)
-            for key, each in zip("nve", row, strict=True)
-        }
-        session.executor.execute(_write_of(len(some)), values)
-
-
-@cache
-def _write_of(rows: int) -> Statement[Any]:
-    values = ", ".join(f"(%(n{n})s, %(v{n})s, {{true}}, %(e{n})s)" for n in range(rows))
-    return Statement(f"{_INSERT} {values}{_UNLESS_FINAL}")
+    return bool(executor.execute(WRITE, row | {"hex": _in_hex(value)}))
 
 
 def _in_hex(value: bytes) -> str | None:

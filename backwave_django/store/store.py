@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from backwave_django.store import attempt_counts, celery, checkpoints, pumps
+from backwave_django.store import attempt_counts, checkpoints, pumps
 from backwave_django.store.claim import claim, turn
 from backwave_django.store.database.faults import translate_errors
 from backwave_django.store.database.session import Session
@@ -17,7 +17,7 @@ from backwave_django.store.operators import (
     steps,
     workflows,
 )
-from backwave_django.store.report import atomic, report, unroutable
+from backwave_django.store.report import atomic, celery_values, report, unroutable
 from backwave_django.store.schedules import actions, runs
 from backwave_django.store.upkeep import deadlines, expired, heartbeat, purge
 
@@ -56,7 +56,7 @@ class DatabaseStore(Session):
     # Beside the contract:
     retry_unroutable = translate_errors(unroutable.retry_unroutable)
     add_attempts = translate_errors(attempt_counts.add_attempts)
-    write_successes = translate_errors(celery.write_successes)
+    write_successes = translate_errors(celery_values.write_successes)
     find_parts = translate_errors(steps.find_parts)
     count_dependents = translate_errors(requeue.count_dependents)
 

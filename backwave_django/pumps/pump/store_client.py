@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from backwave_django.pumps.pump.health import HealthTracker
     from backwave_django.pumps.reporting.counts import AttemptCounter
     from backwave_django.pumps.reporting.progress import ProgressBoard
-    from backwave_django.store.celery import Success
+    from backwave_django.store.report.celery_values import Success
 
 logger = SafeLogger("backwave.pump")
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from backwave_django.core.jobs.outcomes import Outcome
-    from backwave_django.store.celery import Success
+    from backwave_django.store.report.celery_values import Success
 
 MAX_MESSAGE_CHARS: Final = 200
 #: A heartbeat takes the progress and the log lines of this many attempts.
