@@ -15,8 +15,7 @@ from backwave_django.core.bounds import PURGE_BATCH
 from backwave_django.models import Job
 from backwave_django.models.celery import CeleryChord, CeleryPart, CeleryValue
 from backwave_django.store.opening import DjangoExecutor, load_database
-from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import in_turn
+from backwave_django.store.report.celery_values import WRITE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -26,29 +25,14 @@ if TYPE_CHECKING:
 
     from django.db.models import QuerySet
 
+
 #: How long a revocation, the end of a step, or an ended chord is remembered.
 REMEMBERED_FOR: Final = timedelta(days=30)
 _NAMES_PER_QUERY: Final = 500
 
-# Each task runs these two statements, and the ORM would take longer to write them than a short
+# Each task runs this statement, and the ORM would take longer to write it than a short
 # task runs.
 _READ: Final = "SELECT name, value FROM backwave_celeryvalue WHERE name IN ({})"
-_INSERT: Final = """
-INSERT INTO backwave_celeryvalue (name, value, is_final, expires_at) VALUES (%(name)s, """
-_WRITE: Final = Statement(
-    _INSERT
-    + """%(value)s, %(is_final)s, %(expires_at)s)
-ON CONFLICT (name) DO UPDATE
-SET value = excluded.value, is_final = excluded.is_final, expires_at = excluded.expires_at
-WHERE NOT backwave_celeryvalue.is_final
-""",
-    stepwise=in_turn(
-        _INSERT + "'', {false}, NULL) {or_nothing:name}",
-        "SELECT name FROM backwave_celeryvalue WHERE name = %(name)s AND NOT is_final",
-        "UPDATE backwave_celeryvalue SET value = UNHEX(%(hex)s), is_final = %(is_final)s,"
-        " expires_at = %(expires_at)s WHERE name = %(name)s",
-    ),
-)
 
 
 def transaction() -> AbstractContextManager[None]:
@@ -78,7 +62,7 @@ def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None
     expires_at = None if keep_for is None else timezone.now() + keep_for
     row = {"name": name, "value": value, "is_final": is_final, "expires_at": expires_at}
     executor = DjangoExecutor(get_config().database)
-    return bool(executor.execute(_WRITE, row | {"hex": _in_hex(value)}))
+    return bool(executor.execute(WRITE, row | {"hex": _in_hex(value)}))
 
 
 def _in_hex(value: bytes) -> str | None:

@@ -15,7 +15,7 @@ from backwave_django.store.operators import (
     steps,
     workflows,
 )
-from backwave_django.store.report import atomic, attempt_counts, report, unroutable
+from backwave_django.store.report import atomic, attempt_counts, celery_values, report, unroutable
 from backwave_django.store.schedules import actions, runs
 from backwave_django.store.sql.faults import translate_errors
 from backwave_django.store.sql.session import Session
@@ -56,6 +56,7 @@ class DatabaseStore(Session):
     # Beside the contract:
     retry_unroutable = translate_errors(unroutable.retry_unroutable)
     add_attempts = translate_errors(attempt_counts.add_attempts)
+    write_successes = translate_errors(celery_values.write_successes)
     find_parts = translate_errors(steps.find_parts)
     count_dependents = translate_errors(requeue.count_dependents)
 

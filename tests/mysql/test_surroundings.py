@@ -16,7 +16,7 @@ from backwave_django.core.errors import ConfigurationError, StoreBroken, StoreUn
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.migrations._mysql import fit_unmigrated
 from backwave_django.models import Job
-from backwave_django.store import celery_results
+from backwave_django.store import celery_results as celery
 from backwave_django.store import default_store
 from backwave_django.store.opening import project_transaction
 from backwave_django.store.sql.faults import translate_error

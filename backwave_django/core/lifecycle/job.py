@@ -121,7 +121,7 @@ class LeasedJob(NamedTuple):
     numbers that govern this attempt, as ``Retry.encode`` writes them. ``own_timeout_seconds`` is
     the timeout that was set for this job alone. ``priority`` is as stored: low first. ``lost`` and
     ``crashed`` count how often in a row the job's process died, as defined in
-    ``core.lifecycle.crashes``. ``at_most_once``: its function must not start a second time by itself.
+    ``core.lifecycle.crashes``. ``at_most_once``: its function must not start again by itself.
     Its text leaves the payload out, as that of ``NewJob`` does.
     """
 

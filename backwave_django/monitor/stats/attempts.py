@@ -35,7 +35,7 @@ def attempts_since(at: datetime) -> Mapping[str, int]:
 class Runs:
     """The attempts that ended in a period that began ``at``.
 
-    ``waits`` and ``runs`` have the number of each step of ``core.lifecycle.attempt_counts``. They are
+    ``waits`` and ``runs`` have a count for each step of ``core.lifecycle.attempt_counts``. They are
     empty if only the numbers of attempts were read.
     """
 
