@@ -7,13 +7,14 @@ minute, and web processes take over when they do not.
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
 from inspect import iscoroutinefunction
 from socket import gethostname
 from time import perf_counter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import django
 from asgiref.sync import async_to_sync
@@ -36,9 +37,6 @@ from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.store import notices
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 logger = SafeLogger("backwave")
 

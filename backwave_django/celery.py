@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import functools
 import inspect
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from django.conf import settings
 from django.db import transaction
@@ -27,9 +28,6 @@ from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.runtime.injection import parameters_of
 from backwave_django.jobs.validators import validate_instant
 from backwave_django.logs import SafeLogger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
 
 SoftTimeLimitExceeded = backwave.JobTimedOut  #: Unlike Celery's, it is not an ``Exception``.
 #: The options that a task may declare. The last four only change what Celery reports.

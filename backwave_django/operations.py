@@ -12,20 +12,32 @@ at that time.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Unpack
+from uuid import UUID
 
 from django.db import transaction
+from django.db.models import QuerySet
 
 from backwave_django.compat.limits import old_setter
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
-from backwave_django.core.actions import ActionAnswer, ActionResult, Actor, ScheduleAnswer
+from backwave_django.core.actions import (
+    ActionAnswer,
+    ActionResult,
+    Actor,
+    ScheduleAnswer,
+    WorkflowAnswer,
+)
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import CANCELLABLE, REQUEUEABLE, TERMINAL, JobState
-from backwave_django.core.limits.keys import queue_key, queue_of
+from backwave_django.core.lifecycle.workflows import RetryScope
+from backwave_django.core.limits.keys import CapChange, queue_key, queue_of
+from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.core.texts import trim
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.options import check_priority
@@ -37,18 +49,8 @@ from backwave_django.store import default_store
 from backwave_django.store.sql.pauses import give_way
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
     from django.contrib.auth.base_user import AbstractBaseUser
     from django.contrib.auth.models import AnonymousUser
-    from django.db.models import QuerySet
-
-    from backwave_django.core.actions import WorkflowAnswer
-    from backwave_django.core.lifecycle.workflows import RetryScope
-    from backwave_django.core.limits.keys import CapChange
-    from backwave_django.core.schedules.schedule import ScheduleSpec
 
 
 #: The states of jobs that each action on jobs applies to.

@@ -9,21 +9,20 @@ from __future__ import annotations
 import sys
 import threading
 import time
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
     from opentelemetry.context import Context
     from opentelemetry.trace import Span, Tracer, TracerProvider
 
-    from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
 
 logger = SafeLogger("backwave.job")
 

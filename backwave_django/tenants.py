@@ -8,11 +8,12 @@ Name them in the settings::
 
 from __future__ import annotations
 
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from copy import copy
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.apps import apps
 from django.conf import settings
@@ -22,10 +23,6 @@ from django_tenants import utils
 from django_tenants.routers import TenantSyncRouter
 
 from backwave_django.core.signals import GiveUp
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
-    from contextlib import AbstractContextManager
 
 __all__ = ["current_schema", "in_schema"]
 

@@ -7,24 +7,20 @@ the conditions, because it must not touch a job that the user did not choose or 
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 
 from django.db import transaction
 
 from backwave_django import monitor, operations
 from backwave_django.conf import get_config
-from backwave_django.core.actions import Actor
+from backwave_django.core.actions import ActionAnswer, Actor
 from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.options import build_declaration
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from backwave_django.core.actions import ActionAnswer
 
 
 def _requeue_rest(

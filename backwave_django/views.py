@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from django.contrib.auth.decorators import login_not_required
 from django.db import connections, transaction
 from django.db.utils import Error as DatabaseError
-from django.http import HttpResponse
+from django.http import HttpRequest, HttpResponse
 from django.utils.crypto import constant_time_compare
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
@@ -19,11 +20,6 @@ from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.health.metrics import metrics_text
 from backwave_django.monitor.health.openmetrics import CONTENT_TYPE
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from django.http import HttpRequest
 
 _PLAIN: Final = "text/plain; charset=utf-8"
 _NO_ANSWER: Final = (DatabaseError, StoreError, StatementTimeout)

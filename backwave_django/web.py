@@ -10,6 +10,7 @@ import concurrent.futures.process
 import concurrent.futures.thread  # noqa: F401 - See _stop_at_exit().
 import os
 import threading
+from collections.abc import Awaitable, Callable, MutableMapping
 from inspect import currentframe, iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -23,8 +24,6 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, MutableMapping
-
     from backwave_django.pumps.node.node import Node
 
     Message = MutableMapping[str, Any]

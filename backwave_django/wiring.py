@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final, TextIO
 
+from django.apps import AppConfig
 from django.conf import settings
 from django.core.signals import request_finished, setting_changed
 from django.db import connections
@@ -34,10 +35,6 @@ from backwave_django.store import default_store
 from backwave_django.trials import REQUEUE_REST
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from typing import TextIO
-
-    from django.apps import AppConfig
     from django.db.migrations import Migration
 
 

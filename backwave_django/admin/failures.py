@@ -2,29 +2,30 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final
 
+from django.http import HttpRequest
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 from msgspec import Struct
 
 from backwave_django import monitor, operations
-from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionMessage, unchanged
+from backwave_django.admin.base.actions import (
+    About,
+    ActingAdmin,
+    Action,
+    ActionMessage,
+    Button,
+    unchanged,
+)
 from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
 from backwave_django.admin.base.permissions import has_perm, sees_sensitive
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS as JOB_ACTIONS
-from backwave_django.models import FailureGroup
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-    from datetime import datetime
-
-    from django.http import HttpRequest
-
-    from backwave_django.admin.base.actions import Button
-    from backwave_django.models import Job
+from backwave_django.models import FailureGroup, Job
 
 #: Failures that one page shows.
 MAX_SHOWN: Final = 50

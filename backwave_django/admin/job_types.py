@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import inspect
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, Final
 
+from django.http import HttpRequest
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -20,12 +23,6 @@ from backwave_django.core.settings.fields import format_value
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.ids import as_id
 from backwave_django.models import JobType
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-
-    from django.http import HttpRequest
 
 #: The maximum number of types in the list.
 MAX_SHOWN: Final = 200

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, Final, TypeAlias
 
 from django import forms
+from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
-from django.urls import path
+from django.urls import URLPattern, path
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
@@ -30,13 +33,6 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import UNLIMITED, Cap, queue_of
 from backwave_django.core.limits.rates import Rate, stored_rate
 from backwave_django.models import Limit
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-
-    from django.http import HttpRequest, HttpResponse
-    from django.urls import URLPattern
 
 #: A limit, or a queue, which has one.
 Limited: TypeAlias = "monitor.LimitView | monitor.QueueView"

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from datetime import datetime
+from typing import Any
 
 from django.apps import apps
+from django.contrib import admin
 from django.contrib.admin.utils import quote
+from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 from django.urls import reverse
 from django.utils.http import urlencode
@@ -20,13 +24,6 @@ from backwave_django.jobs.enqueue.about import about_text
 from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-
-    from django.contrib import admin
-    from django.http import HttpRequest, HttpResponse
 
 
 class Row(Struct, frozen=True):

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
 
 from django.contrib.admin.utils import quote
+from django.http import HttpRequest
 from django.urls import reverse
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
@@ -16,16 +18,10 @@ from backwave_django.admin.base.permissions import APP, has_perm, sees_sensitive
 from backwave_django.admin.display import cells
 from backwave_django.admin.display.charts import activity_chart, hours_chart, runs_chart
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.monitor import Alert, Overview
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.remedies import group_for
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from django.http import HttpRequest
-
-    from backwave_django.monitor import Alert, Overview
 
 #: The number of alerts that are visible without a click.
 MAX_ALERTS: Final = 5

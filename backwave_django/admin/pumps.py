@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, Final
 
+from django.http import HttpRequest
 from django.utils.html import format_html
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
@@ -14,12 +17,6 @@ from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
 from backwave_django.admin.base.permissions import sees_sensitive
 from backwave_django.admin.display import cells
 from backwave_django.jobs.ids import as_id
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-
-    from django.http import HttpRequest
 
 
 def _drain(view: monitor.PumpView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from collections.abc import Mapping
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
 from django import forms
 from django.contrib.admin import widgets
+from django.http import HttpRequest
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -17,16 +19,11 @@ from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
 from backwave_django.admin.limits import SET_FOR_QUEUE
 from backwave_django.core import bounds
+from backwave_django.core.actions import Actor
 from backwave_django.core.errors import InvalidOption
 from backwave_django.models import Queue
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-
-    from django.http import HttpRequest
-
-    from backwave_django.core.actions import Actor
     from backwave_django.monitor import QueueView
 
 UNTIL_TIME: Final = "time"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import zip_longest
@@ -16,15 +17,12 @@ from django.utils.translation import gettext as _
 
 from backwave_django.admin.base.actions import ActionForm
 from backwave_django.core.durations import as_duration
-from backwave_django.core.errors import InvalidOption, UnserializableValue
+from backwave_django.core.errors import InvalidOption, UnserializableValue, UsageError
 from backwave_django.core.settings.validators import flag
+from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.payload.documents import read_json
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from backwave_django.core.errors import UsageError
-    from backwave_django.jobs.declare.job_type import JobType
     from backwave_django.monitor import TypeView
 
 Parameter = inspect.Parameter

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from celery import exceptions, maybe_signature, states
 from celery.backends.base import KeyValueStoreBackend
@@ -22,9 +23,6 @@ from backwave_django.celery_broker.results import adopt, leave_to_pump
 from backwave_django.jobs import ports
 from backwave_django.logs import SafeLogger
 from backwave_django.store import celery_results as tables
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
 
 logger = SafeLogger("backwave.job")
 

@@ -10,9 +10,10 @@ import logging
 import secrets
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from celery.utils.collections import AttributeDict
 from celery.worker import control
@@ -25,9 +26,6 @@ from backwave_django.celery_broker.messages import HOSTNAME, Message
 from backwave_django.core.errors import UsageError
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.store import celery_results as tables
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 logger: Final = logging.getLogger("backwave")
 

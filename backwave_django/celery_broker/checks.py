@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterator
+from typing import Any, Final
 
 import celery
 from celery import signals
@@ -23,9 +24,6 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.declare.overrides import matches
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.store.backends import behind
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 #: The tracer is not a public interface, so each of these versions is tested.
 TESTED: Final = ((5, 5), (5, 6), (5, 7))

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from signal import Signals
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+from uuid import UUID
 
 from celery import platforms, states
 from celery.backends.base import DisabledBackend
@@ -30,15 +32,8 @@ from backwave_django.core.errors import InvalidOption, UndecodablePayload, Usage
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import new_id
-from backwave_django.monitor.pumps import ENDED, pump_views
+from backwave_django.monitor.pumps import ENDED, PumpView, pump_views
 from backwave_django.store import celery_results as tables
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator, Mapping
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.monitor.pumps import PumpView
 
 _ACTOR: Final = Actor(name="celery", source="code")
 

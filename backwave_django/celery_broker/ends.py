@@ -7,7 +7,8 @@ itself decides, by the task's options, about results, hooks, errbacks, chords an
 from __future__ import annotations
 
 import signal
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Mapping
+from typing import Any, Final
 
 from billiard.einfo import ExceptionInfo
 from celery import VERSION, exceptions, signals, states
@@ -26,16 +27,12 @@ from backwave_django.celery_broker.steps import (
     insert_jobs,
 )
 from backwave_django.core.errors import BackwaveError, UndecodablePayload
+from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime.context import current
 from backwave_django.store import celery_results as tables
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from backwave_django.core.lifecycle.observers import OutcomeEvent
 
 #: The errors that end a process of Celery's pool.
 _EXITS: Final = {"SystemExit", "KeyboardInterrupt"}

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Callable
 from fractions import Fraction
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from celery.utils.time import rate
 
@@ -13,18 +14,13 @@ from backwave_django.celery_broker.messages import Message, wire_name_of
 from backwave_django.celery_broker.tracing import Tracer
 from backwave_django.core.lifecycle.crashes import MAX_CRASHES
 from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry
-from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.options import build_declaration
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.runtime.context import current
 from backwave_django.jobs.runtime.injection import parameters_of
 from backwave_django.jobs.runtime.parameters import Call
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from backwave_django.jobs.declare.job_type import Declaration
 
 _SECONDS_OF_A_DAY: Final = 86_400
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import signal
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, NoReturn, TypeVar
+from typing import NoReturn, TypeVar
+from uuid import UUID
 
 from celery.exceptions import SoftTimeLimitExceeded
 from django.db import Error as DatabaseError
@@ -17,14 +19,9 @@ from backwave_django.celery_broker.messages import termination
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.signals import Cancelled
 from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.pumps.attempts.interruption import Interruption
 from backwave_django.store import celery_results as tables
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from uuid import UUID
-
-    from backwave_django.jobs.runtime.context import JobContext
 
 T = TypeVar("T")
 

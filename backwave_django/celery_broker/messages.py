@@ -9,9 +9,10 @@ from __future__ import annotations
 import json
 import re
 import socket
+from collections.abc import Sequence
 from datetime import datetime
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import kombu
 from celery.utils.imports import symbol_by_name
@@ -26,9 +27,6 @@ from backwave_django.core.errors import UndecodablePayload, UnserializableValue
 from backwave_django.core.texts import is_storable
 from backwave_django.jobs.payload.codec import MESSAGE, call_as_given, decode, encode_call
 from backwave_django.jobs.payload.extended_types import Secret
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 PREFIX: Final = "celery:"
 HOSTNAME: Final = f"celery@{socket.gethostname()}"

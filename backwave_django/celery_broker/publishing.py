@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.utils import timezone
 from kombu.exceptions import OperationalError
 from msgspec.structs import replace
 
-from backwave_django.celery_broker.apps import guess_priorities, main_app, queue_name
+from backwave_django.celery_broker.apps import BrokerOptions, guess_priorities, main_app, queue_name
 from backwave_django.celery_broker.connections import (
     here,
     in_harness,
@@ -17,23 +18,17 @@ from backwave_django.celery_broker.connections import (
     outside_transaction,
 )
 from backwave_django.celery_broker.job_type import job_type_of
-from backwave_django.celery_broker.messages import shorten, wire_name_of
+from backwave_django.celery_broker.messages import Message, shorten, wire_name_of
 from backwave_django.celery_broker.results import adopt, note_publication
 from backwave_django.celery_broker.steps import current_step, exists, insert_jobs
 from backwave_django.core.bounds import MAX_PRIORITY
 from backwave_django.core.errors import StoreUnavailable
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
 from backwave_django.logs import SafeLogger
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from backwave_django.celery_broker.apps import BrokerOptions
-    from backwave_django.celery_broker.messages import Message
-    from backwave_django.core.lifecycle.job import NewJob
 
 logger = SafeLogger("backwave.job")
 

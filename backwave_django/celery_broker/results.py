@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextvars import ContextVar
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from celery import Task, exceptions, signals, states
 from celery.backends.base import DisabledBackend
@@ -23,9 +24,6 @@ from backwave_django.core.errors import InsideTransaction
 from backwave_django.jobs import ports
 from backwave_django.pumps.joblog import current_log
 from backwave_django.store.report.celery_values import Success
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 #: How much virtual time a harness lets pass for a ``get()`` without a timeout.
 _WITHOUT_TIMEOUT: Final = timedelta(days=1)

@@ -7,8 +7,9 @@ a list of job types is first needed, because they may need all apps to be ready.
 from __future__ import annotations
 
 import threading
-from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any, Final
 
 from celery import signals
 from celery.app import amqp
@@ -26,20 +27,14 @@ from backwave_django.celery_broker.tracing import HANDLED
 from backwave_django.conf import get_config, problems
 from backwave_django.core.bounds import MAX_PRIORITY
 from backwave_django.core.errors import UsageError
+from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.states import REQUEUEABLE
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
-from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.declare.registry import Notice, Prefork, registry
 from backwave_django.jobs.observers import DeclaredObserver, observers
 from backwave_django.jobs.schedules import add_schedule
 from backwave_django.store import celery_results as tables
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from contextlib import AbstractContextManager
-
-    from backwave_django.core.lifecycle.observers import OutcomeEvent
-    from backwave_django.jobs.declare.registry import Notice, Prefork
 
 _HERE: Final = "backwave_django.celery_broker"
 

@@ -11,8 +11,10 @@ task's own ``transaction.atomic()`` would roll them back.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
 
 from django.db.transaction import TransactionManagementError
 
@@ -22,16 +24,13 @@ from backwave_django.celery_broker.connections import (
     jobs_connection,
     reconnecting,
 )
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.jobs import ports
+from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.store import celery_results as tables
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from uuid import UUID
-
     from backwave_django.celery_broker.messages import Message
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.jobs.runtime.context import JobContext
 
 
 def insert_jobs(jobs: list[NewJob]) -> None:

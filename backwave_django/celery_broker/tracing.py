@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import threading
 import time
-from datetime import timedelta
+from collections.abc import Callable
+from datetime import datetime, timedelta
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from celery import signals, states
 from celery._state import pop_current_task, push_current_task
@@ -24,13 +25,8 @@ from backwave_django.celery_broker.steps import Step, current_step, end_mark, st
 from backwave_django.celery_broker.worker import Worker
 from backwave_django.core.errors import UsageError
 from backwave_django.core.signals import Cancelled, RetryAfter, Snooze
+from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.store import celery_results as tables
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from datetime import datetime
-
-    from backwave_django.jobs.runtime.context import JobContext
 
 #: The tag with the run whose failure Celery has seen, so that the observer leaves it alone.
 HANDLED: Final = "celery.handled"

@@ -5,10 +5,11 @@ from __future__ import annotations
 import logging
 import os
 import sys
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
 from functools import cache
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from celery import VERSION, signals
 from celery.app.log import TaskFormatter
@@ -20,12 +21,7 @@ from django.db import connections
 from backwave_django.celery_broker import broadcasts
 from backwave_django.celery_broker.apps import BrokerOptions
 from backwave_django.celery_broker.messages import HOSTNAME
-from backwave_django.jobs.declare.registry import Prefork
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from backwave_django.jobs.declare.registry import Notice
+from backwave_django.jobs.declare.registry import Notice, Prefork
 
 #: The sender of the signals of a pool's process.
 _PROCESS: Final = HOSTNAME if VERSION >= (5, 7) else None

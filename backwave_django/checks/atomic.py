@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
 
 from django.core import checks
 from django.db import connections
@@ -11,9 +11,6 @@ from backwave_django import conf
 from backwave_django.checks.settings import TAG
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.pumps.limitations import ONE_PUMP
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 #: psycopg's number for READ COMMITTED, PostgreSQL's default; higher ones are stricter.
 READ_COMMITTED = 2

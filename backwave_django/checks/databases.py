@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
 
 from django.apps import apps
 from django.core import checks
@@ -14,10 +15,6 @@ from backwave_django import conf
 from backwave_django.checks.settings import TAG
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.pumps.limitations import SERVER_TAG
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-
 
 VENDORS: Final = ("postgresql", "mysql", "sqlite")
 #: The first SQLite with RETURNING, and the default size of psycopg_pool.

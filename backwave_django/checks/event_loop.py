@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterator
+from typing import Final
 
 from django.core import checks
 from django.utils.module_loading import import_string
@@ -10,9 +11,6 @@ from django.utils.module_loading import import_string
 from backwave_django import conf
 from backwave_django.checks.settings import TAG
 from backwave_django.jobs.declare.registry import registry
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 #: Threads are cheap up to here. PostgreSQL allows 100 connections by default.
 _MAX_THREADS: Final = 200

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from typing import Any
 
 import django
 from django.conf import settings
@@ -12,9 +13,6 @@ from backwave_django import conf
 from backwave_django.checks.settings import TAG, import_problems
 from backwave_django.conf.config import ADMINS
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 OURS = "backwave_django.mail.EmailBackend"
 

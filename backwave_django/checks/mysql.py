@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterator
+from typing import Any, Final
 
 from django.apps import apps
 from django.core import checks
 
 from backwave_django.store.backends import DATABASES
 from backwave_django.store.backends.mysql.connection import isolation_problem
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 #: The first mysqlclient that sends many UPDATEs in one round trip.
 OLDEST_DRIVER: Final = (2, 3)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Iterator, Mapping, Sequence
 
 from django.apps import apps
 from django.conf import settings
@@ -17,10 +16,6 @@ from backwave_django.core.settings.validators import DottedPath
 from backwave_django.jobs.declare.overrides import matches
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.jobs.payload.encryption import cipher
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
 
 TAG = "backwave"
 

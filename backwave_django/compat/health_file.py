@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from backwave_django.logs import SafeLogger
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 logger = SafeLogger("backwave.pump")
 

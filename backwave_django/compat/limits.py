@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
 from backwave_django.compat.deprecation import warn
 from backwave_django.core.limits.keys import is_pattern, queue_key, queue_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 
 def translate_limit(key: Any, by: object) -> dict[str, object]:

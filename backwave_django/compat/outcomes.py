@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.lifecycle.outcomes import Outcome
 
 
 def without_details(outcomes: Sequence[Outcome], *, history: str) -> Sequence[Outcome]:

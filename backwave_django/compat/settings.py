@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec import Struct, field
 
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.settings.validators import flag, one_of, optional, refusal, text, whole
-
-if TYPE_CHECKING:
-    from backwave_django.core.settings.validators import Reader
+from backwave_django.core.settings.validators import (
+    Reader,
+    flag,
+    one_of,
+    optional,
+    refusal,
+    text,
+    whole,
+)
 
 
 def _read_url(value: object, where: str) -> str:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import timedelta
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.db import DEFAULT_DB_ALIAS, connections
 
@@ -19,6 +20,7 @@ from backwave_django.core.bounds import (
 )
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import GroupSettings, JobDefaults
+from backwave_django.core.limits.keys import Cap
 from backwave_django.core.settings.fields import Nested, NestedByName, Section, setting
 from backwave_django.core.settings.validators import (
     DottedPath,
@@ -33,12 +35,6 @@ from backwave_django.core.settings.validators import (
 )
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.core.texts import same_word
-
-if TYPE_CHECKING:
-    from datetime import timedelta
-
-    from backwave_django.core.limits.keys import Cap
-
 
 ADMINS: Final = "admins"
 

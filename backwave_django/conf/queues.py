@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from datetime import timedelta
+from typing import Final
 
 from backwave_django.core.bounds import MAX_CAP, MAX_QUEUE_CHARS
 from backwave_django.core.durations import ABOVE_ZERO
@@ -12,9 +13,6 @@ from backwave_django.core.limits.keys import Cap
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window
 from backwave_django.core.settings.validators import by_name, duration, refusal, text, whole
-
-if TYPE_CHECKING:
-    from datetime import timedelta
 
 #: Stands for all queues that ``MAX_WAIT`` does not name.
 ANY_QUEUE: Final = "*"

@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from backwave_django.core.durations import in_words
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.settings.fields import Nested, NestedByName, Section, settings_of
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from backwave_django.core.settings.fields import Setting
+from backwave_django.core.settings.fields import Nested, NestedByName, Section, Setting, settings_of
 
 S = TypeVar("S", bound=Section)
 

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from datetime import timedelta
 from operator import attrgetter
 from textwrap import wrap
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from backwave_django.core.settings.fields import Derived, Section, format_value, settings_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from backwave_django.core.settings.fields import Setting
+from backwave_django.core.settings.fields import (
+    Derived,
+    Section,
+    Setting,
+    format_value,
+    settings_of,
+)
 
 _LINK: Final = re.compile(r"\[([^]]*)\]\([^)]*\)")
 _ASIDE: Final = re.compile(rf" \({_LINK.pattern}\)")

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING
+from uuid import UUID
 
 from msgspec import Struct
 
-if TYPE_CHECKING:
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.states import JobState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -20,8 +20,10 @@ reference. Common to all clauses:
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import TYPE_CHECKING, Protocol, Unpack
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Protocol, Unpack
+from uuid import UUID
 
 from msgspec import Struct, field
 
@@ -33,27 +35,20 @@ from backwave_django.core.actions import (
 )
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.errors import StoreError
+from backwave_django.core.lifecycle.checkpoints import Checkpoint, SavedValue, Setbacks
+from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
+from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, PumpInfo
+from backwave_django.core.lifecycle.outcomes import Outcome, Reported
 from backwave_django.core.lifecycle.retries import RetryTable
-from backwave_django.core.limits.keys import Declared
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.checkpoints import Checkpoint, SavedValue, Setbacks
-    from backwave_django.core.lifecycle.job import Enqueued, LeasedJob, NewJob
-    from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, PumpInfo
-    from backwave_django.core.lifecycle.outcomes import Outcome, Reported
-    from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
-    from backwave_django.core.limits.keys import CapChange
-    from backwave_django.core.schedules.schedule import (
-        Decision,
-        DeclareRow,
-        RunsAnswer,
-        SchedulesAnswer,
-        ScheduleSpec,
-    )
+from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
+from backwave_django.core.limits.keys import CapChange, Declared
+from backwave_django.core.schedules.schedule import (
+    Decision,
+    DeclareRow,
+    RunsAnswer,
+    SchedulesAnswer,
+    ScheduleSpec,
+)
 
 
 class Store(Protocol):

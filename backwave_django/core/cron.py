@@ -14,10 +14,10 @@ Scheduled times are strictly increasing in UTC, whatever the zone does.
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, timedelta
+from collections.abc import Generator, Iterator
+from datetime import UTC, datetime, timedelta, tzinfo
 from functools import cache, cached_property
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from cronsim import CronSim, CronSimError
@@ -25,10 +25,6 @@ from msgspec import Struct
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.texts import same_word, trim
-
-if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
-    from datetime import tzinfo
 
 MAX_EXPRESSION_CHARS = 200
 _SECOND = timedelta(seconds=1)

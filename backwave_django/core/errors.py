@@ -38,11 +38,8 @@ function does not catch them, and the function stops.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from uuid import UUID
+from collections.abc import Sequence
+from uuid import UUID
 
 
 class BackwaveError(Exception):

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from enum import StrEnum
-from typing import TYPE_CHECKING
 
-from backwave_django.core.durations import as_wait
+from backwave_django.core.durations import Duration, as_wait
 from backwave_django.core.errors import BackwaveError, UsageError
-
-if TYPE_CHECKING:
-    from datetime import timedelta
-
-    from backwave_django.core.durations import Duration
 
 
 class CancelReason(StrEnum):

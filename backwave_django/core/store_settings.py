@@ -4,15 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
-from backwave_django.core.lifecycle.observers import NOBODY
+from backwave_django.core.lifecycle.observers import NOBODY, Observers
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.settings.fields import Nested, Section, setting
 from backwave_django.core.settings.validators import duration
-
-if TYPE_CHECKING:
-    from backwave_django.core.lifecycle.observers import Observers
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -7,10 +7,8 @@ from __future__ import annotations
 
 import re
 import shlex
-from typing import TYPE_CHECKING, Any, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
+from collections.abc import Iterable
+from typing import Any, Final
 
 _NUL: Final = "\0"
 # These patterns are compiled at their first use, because wide ranges take a millisecond each.

@@ -9,15 +9,13 @@ from __future__ import annotations
 import os
 import threading
 import time
+from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import UUID
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.texts import trim
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _COUNTER_BITS: Final = 74
 # Ids of one millisecond count up in steps that nobody can guess; 42 bits remain for the count.

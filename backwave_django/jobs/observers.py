@@ -21,7 +21,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
-from backwave_django.core.lifecycle.observers import OutcomeEvent
+from backwave_django.core.lifecycle.job import NewJob
+from backwave_django.core.lifecycle.observers import Ended, OutcomeEvent
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
 from backwave_django.core.texts import make_storable, object_in
@@ -33,8 +34,6 @@ from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.jobs.validators import is_task
 
 if TYPE_CHECKING:
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.core.lifecycle.observers import Ended
     from backwave_django.jobs.framework import Task
 
     Observed: TypeAlias = str | JobType[..., Any] | Task[..., Any]

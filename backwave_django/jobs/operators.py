@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from types import EllipsisType
+from typing import Any
 from uuid import UUID
 
 from django.db.models import Model
 
 from backwave_django.core.bounds import MAX_CAP
-from backwave_django.core.durations import as_duration
+from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import CapChange, queue_key
 from backwave_django.core.limits.rates import Rate
@@ -22,11 +23,6 @@ from backwave_django.jobs.enqueue.about import about_text
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.jobs.validators import actor_of, check_queue, validate_instant
-
-if TYPE_CHECKING:
-    from types import EllipsisType
-
-    from backwave_django.core.durations import Duration
 
 
 def find_jobs(**conditions: object) -> list[JobHandle]:

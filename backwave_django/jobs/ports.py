@@ -5,26 +5,23 @@ So decorating and enqueueing import neither models nor store.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, Unpack
+from datetime import datetime, timedelta
+from typing import Any, Final, NamedTuple, Protocol, Unpack
+from uuid import UUID
 
 from django.core.exceptions import AppRegistryNotReady
 from msgspec import Struct
 
+from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
 from backwave_django.core.errors import UndecodablePayload
+from backwave_django.core.lifecycle.job import Enqueued, NewJob
+from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
+from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
+from backwave_django.core.limits.keys import CapChange
 from backwave_django.jobs.payload.codec import UNNAMED, decode_call
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-    from datetime import datetime, timedelta
-    from uuid import UUID
-
-    from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
-    from backwave_django.core.lifecycle.job import Enqueued, NewJob
-    from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
-    from backwave_django.core.lifecycle.states import Cause, JobState
-    from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
-    from backwave_django.core.limits.keys import CapChange
 
 
 class Intake(Protocol):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -11,7 +12,7 @@ from msgspec import Struct
 
 from backwave_django.core.bounds import MAX_SCHEDULE_CHARS
 from backwave_django.core.cron import read_cron, read_zone
-from backwave_django.core.durations import as_duration
+from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
@@ -22,9 +23,6 @@ from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.jobs.validators import check_key
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from backwave_django.core.durations import Duration
     from backwave_django.jobs.framework import Task
 
     JobOrTask = TypeVar("JobOrTask", bound=JobType[..., Any] | Task[..., Any])

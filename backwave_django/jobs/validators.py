@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import inspect
 import re
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from django.apps import apps
+from typing_extensions import TypeIs
 
 from backwave_django.core.actions import Actor
 from backwave_django.core.bounds import (
@@ -23,10 +25,6 @@ from backwave_django.core.settings.validators import whole
 from backwave_django.core.texts import is_storable, trim
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from typing_extensions import TypeIs
-
     from backwave_django.jobs.framework import Task
 
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]*", re.ASCII)

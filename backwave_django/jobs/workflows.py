@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from functools import partial
+from types import TracebackType
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -16,6 +17,7 @@ from typing import (
     TypeVar,
     overload,
 )
+from uuid import UUID
 
 from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
@@ -24,25 +26,19 @@ from msgspec.structs import replace
 from backwave_django import telemetry
 from backwave_django.core.bounds import MAX_STEP_CHARS, MAX_WORKFLOW_CHARS
 from backwave_django.core.errors import InvalidOption, UsageError, WorkflowClosed
-from backwave_django.core.lifecycle.job import EdgeMode
+from backwave_django.core.lifecycle.job import EdgeMode, NewJob
 from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.options import validate_after
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.tags import carrier, encode_tags
+from backwave_django.jobs.tags import TagValue, carrier, encode_tags
 from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.jobs.validators import check_key
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Mapping, Sequence
-    from types import TracebackType
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import NewJob
     from backwave_django.jobs.framework import Task
-    from backwave_django.jobs.tags import TagValue
 
     After: TypeAlias = "JobHandle | UUID | Sequence[JobHandle | UUID]"
     Part: TypeAlias = "Signature | Graph"

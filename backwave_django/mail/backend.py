@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from email.utils import format_datetime
 from inspect import currentframe
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import django
 from django.conf import settings
@@ -33,9 +34,6 @@ from backwave_django.mail import providers, smtp
 from backwave_django.mail.messages import MAX_MAIL_BYTES, fields_of, message_of, suits_old_pumps
 from backwave_django.mail.replies import Replies, hidden
 from backwave_django.store import inputs
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 logger = SafeLogger("backwave")
 

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import sys
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+from django.core.mail import EmailMessage
 
 from backwave_django.core.signals import Cancelled, GiveUp
 from backwave_django.logs import SafeLogger
 from backwave_django.mail import smtp
-from backwave_django.mail.replies import Reply
-
-if TYPE_CHECKING:
-    from django.core.mail import EmailMessage
-
-    from backwave_django.mail.replies import Replies
+from backwave_django.mail.replies import Replies, Reply
 
 logger = SafeLogger("backwave")
 

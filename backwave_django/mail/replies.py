@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from collections.abc import Mapping
+from typing import Any, Final, Literal, NamedTuple
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import BackwaveError
@@ -11,14 +12,10 @@ from backwave_django.core.texts import make_storable
 from backwave_django.jobs import ports
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.payload.encryption import decrypt, encrypt
+from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.logs import SafeLogger
 from backwave_django.mail.messages import MAX_MAIL_BYTES
 from backwave_django.store import inputs
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from backwave_django.jobs.runtime.context import JobContext
 
 logger = SafeLogger("backwave")
 

@@ -6,24 +6,19 @@ that the backend opens by itself, because a subclass may choose its server for e
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection
 from functools import partial
 from smtplib import SMTP, SMTPDataError, SMTPRecipientsRefused, SMTPSenderRefused
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import django
 from django.conf import settings
+from django.core.mail import EmailMessage
 from django.core.mail import message as djangos
 from django.core.mail.backends.smtp import EmailBackend
 
 from backwave_django.core.signals import GiveUp
-from backwave_django.mail.replies import Reply
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-
-    from django.core.mail import EmailMessage
-
-    from backwave_django.mail.replies import Replies
+from backwave_django.mail.replies import Replies, Reply
 
 #: How long a backend without a timeout waits for each answer.
 TIMEOUT_SECONDS: Final = 30

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import getpass
-from argparse import ArgumentTypeError
-from datetime import UTC, datetime
+from argparse import ArgumentParser, ArgumentTypeError
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
 from difflib import get_close_matches
-from typing import TYPE_CHECKING, Any
+from typing import Any
+from uuid import UUID
 
 from django.core.management.base import BaseCommand, CommandError
 
@@ -18,12 +20,6 @@ from backwave_django.core.texts import printable, same_word, trim
 from backwave_django.jobs.ids import read_id
 from backwave_django.management.terminal import TerminalCommand
 from backwave_django.store.sql.faults import translate_errors
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
-    from collections.abc import Sequence
-    from datetime import timedelta
-    from uuid import UUID
 
 
 class DatabaseCommand(TerminalCommand):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.conf import settings
 from django.db import connections
@@ -11,13 +11,11 @@ from django.utils import timezone
 from msgspec import Struct
 
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.payload.documents import read_json
 from backwave_django.jobs.schedules import spec_of
-
-if TYPE_CHECKING:
-    from backwave_django.core.schedules.schedule import ScheduleSpec
 
 TABLE: Final = "django_celery_beat_periodictask"
 #: Celery's own clean-up of results is left out: pumps purge old jobs without a schedule.

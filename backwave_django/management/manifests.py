@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
 
-from django.core.management.base import CommandError
+from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.declare import manifest
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
-
-    from django.core.management.base import BaseCommand
-
-    from backwave_django.jobs.declare.manifest import Change, Entry
+from backwave_django.jobs.declare.manifest import Change, Entry
 
 FILE: Final = "backwave_manifest.json"
 

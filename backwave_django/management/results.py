@@ -3,23 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable
+from typing import Any, Final
+from uuid import UUID
 
-from django.core.management.base import CommandError
+from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django import operations
 from backwave_django.core import bounds
-from backwave_django.core.actions import ActionResult
+from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.management.progress import LongWork
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from typing import Any
-    from uuid import UUID
-
-    from django.core.management.base import BaseCommand
-
-    from backwave_django.core.actions import ActionAnswer
 
 _DONE: Final = {"requeue": "Requeued {}.", "cancel": "Cancelled {}.", "delete": "Deleted {}."}
 _OTHERS: Final = {

@@ -2,23 +2,17 @@
 
 from __future__ import annotations
 
-from argparse import Action, ArgumentError
+from argparse import Action, ArgumentError, ArgumentParser, Namespace
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from django.core.management.base import CommandError
+from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django import monitor, operations
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import CANCELLABLE, TERMINAL, JobState
 from backwave_django.management.base import actor_from, add_actor_arguments, assume_utc, job_id
 from backwave_django.management.results import act_and_report, check_changed, format_job_count
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser, Namespace
-
-    from django.core.management.base import BaseCommand
-
 
 #: Jobs that a dry run names.
 MAX_NAMED: Final = 20

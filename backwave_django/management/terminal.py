@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, OutputWrapper, SystemCheckError
 
 from backwave_django.core.texts import printable
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 
 class Verbatim(str):

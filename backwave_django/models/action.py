@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any
 
 from django.conf import settings
 from django.core.exceptions import ObjectDoesNotExist
@@ -11,9 +12,6 @@ from django.db.models.fields.related_descriptors import ForwardManyToOneDescript
 from django.utils.translation import gettext_lazy as _
 
 from backwave_django.models.shapes import ObjectField, PartlyIndexed
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 
 class _NoneIfDeleted(ForwardManyToOneDescriptor):  # type: ignore[type-arg]  # generic in stubs only

@@ -6,19 +6,15 @@ and pumps need no check of their own.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Sequence
+from typing import Any
 
+from django.core.checks import CheckMessage
 from django.db import models
-from django.db.models.expressions import Col
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.models.expressions import Col, Expression
 
 from backwave_django.core.texts import names_in, object_in
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from django.core.checks import CheckMessage
-    from django.db.backends.base.base import BaseDatabaseWrapper
-    from django.db.models.expressions import Expression
 
 
 class _ShapedField(models.JSONField):

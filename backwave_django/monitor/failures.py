@@ -7,7 +7,9 @@ Only jobs that fail are in the index that this reads, and of each group it count
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.conf import get_config
@@ -19,14 +21,9 @@ from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.labels import kind_label
 from backwave_django.monitor.stats.counts import CAP, Capped
 from backwave_django.store import default_store
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import for_each
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from datetime import datetime
-
-    from backwave_django.store.sql.executor import Executor
 
 #: The maximum number of groups that are read, most recent first.
 MAX_GROUPS: Final = 200

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import TYPE_CHECKING, Final
 
 from django.utils import timezone
@@ -18,9 +19,6 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.texts import trim
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from datetime import tzinfo
-
     from django_stubs_ext import StrPromise
 
 MINUTE = 60

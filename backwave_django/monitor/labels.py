@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from django.utils.translation import gettext as _
@@ -11,15 +12,13 @@ from backwave_django.core.durations import stored_duration
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import Cause
+from backwave_django.models import Job, Outcome
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.formats import format_duration
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from django_stubs_ext import StrPromise
 
-    from backwave_django.models import Job, Outcome
 
 CAUSE_LABELS: dict[Cause, StrPromise] = {
     Cause.SUCCEEDED: gettext_lazy("the job function returned"),

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
 
 from django.db.models import Count, Q, Value
 from django.utils.translation import gettext as _
@@ -17,6 +19,7 @@ from backwave_django.core.limits.keys import (
     Cap,
     EffectiveLimit,
     Limits,
+    Origin,
     is_pattern,
     keys_of,
     queue_key,
@@ -31,12 +34,6 @@ from backwave_django.models import Bucket, Job, Lease, Limit, Queue
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_instant
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping, Sequence
-    from datetime import datetime
-
-    from backwave_django.core.limits.keys import Origin
 
 #: The source of a queue's limit, if it is not ``OPERATOR``.
 SETTINGS: Final = "settings"

@@ -2,25 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Collection, Iterator
+from datetime import datetime
 
-from django.db.models import Min, Q
+from django.db.models import Min, Q, QuerySet
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import keys_of
 from backwave_django.jobs.declare.registry import declared_limits, registry
+from backwave_django.jobs.ports import JobRecord
 from backwave_django.models import Job, Lease, Queue, Schedule
 from backwave_django.monitor.jobs.records import record_of
 from backwave_django.monitor.limits import limit_views, opens_at
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
-    from datetime import datetime
-
-    from django.db.models import QuerySet
-
-    from backwave_django.jobs.ports import JobRecord
 
 
 def next_instant(

@@ -7,24 +7,19 @@ the cursor's place in the index, so that the hundredth page costs what the first
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from functools import partial, reduce
 from operator import or_
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from django.core import signing
 from django.core.exceptions import EmptyResultSet, FieldDoesNotExist, ValidationError
-from django.db.models import Field, Func, Q, Value
+from django.db.models import Field, Func, Model, Q, QuerySet, Value
 from django.db.models.lookups import GreaterThan, GreaterThanOrEqual, LessThan, LessThanOrEqual
 from msgspec import Struct, field
 from msgspec.structs import replace
 
 from backwave_django.store import load_database
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from django.db.models import Model, QuerySet
-
 
 _SALT: Final = "backwave.cursor"
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from datetime import timedelta
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
+from uuid import UUID
 
 from django.utils.translation import gettext_lazy as _
 
@@ -15,10 +17,6 @@ from backwave_django.core.lifecycle.leases import DIED, FINISHING, PumpHealth, c
 from backwave_django.models import Pump
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
     from django_stubs_ext import StrPromise
 
 #: Registry rows of dead pumps are purged after a day; a page shows no more than this anyway.

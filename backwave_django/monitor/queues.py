@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from backwave_django.conf import get_config
-from backwave_django.core.limits.keys import OPERATOR, queue_key
+from backwave_django.core.limits.keys import OPERATOR, Cap, queue_key
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.models import Queue
 from backwave_django.monitor.database import database_clock
@@ -22,12 +24,6 @@ from backwave_django.monitor.stats.counts import NOTHING, LaneCounts, lane_count
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import SkipScan
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-    from datetime import datetime
-
-    from backwave_django.core.limits.keys import Cap
 
 #: The maximum number of queues, because names that are built from data can be countless.
 MAX_QUEUES = 200

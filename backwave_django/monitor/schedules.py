@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import StrEnum
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
+from django.db.models import QuerySet
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -17,7 +19,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.lifecycle.workflows import FAILURES
-from backwave_django.core.schedules.rules import Rule
+from backwave_django.core.schedules.rules import Rule, Timetable
 from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
 from backwave_django.core.schedules.transitions import differences
 from backwave_django.jobs.schedules import schedules
@@ -28,12 +30,8 @@ from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import for_each
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
-
-    from django.db.models import QuerySet
     from django_stubs_ext import StrPromise
 
-    from backwave_django.core.schedules.rules import Timetable
 
 #: Runs that are shown of each schedule.
 MAX_RUNS: Final = 30

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
@@ -20,8 +21,6 @@ from backwave_django.models import Dependency, Job, OperatorAction, Workflow
 from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
-
     from django_stubs_ext import StrPromise
 
 #: These limits keep the page fast for a workflow of 100,000 jobs.

@@ -7,7 +7,7 @@ ends.
 from __future__ import annotations
 
 from asyncio import CancelledError
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
 
 from backwave_django.core.signals import (
     AttemptSignal,
@@ -18,10 +18,6 @@ from backwave_django.core.signals import (
     Snooze,
     Suspended,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
 
 _SIGNALS = (AttemptSignal, Cancelled, Suspended, CancelledError)
 

@@ -13,21 +13,20 @@ from __future__ import annotations
 
 import logging
 import sys
+from collections.abc import Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 from backwave_django.conf import get_config
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.texts import make_storable
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.pumps.reporting.attempt_log import FIELDS, fields_of
 from backwave_django.pumps.reporting.tracebacks import cut
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.core.lifecycle.leases import PumpInfo
     from backwave_django.pumps.reporting.progress import ProgressBoard
 

@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final
+from pathlib import Path
+from typing import Any, Final
+from uuid import UUID
 
 from msgspec import Struct, field, structs
 
+from backwave_django.conf import Config, GroupSettings
 from backwave_django.core.bounds import NEWS_INTERVAL
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.errors import ConfigurationError, JobTimedOut
 from backwave_django.core.groups import StopRule
-from backwave_django.jobs.declare.registry import declared_limits, registry
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
-    from uuid import UUID
-
-    from backwave_django.conf import Config, GroupSettings
-    from backwave_django.jobs.declare.registry import Prefork
+from backwave_django.jobs.declare.registry import Prefork, declared_limits, registry
 
 #: How long a pool of Celery's tasks waits for them at a shutdown. Celery's own has no limit.
 _PREFORK_SHUTDOWN: Final = timedelta(days=7)

@@ -5,21 +5,17 @@ If neither the job nor its type gives a delay, the driver uses the retry policy'
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from datetime import timedelta
+from typing import NamedTuple
 
 from backwave_django.core.durations import as_wait
 from backwave_django.core.errors import JobTimedOut
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.signals import GiveUp, RetryAfter, Snooze, Suspended
-from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.declare.registry import AnyJobType, registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.exception_groups import leaves
-
-if TYPE_CHECKING:
-    from datetime import timedelta
-
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.jobs.declare.registry import AnyJobType
 
 logger = SafeLogger("backwave.job")
 

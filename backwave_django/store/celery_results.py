@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractContextManager
+from datetime import datetime, timedelta
+from typing import Final
+from uuid import UUID
 
 from django.db import connections
-from django.db.models import BinaryField, F, Func, Value
+from django.db.models import BinaryField, F, Func, QuerySet, Value
 from django.utils import timezone
 from msgspec import Struct
 
@@ -16,15 +19,6 @@ from backwave_django.models import Job
 from backwave_django.models.celery import CeleryChord, CeleryPart, CeleryValue
 from backwave_django.store.opening import DjangoExecutor, load_database
 from backwave_django.store.report.celery_values import WRITE
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-    from contextlib import AbstractContextManager
-    from datetime import datetime
-    from uuid import UUID
-
-    from django.db.models import QuerySet
-
 
 #: How long a revocation, the end of a step, or an ended chord is remembered.
 REMEMBERED_FOR: Final = timedelta(days=30)

@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS,
     WAITING,
     Checkpoint,
     SavedValue,
+    Setbacks,
     Wait,
     decode_waits,
 )
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
-    from datetime import datetime, timedelta
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.checkpoints import Setbacks
-    from backwave_django.store.sql.session import Session
 
 _READ: Final = """
 SELECT c.id, c.name, VALUE AS value, length(c.value) AS size, c.version, c.saves, c.run, c.saved_at

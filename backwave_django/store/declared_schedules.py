@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from datetime import datetime
 
 from backwave_django.conf import get_config
+from backwave_django.core.contract import Store
 from backwave_django.core.errors import UsageError
 from backwave_django.core.schedules.schedule import DeclareResult, DeclareRow
 from backwave_django.jobs.declare.registry import registry
@@ -12,11 +13,6 @@ from backwave_django.jobs.schedules import schedules
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Schedule
 from backwave_django.store.opening import default_store
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from backwave_django.core.contract import Store
 
 logger = SafeLogger("backwave.store")
 

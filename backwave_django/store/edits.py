@@ -6,18 +6,15 @@ with them the whole batch. The store does not look for these jobs before that ha
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import wraps
-from typing import TYPE_CHECKING, Concatenate, Final, ParamSpec, TypeVar
+from typing import Concatenate, Final, ParamSpec, TypeVar
 
 from backwave_django.logs import SafeLogger
 from backwave_django.store.sql.faults import database_errors, is_duplicate
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import in_turn, lock_found
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from backwave_django.store.sql.session import Session
 
 logger = SafeLogger("backwave.store")
 

@@ -11,18 +11,15 @@ from __future__ import annotations
 import json
 import threading
 import time
+from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from backwave_django.core.bounds import HINT_WINDOW, MAX_PRIORITY, MIN_PRIORITY
 from backwave_django.logs import SafeLogger
 from backwave_django.store.sql.faults import database_errors
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from backwave_django.store.sql.session import Session
-    from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
 
 logger = SafeLogger("backwave.store")
 

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import datetime
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from uuid import UUID
 
 from backwave_django.core.bounds import ENQUEUE_CHUNK
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.store.sql.session import Session
-
     NewRow = Mapping[str, Any]
 
 #: The columns that a new job may set, with their types on PostgreSQL. The rest is 0 or NULL.

@@ -5,25 +5,21 @@ The store's statements are loaded when the first one is opened, because most pro
 
 from __future__ import annotations
 
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
+from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
 
 from django.db import DatabaseError, connections, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
 
-from backwave_django.conf import get_config
+from backwave_django.conf import Config, get_config
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.observers import observers
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
-    from contextlib import AbstractContextManager
-    from datetime import datetime, timedelta
-
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
-    from backwave_django.conf import Config
-    from backwave_django.core.store_settings import StoreSettings
     from backwave_django.store.backends.base import Database
     from backwave_django.store.sql.executor import Executor, Query
     from backwave_django.store.sql.statements import Dialect, Statement

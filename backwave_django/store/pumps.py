@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import json
-from datetime import timedelta
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from backwave_django.core.durations import stored_duration
-from backwave_django.core.lifecycle.leases import PumpHealth, can_run, is_running
+from backwave_django.core.lifecycle.leases import PumpHealth, PumpInfo, can_run, is_running
 from backwave_django.core.texts import make_storable, names_in, object_in
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.leases import PumpInfo
-    from backwave_django.store.sql.session import Session
 
 _REGISTER: Final = Statement(
     """

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django import template
 from django.apps import apps
+from django.template.context import RequestContext
 from django.templatetags.static import static
 from django.utils.html import format_html_join
-
-if TYPE_CHECKING:
-    from django.template.context import RequestContext
 
 register = template.Library()
 

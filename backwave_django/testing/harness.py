@@ -7,15 +7,18 @@ inside ``TestCase``, and a test of a job that is due in two days takes milliseco
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Self
+from types import TracebackType
+from typing import Any, Self
+from uuid import UUID
 
 from django.utils import timezone
 from msgspec.structs import replace
 
 from backwave_django.conf import get_config
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.tasks.adapter import as_job
@@ -27,13 +30,6 @@ from backwave_django.testing.commit_hooks import CommitHooks
 from backwave_django.testing.inline import InlineAttempts
 from backwave_django.testing.schedules import HarnessStore
 from backwave_django.testing.turns import Round, Run, groups_for
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from types import TracebackType
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import LeasedJob
 
 logger = SafeLogger("backwave")
 

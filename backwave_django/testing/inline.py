@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
 from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
 
 from django.db import DatabaseError, connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 from django.utils import timezone, translation
 
 from backwave_django.conf import get_config
 from backwave_django.core.driver import events as e
+from backwave_django.core.lifecycle.checkpoints import Setbacks
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.signals import CannotReplay, GiveUp, RetryAfter
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.runtime import services
@@ -29,24 +35,14 @@ from backwave_django.pumps.attempts.scope import Scopes
 from backwave_django.pumps.attempts.setup import load_middleware
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
 from backwave_django.pumps.reporting.progress import ProgressBoard
-from backwave_django.pumps.retries import decide
-from backwave_django.testing.commit_hooks import refusing_bare_locks
+from backwave_django.pumps.retries import RetryDecision, decide
+from backwave_django.testing.commit_hooks import CommitHooks, refusing_bare_locks
 from backwave_django.testing.event_loop import CallingThread
 from backwave_django.testing.turns import harness_group
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from uuid import UUID
-
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
-    from backwave_django.core.lifecycle.checkpoints import Setbacks
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.core.lifecycle.outcomes import Failure
-    from backwave_django.pumps.retries import RetryDecision
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock
-    from backwave_django.testing.commit_hooks import CommitHooks
 
 #: A job function that waits more often polls for something that cannot happen.
 MAX_WAITS: Final = 100_000

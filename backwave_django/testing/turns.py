@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, TypeAlias
+from uuid import UUID
 
-from backwave_django.conf import get_config
+from backwave_django.conf import GroupSettings, get_config
 from backwave_django.core.bounds import SWEEP_BATCH
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.groups import StopRule
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import PumpInfo, PumpStatus
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import new_id
 from backwave_django.pumps.identity import this_process
@@ -23,12 +27,6 @@ from backwave_django.pumps.pump.store_client import StoreClient, Turn, merge_tur
 from backwave_django.pumps.reporting.counts import AttemptCounter
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from uuid import UUID
-
-    from backwave_django.conf import GroupSettings
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.core.lifecycle.retries import Retry
     from backwave_django.pumps.reporting.progress import ProgressBoard
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock

@@ -7,6 +7,8 @@ confirmation page was shown.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Sequence
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 from urllib.parse import urlencode
@@ -16,8 +18,9 @@ from django.contrib import messages
 from django.contrib.admin.utils import unquote
 from django.core.exceptions import PermissionDenied
 from django.db import transaction
-from django.http import HttpResponseRedirect
-from django.urls import path
+from django.db.models import Model, QuerySet
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.urls import URLPattern, path
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -28,20 +31,13 @@ from backwave_django.admin.base.pages import ReadOnlyAdmin
 from backwave_django.admin.base.permissions import APP, has_perm
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
-from backwave_django.core.actions import ActionResult
+from backwave_django.core.actions import ActionResult, Actor
 from backwave_django.core.errors import InvalidOption, UsageError
 from backwave_django.models import OperatorAction
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-    from datetime import datetime
-
-    from django.db.models import Model, QuerySet
-    from django.http import HttpRequest, HttpResponse
-    from django.urls import URLPattern
     from django_stubs_ext import StrPromise
 
-    from backwave_django.core.actions import Actor
 
 Target = TypeVar("Target")
 #: Returns the translated text for a number. ``ngettext_lazy`` would define two classes at import.

@@ -3,24 +3,20 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
 
 from django.contrib.admin.templatetags import admin_list
 from django.contrib.admin.views.main import ChangeList
 from django.core.paginator import Paginator
-from django.utils.safestring import mark_safe
+from django.db.models import QuerySet
+from django.db.models.expressions import Combinable
+from django.http import HttpRequest
+from django.utils.safestring import SafeString, mark_safe
 
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.pagination import Cursor, Page, Segment, read_page
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from django.db.models import QuerySet
-    from django.db.models.expressions import Combinable
-    from django.http import HttpRequest
-    from django.utils.safestring import SafeString
 
 AFTER: Final = "after"
 BEFORE: Final = "before"

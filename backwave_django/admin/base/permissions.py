@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.apps import apps
+from django.http import HttpRequest
 
 from backwave_django.conf import get_config
-
-if TYPE_CHECKING:
-    from django.http import HttpRequest
 
 APP: Final = "backwave"
 

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from functools import reduce
 from operator import or_
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import UUID
 
 from django.apps import apps
-from django.db.models import Q
+from django.db.models import Q, QuerySet
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.checkpoints import WaitKind
@@ -19,9 +19,6 @@ from backwave_django.core.texts import is_storable, trim
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.about import read_about
 from backwave_django.models import Checkpoint, Job
-
-if TYPE_CHECKING:
-    from django.db.models import QuerySet
 
 #: A shorter prefix of an id matches too many jobs to be useful.
 SHORTEST_ID: Final = 6

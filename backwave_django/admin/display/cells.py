@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
 from django.utils import timezone
 from django.utils.formats import date_format
 from django.utils.html import format_html
+from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from backwave_django import monitor
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.models import Job
 from backwave_django.monitor.formats import format_duration
 
 if TYPE_CHECKING:
-    from datetime import datetime
-
-    from django.utils.safestring import SafeString
-
-    from backwave_django.models import Job
     from backwave_django.monitor import PumpView
 
 _RETRYING: Final = "retrying"

@@ -6,8 +6,9 @@ Coordinates are strings, because templates would localize numbers.
 from __future__ import annotations
 
 from collections import Counter
-from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import datetime, timedelta
+from typing import Final
 
 from django.utils.formats import date_format
 from django.utils.translation import gettext as _
@@ -18,13 +19,8 @@ from msgspec.structs import replace
 from backwave_django import monitor
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILURES
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-    from datetime import datetime
-
-    from backwave_django.monitor import LastHour, Minute, Run, Runs, ScheduleView
-    from backwave_django.monitor.health.overview import Mark
+from backwave_django.monitor import LastHour, Minute, Run, Runs, ScheduleView
+from backwave_django.monitor.health.overview import Mark
 
 #: A bar and the gap after it.
 STEP: Final = 10

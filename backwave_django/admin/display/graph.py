@@ -7,21 +7,18 @@ box; failures keep their own.
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from statistics import fmean
-from typing import TYPE_CHECKING, Final
+from typing import Final
+from uuid import UUID
 
 from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.display.cells import STATE_ICONS
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILURES
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.states import JobState
-    from backwave_django.monitor import GraphNode, WorkflowGraph
+from backwave_django.monitor import GraphNode, WorkflowGraph
 
 #: The maximum number of boxes in a column, and of columns in a picture.
 MAX_ROWS: Final = 12

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable
 from datetime import date, time, timedelta
 from decimal import Decimal
 from io import StringIO
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import UUID
 
 from django.utils.translation import gettext as _
@@ -19,9 +20,6 @@ from django.views.debug import SafeExceptionReporterFilter
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.jobs.payload.codec import BESIDE_CALL, decode
 from backwave_django.jobs.payload.extended_types import MASK
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 #: How much of a value one page shows.
 MAX_CHARS: Final = 16_000

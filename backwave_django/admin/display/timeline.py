@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from datetime import datetime, timedelta
 from math import log10
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.utils.translation import gettext as _
 from msgspec import Struct
@@ -13,12 +15,7 @@ from backwave_django.admin.display.cells import STATE_ICONS
 from backwave_django.admin.display.graph import BOX, LETTER, MARGINS, Picture, box
 from backwave_django.core.lifecycle.outcomes import SPENDING, OutcomeKind
 from backwave_django.core.lifecycle.states import JobState
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from datetime import datetime, timedelta
-
-    from backwave_django.models import Outcome
+from backwave_django.models import Outcome
 
 #: Attempts that fit into a picture.
 MOST: Final = 8

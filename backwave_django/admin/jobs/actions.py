@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django import forms
 from django.utils.translation import gettext as _
@@ -13,17 +14,12 @@ from backwave_django import monitor, operations, trials
 from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, Plural, unchanged
 from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH, JobSelection
 from backwave_django.admin.jobs.waits import END_WAIT, SEND_EVENT
-from backwave_django.core.actions import ActionResult
+from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.texts import shell_word
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
-
-    from backwave_django.core.actions import ActionAnswer
 
 #: The form fields that are passed to the operation.
 _OPTIONS: Final = frozenset({"queue", "priority", "from_beginning", "from_step"})

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
+from django.db.models import QuerySet
+from django.http import HttpRequest
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -17,24 +21,18 @@ from backwave_django.admin.display import cells
 from backwave_django.admin.display.redaction import preview_of
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
+from backwave_django.models import Job
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.jobs import selection
 from backwave_django.monitor.jobs.details import short_payloads
-from backwave_django.monitor.pagination import search_page
+from backwave_django.monitor.pagination import Cursor, Page, Segment, search_page
 from backwave_django.monitor.stats.counts import timing_counts
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from datetime import datetime
-
-    from django.db.models import QuerySet
-    from django.http import HttpRequest
     from django_stubs_ext import StrPromise
 
-    from backwave_django.models import Job
-    from backwave_django.monitor.pagination import Cursor, Page, Segment
 
 _TABS: Final = (selection.STATE, selection.TIMING)
 FILTERED_BY: Final = tuple(name for name in selection.CONDITIONS if name not in _TABS)

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeAlias
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from typing import Any, TypeAlias
+from uuid import UUID
 
+from django.http import HttpRequest
 from django.utils.html import format_html
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
@@ -11,6 +15,7 @@ from django.utils.translation import ngettext
 from msgspec import Struct
 
 from backwave_django import monitor
+from backwave_django.admin.base.actions import ActingAdmin
 from backwave_django.admin.base.permissions import has_perm, sees_sensitive
 from backwave_django.admin.display import cells, redaction
 from backwave_django.admin.display.timeline import timeline
@@ -21,17 +26,8 @@ from backwave_django.core.limits.keys import own_key
 from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.observers import MARK
 from backwave_django.jobs.runtime.carried import load_tenants
+from backwave_django.models import Job
 from backwave_django.monitor.jobs.checkpoints import SHORT_RESULT
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from django.http import HttpRequest
-
-    from backwave_django.admin.base.actions import ActingAdmin
-    from backwave_django.models import Job
 
 Fact: TypeAlias = "tuple[str, object]"
 

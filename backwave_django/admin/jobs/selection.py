@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+from uuid import UUID
 
 from django.utils.html import format_html
 from django.utils.translation import gettext as _
@@ -15,13 +17,8 @@ from msgspec import Struct, field
 from backwave_django import monitor
 from backwave_django.admin.display import cells
 from backwave_django.core import bounds
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.states import JobState
-    from backwave_django.models import Job
+from backwave_django.core.lifecycle.states import JobState
+from backwave_django.models import Job
 
 #: The limits of one request, because a web server aborts a request that takes much longer.
 MAX_AT_ONCE: Final = bounds.MAX_COUNTED

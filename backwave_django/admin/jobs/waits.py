@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 from django import forms
 from django.utils.translation import gettext as _
@@ -10,15 +11,11 @@ from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, unchanged
+from backwave_django.admin.jobs.selection import JobSelection
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.texts import trim
 from backwave_django.jobs.payload.documents import read_json
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from backwave_django.admin.jobs.selection import JobSelection
 
 
 def _awaited(chosen: JobSelection, *kinds: WaitKind) -> list[str]:

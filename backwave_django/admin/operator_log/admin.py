@@ -5,21 +5,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin
+from django.db.models import QuerySet
+from django.http import HttpRequest
 from django.utils.html import format_html
+from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django.admin.base.pages import ReadOnlyAdmin
 from backwave_django.admin.display import cells
 from backwave_django.jobs.ids import as_id
+from backwave_django.models import OperatorAction
 
 if TYPE_CHECKING:
-    from django.db.models import QuerySet
-    from django.http import HttpRequest
-    from django.utils.safestring import SafeString
-
     from backwave_django.admin.base.changelist import KeysetChangeList
-    from backwave_django.models import OperatorAction
 
 
 class OperatorActionAdmin(ReadOnlyAdmin):

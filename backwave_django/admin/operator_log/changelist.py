@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+from django.db.models import QuerySet
+from django.http import HttpRequest
 
 from backwave_django.admin.base.changelist import KeysetChangeList
-
-if TYPE_CHECKING:
-    from django.db.models import QuerySet
-    from django.http import HttpRequest
-
-    from backwave_django.models import OperatorAction
+from backwave_django.models import OperatorAction
 
 #: The parameter that names an entry on many jobs, to list those of each job.
 PART_OF: Final = "part_of"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from django.utils.translation import gettext as _
@@ -11,16 +12,13 @@ from msgspec.structs import replace
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import Action, ActionMessage, unchanged
 from backwave_django.admin.schedules.forms import ScheduleForm, arguments_of, schedulable_types
-from backwave_django.core.actions import ActionResult
+from backwave_django.core.actions import ActionResult, ScheduleAnswer
 from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.schedules import spec_for_user
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
     from django_stubs_ext import StrPromise
 
-    from backwave_django.core.actions import ScheduleAnswer
     from backwave_django.monitor import ScheduleView
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
+from django.http import HttpRequest
 from django.utils.html import format_html
 from django.utils.translation import gettext_lazy
 
@@ -15,10 +17,6 @@ from backwave_django.admin.display import cells
 from backwave_django.admin.schedules.actions import ACTIONS, ADD
 
 if TYPE_CHECKING:
-    from datetime import datetime
-
-    from django.http import HttpRequest
-
     from backwave_django.monitor import Run, ScheduleView
 
 IN_CODE: Final = gettext_lazy("This schedule is defined in code. Change it there.")

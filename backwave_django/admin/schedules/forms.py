@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from django import forms
 from django.conf import settings
+from django.http import HttpRequest
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -16,16 +17,13 @@ from backwave_django.admin.base.permissions import sees_sensitive
 from backwave_django.admin.run_form import JsonField, typed_arguments
 from backwave_django.core import bounds
 from backwave_django.core.cron import MAX_EXPRESSION_CHARS
-from backwave_django.core.errors import UnknownJobType
+from backwave_django.core.errors import UnknownJobType, UsageError
 from backwave_django.core.texts import same_word
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.payload.codec import decode_call
+from backwave_django.models import Schedule
 
 if TYPE_CHECKING:
-    from django.http import HttpRequest
-
-    from backwave_django.core.errors import UsageError
-    from backwave_django.models import Schedule
     from backwave_django.monitor import ScheduleView
 
 #: Options of a declaration by the field of the form, where the names differ.

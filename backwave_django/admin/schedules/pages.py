@@ -2,30 +2,28 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from django.utils.html import format_html
+from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.display import cells, redaction
-from backwave_django.admin.display.charts import runs_chart
+from backwave_django.admin.display.charts import Chart, runs_chart
 from backwave_django.core.cron import zone_of
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import own_key
 from backwave_django.core.schedules.schedule import SkipReason
+from backwave_django.monitor import ScheduleView
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from datetime import datetime
-
-    from django.utils.safestring import SafeString
     from django_stubs_ext import StrPromise
 
-    from backwave_django.admin.display.charts import Chart
-    from backwave_django.monitor import ScheduleView
 
 _ICONS: Final = {
     "active": ("pulse-live", "▶"),

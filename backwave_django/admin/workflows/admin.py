@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
 
 from django import forms
 from django.contrib import admin
+from django.db.models import QuerySet
+from django.http import HttpRequest
 from django.utils.html import format_html_join
+from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
@@ -22,25 +28,16 @@ from backwave_django.admin.base.actions import (
 )
 from backwave_django.admin.base.permissions import has_perm, sees_sensitive
 from backwave_django.admin.display import cells
-from backwave_django.core.actions import ActionResult
+from backwave_django.core.actions import ActionResult, WorkflowAnswer
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import RetryScope, WorkflowStatus, status_of
 from backwave_django.jobs.ids import as_id
 from backwave_django.models import Workflow
 from backwave_django.models.choices import STATE_CHOICES
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from datetime import datetime
-    from uuid import UUID
-
-    from django.db.models import QuerySet
-    from django.http import HttpRequest
-    from django.utils.safestring import SafeString
-
     from backwave_django.admin.base.changelist import KeysetChangeList
     from backwave_django.admin.display.graph import NodeGroup, Picture
-    from backwave_django.core.actions import WorkflowAnswer
-    from backwave_django.core.lifecycle.states import JobState
     from backwave_django.monitor import WorkflowDetail
 
 LIVE: Final = frozenset({WorkflowStatus.RUNNING, WorkflowStatus.FAILING})

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from django.http import HttpRequest
 
 from backwave_django import monitor
 from backwave_django.admin.base.changelist import KeysetChangeList
-
-if TYPE_CHECKING:
-    from django.http import HttpRequest
 
 
 class WorkflowChangeList(KeysetChangeList):

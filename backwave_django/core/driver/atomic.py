@@ -7,18 +7,13 @@ safe, because a release is refused once the lease is gone.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from datetime import datetime
+from uuid import UUID
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.verdicts import judge
-from backwave_django.core.lifecycle.outcomes import Outcome, Verdict
-
-if TYPE_CHECKING:
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.core.lifecycle.outcomes import Reported
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
 
 
 def after_function(

@@ -7,17 +7,13 @@ to those that wait, so outcomes are gathered, and each round trip carries a full
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from typing import Final
+from uuid import UUID
 
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.keys import NO_LIMIT
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import LeasedJob
 
 #: How long outcomes wait after a claim. A batch for one thread has the shorter time.
 GATHER: Final = timedelta(milliseconds=50)

@@ -7,19 +7,14 @@ of slots the shares follow the weights, and no queue waits longer than one round
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Mapping
+from datetime import datetime
+from typing import NamedTuple
 
-from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.contract import ClaimAnswer, ClaimRequest
 from backwave_django.core.driver.commands import Claim
-from backwave_django.core.driver.events import LanesHinted
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-
-    from backwave_django.core.contract import ClaimAnswer
-    from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.driver.events import DueHinted
+from backwave_django.core.driver.config import DriverConfig
+from backwave_django.core.driver.events import DueHinted, LanesHinted
 
 
 class QueueQuota(NamedTuple):

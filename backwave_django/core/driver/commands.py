@@ -8,21 +8,18 @@ are local and have no answer of their own. After ``Exit`` or ``Halt`` nothing mo
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from collections.abc import Mapping
+from datetime import timedelta
+from typing import TypeAlias
+from uuid import UUID
 
 from msgspec import Struct
 
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.schedules.schedule import Decision
 from backwave_django.core.signals import CancelReason as CancelReason  # noqa: PLC0414 - part of the commands
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import timedelta
-    from uuid import UUID
-
-    from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.core.lifecycle.outcomes import Outcome
-    from backwave_django.core.schedules.schedule import Decision
 
 
 class Claim(Struct, frozen=True, kw_only=True):

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from datetime import timedelta
+from uuid import UUID
 
 from backwave_django.core.durations import stored_duration
 from backwave_django.core.groups import GroupSettings, StopRule
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.retries import RetryTable
 from backwave_django.core.limits.keys import Declared
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import timedelta
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import LeasedJob
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -6,31 +6,25 @@ and the test harness are its callers, and obey the same commands.
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+from uuid import UUID
 from zlib import crc32
 
 from backwave_django.core.bounds import DRAIN_NOTICE, EXIT_GRACE, HINT_WINDOW
+from backwave_django.core.contract import ClaimAnswer, ReportAnswer
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver import verdicts
 from backwave_django.core.driver.claims import Claiming
+from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.in_flight import InFlight
 from backwave_django.core.driver.pacing import BusyRetry, Pacing
 from backwave_django.core.driver.slots import HeldLeases, RunningAttempt, Slots
 from backwave_django.core.driver.upkeep import OwedSweeps, StoreContact, Upkeep
-from backwave_django.core.lifecycle.leases import LeaseHealth
+from backwave_django.core.lifecycle.leases import BeatAnswer, LeaseHealth
 from backwave_django.core.lifecycle.outcomes import Verdict
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.contract import ClaimAnswer, ReportAnswer
-    from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.lifecycle.leases import BeatAnswer
-    from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
+from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
 
 _SWEEPS: dict[type, type[c.StoreCommand]] = {
     e.Recovered: c.Recover,

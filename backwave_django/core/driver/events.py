@@ -5,22 +5,20 @@ The instant of an event comes with ``step``, not with the event.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from collections.abc import Iterable, Mapping
+from datetime import datetime, timedelta
+from typing import Final, TypeAlias
+from uuid import UUID
 
 from msgspec import Struct
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-    from datetime import datetime, timedelta
-    from uuid import UUID
-
-    from backwave_django.core.contract import ClaimAnswer, ReportAnswer, SweepAnswer
-    from backwave_django.core.driver.commands import Command
-    from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.lifecycle.checkpoints import Setbacks
-    from backwave_django.core.lifecycle.leases import BeatAnswer
-    from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
-    from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
+from backwave_django.core.contract import ClaimAnswer, ReportAnswer, SweepAnswer
+from backwave_django.core.driver.commands import Command
+from backwave_django.core.driver.config import DriverConfig
+from backwave_django.core.lifecycle.checkpoints import Setbacks
+from backwave_django.core.lifecycle.leases import BeatAnswer
+from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
+from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
 
 
 class Ticked(Struct, frozen=True, kw_only=True):

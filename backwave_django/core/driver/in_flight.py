@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from collections.abc import Sequence
+from typing import TypeVar
 
-from backwave_django.core.driver.commands import Claim
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from backwave_django.core.driver.commands import Command, StoreCommand
+from backwave_django.core.driver.commands import Claim, Command, StoreCommand
 
 _C = TypeVar("_C", bound="StoreCommand")
 

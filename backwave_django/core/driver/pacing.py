@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import TYPE_CHECKING
+from datetime import datetime, timedelta
 
 from backwave_django.core.bounds import BUSY_RETRY, FUNCTIONS_FIRST, HINT_WINDOW, VAIN_HINTS_REST
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from backwave_django.core.contract import ClaimAnswer
+from backwave_django.core.contract import ClaimAnswer
 
 
 class Pacing:

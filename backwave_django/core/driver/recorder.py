@@ -12,16 +12,14 @@ from collections.abc import Mapping
 from dataclasses import fields, is_dataclass
 from datetime import datetime, timedelta
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct, structs
 
 from backwave_django.core.driver import events as e
+from backwave_django.core.driver.commands import Command
+from backwave_django.core.driver.driver import Driver
 from backwave_django.core.limits.keys import NO_LIMIT
-
-if TYPE_CHECKING:
-    from backwave_django.core.driver.commands import Command
-    from backwave_django.core.driver.driver import Driver
 
 #: A segment is full with this many steps, or if its payloads and outputs have this many characters.
 MAX_STEPS: Final = 100

@@ -2,30 +2,24 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from collections.abc import Iterator, Mapping
+from datetime import datetime, timedelta
 from itertools import islice
-from typing import TYPE_CHECKING
+from uuid import UUID
 
 from msgspec import Struct
 
 from backwave_django.core.bounds import SLOT_GRACE
 from backwave_django.core.driver import commands as c
+from backwave_django.core.driver import events as e
 from backwave_django.core.driver import verdicts
 from backwave_django.core.driver.batching import Batching
+from backwave_django.core.driver.commands import CancelReason
+from backwave_django.core.driver.config import DriverConfig
+from backwave_django.core.lifecycle.checkpoints import Setbacks
 from backwave_django.core.lifecycle.crashes import SuspectTracker
-from backwave_django.core.lifecycle.outcomes import OutcomeKind
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.driver import events as e
-    from backwave_django.core.driver.commands import CancelReason
-    from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.lifecycle.checkpoints import Setbacks
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
 
 
 class RunningAttempt(Struct):

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
-from datetime import timedelta
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from datetime import datetime, timedelta
 
 from backwave_django.core.bounds import (
     PURGE_BATCH,
@@ -13,6 +13,7 @@ from backwave_django.core.bounds import (
     SCHEDULE_BATCH,
     SWEEP_BATCH,
 )
+from backwave_django.core.contract import SweepAnswer
 from backwave_django.core.driver.commands import (
     Dispose,
     EnqueueRuns,
@@ -20,17 +21,10 @@ from backwave_django.core.driver.commands import (
     LoadSchedules,
     Purge,
     Settle,
+    StoreCommand,
 )
-from backwave_django.core.schedules.schedule import decide
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-
-    from backwave_django.core.contract import SweepAnswer
-    from backwave_django.core.driver.commands import StoreCommand
-    from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.schedules.schedule import SchedulesAnswer
+from backwave_django.core.driver.config import DriverConfig
+from backwave_django.core.schedules.schedule import SchedulesAnswer, decide
 
 LOAD = LoadSchedules(limit=SCHEDULE_BATCH)
 EXPIRE = ExpireLeases(limit=SWEEP_BATCH)

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import TYPE_CHECKING, TypeAlias
+from datetime import datetime, timedelta
+from typing import TypeAlias
 
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY, MIN_SNOOZE, MIN_UNROUTABLE_DELAY
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.crashes import Loss, after_crash, after_loss
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry, due_after
 from backwave_django.core.lifecycle.states import Cause, JobState
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from backwave_django.core.lifecycle.job import LeasedJob
 
 RETURNED = (OutcomeKind.SUCCEEDED, JobState.SUCCEEDED)
 _Ended: TypeAlias = e.AttemptFailed | e.AttemptCancelled | e.AttemptSnoozed | e.AttemptReleased

@@ -8,13 +8,11 @@ different pumps can be added.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.outcomes import OutcomeKind
 
 PERIOD: Final = timedelta(minutes=5)
 #: Stands for all time where the beginning of a period is expected.

@@ -12,17 +12,13 @@ one process, mostly through no fault of theirs, and only a few can have a proces
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import TYPE_CHECKING, Final, NamedTuple
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+from uuid import UUID
 
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.retries import Retry, due_after
 from backwave_django.core.lifecycle.states import Cause, JobState
-
-if TYPE_CHECKING:
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import LeasedJob
 
 #: Losses in a row after which a job is due immediately, because restarts and deploys hit any job.
 PROMPT_LOSSES: Final = 3

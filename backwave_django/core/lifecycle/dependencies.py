@@ -6,19 +6,16 @@ does not depend on where it is kept. ``None`` as a parent's state means that the
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import datetime
 from graphlib import CycleError, TopologicalSorter
-from typing import TYPE_CHECKING
+from uuid import UUID
 
 from msgspec import Struct
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import EdgeMode, NewJob
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
 
 
 class InitialState(Struct, frozen=True, kw_only=True):

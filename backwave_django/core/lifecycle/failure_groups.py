@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import TYPE_CHECKING, Final, NamedTuple
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
 
-from backwave_django.core.lifecycle.outcomes import FAILING
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.lifecycle.outcomes import FAILING, Outcome
 
 #: A kind of failure that is not seen for this long may have been fixed.
 QUIET: Final = timedelta(hours=1)

@@ -5,8 +5,10 @@ Payloads, outputs and tags are JSON texts here: the core never looks inside them
 
 from __future__ import annotations
 
+from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+from uuid import UUID
 
 from msgspec import Struct
 from msgspec.structs import force_setattr
@@ -14,10 +16,6 @@ from msgspec.structs import force_setattr
 from backwave_django.core.lifecycle.checkpoints import Setbacks
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import NO_LIMIT
-
-if TYPE_CHECKING:
-    from datetime import datetime, timedelta
-    from uuid import UUID
 
 
 class IfDuplicate(StrEnum):

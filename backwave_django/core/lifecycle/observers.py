@@ -6,21 +6,17 @@ never change the outcome, and it is there exactly if the outcome is.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol
+from datetime import datetime
+from typing import Protocol
+from uuid import UUID
 
 from msgspec import Struct
 
-from backwave_django.core.lifecycle.outcomes import Unroutable
+from backwave_django.core.lifecycle.job import NewJob
+from backwave_django.core.lifecycle.outcomes import Outcome, Unroutable
 from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.core.lifecycle.outcomes import Outcome
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,16 +7,14 @@ over. Both rules are defined here once, for every store.
 
 from __future__ import annotations
 
+from datetime import datetime, timedelta
 from enum import Enum, StrEnum, auto
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from msgspec import Struct
 
 from backwave_django.core.lifecycle.states import Cause, JobState
-
-if TYPE_CHECKING:
-    from datetime import datetime, timedelta
-    from uuid import UUID
 
 
 class OutcomeKind(StrEnum):

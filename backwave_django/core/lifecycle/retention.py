@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from datetime import timedelta
-from typing import TYPE_CHECKING, Final, Self
+from datetime import datetime, timedelta
+from typing import Final, Self
 
 from backwave_django.core.settings.fields import Section, setting, settings_of
 from backwave_django.core.settings.validators import duration, optional
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from datetime import datetime
-
 
 WEEK: Final = timedelta(days=7)
 MONTH: Final = timedelta(days=30)

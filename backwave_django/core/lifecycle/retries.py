@@ -6,11 +6,13 @@ attempt always waits equally long, so that a replay of the same events gives the
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import lru_cache
 from math import log
 from typing import TYPE_CHECKING
+from uuid import UUID
 from zlib import crc32
 
 from msgspec import Struct, field
@@ -19,11 +21,6 @@ from backwave_django.core.durations import in_words
 from backwave_django.core.errors import InvalidOption, InvalidOptionType
 from backwave_django.core.settings.fields import Section, setting
 from backwave_django.core.settings.validators import duration, number, whole
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-    from uuid import UUID
 
 #: The count is kept in a small integer column.
 MAX_ATTEMPTS = 32_000

@@ -6,18 +6,16 @@ never change; its status is always derived from theirs.
 
 from __future__ import annotations
 
+from collections.abc import Container, Iterable, Mapping, Sequence
 from enum import StrEnum
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from msgspec import Struct, field
 
 from backwave_django.core.lifecycle.dependencies import is_dead, parents_first
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
-
-if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Mapping, Sequence
-    from uuid import UUID
 
 #: Backwave's own job type, which requeues the rest of a trial. A trial that stopped stays stopped.
 TRIAL_TYPE: Final = "backwave.requeue_rest"

@@ -13,19 +13,16 @@ for the key, the longest declared pattern.
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, Final, NamedTuple, TypedDict
+from typing import Final, NamedTuple, TypedDict
 
 import msgspec
 from msgspec import Struct
 
 from backwave_django.core.bounds import MAX_CAP
 from backwave_django.core.errors import InvalidOption
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
-    from backwave_django.core.limits.rates import Rate, UnreadableRate
+from backwave_django.core.limits.rates import Rate, UnreadableRate
 
 _QUEUE: Final = "queue:"
 #: The limit key of jobs that have a share and no limit. It looks like a queue's, so that no limit

@@ -9,8 +9,8 @@ never drift, and a clock that goes back finds fewer tokens, not more.
 from __future__ import annotations
 
 import re
-from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from datetime import datetime, timedelta
+from typing import Final
 
 from msgspec import Struct
 
@@ -23,9 +23,6 @@ from backwave_django.core.bounds import (
 from backwave_django.core.durations import DIGITS, unit_of
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.texts import trim
-
-if TYPE_CHECKING:
-    from datetime import datetime
 
 _UNITS: Final = {
     "second": timedelta(seconds=1),

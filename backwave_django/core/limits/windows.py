@@ -13,9 +13,10 @@ windows that are adjacent on the clock are adjacent in time too.
 from __future__ import annotations
 
 import re
-from datetime import datetime, time, timedelta
+from collections.abc import Iterator
+from datetime import date, datetime, time, timedelta, tzinfo
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import Struct
 
@@ -23,10 +24,6 @@ from backwave_django.core.bounds import MAX_WINDOW_CHARS, UNREADABLE_FOR
 from backwave_django.core.cron import WEEKDAYS, first_shown, read_zone, short_name, zone_of
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.texts import trim
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from datetime import date, tzinfo
 
 ALWAYS: Final = "always"
 _DAYS: Final = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from msgspec import Struct
 
 from backwave_django.core.cron import LAST_YEAR, Cron, zone_of
 from backwave_django.core.errors import InvalidOption
-
-if TYPE_CHECKING:
-    from datetime import datetime
 
 #: A shorter interval is a busy loop: each run costs a pump one round trip.
 MIN_INTERVAL = timedelta(seconds=1)

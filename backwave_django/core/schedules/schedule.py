@@ -9,22 +9,17 @@ keeps runs unique.
 from __future__ import annotations
 
 import json
-from datetime import timedelta
+from collections.abc import Mapping
+from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import TYPE_CHECKING
+from uuid import UUID
 
 from msgspec import Struct
 
 from backwave_django.core.bounds import MAX_PRIORITY, MIN_PRIORITY
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import NewJob
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.schedules.rules import Rule, Timetable
+from backwave_django.core.schedules.rules import Rule, Timetable
 
 #: A run that is noticed later than this was missed, because no pump was there to notice it.
 LATE = timedelta(minutes=5)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+from collections.abc import Mapping, Sequence
+from datetime import datetime
 
 from msgspec.structs import replace
 
 from backwave_django.core.actions import ActionResult
 from backwave_django.core.schedules.rules import first_plan
 from backwave_django.core.schedules.schedule import (
+    Decision,
     DeclareResult,
     DeclareRow,
     RunResult,
@@ -17,12 +19,6 @@ from backwave_django.core.schedules.schedule import (
     ScheduleSpec,
     SkipReason,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from datetime import datetime
-
-    from backwave_django.core.schedules.schedule import Decision
 
 
 def apply_decision(

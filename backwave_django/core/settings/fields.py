@@ -12,16 +12,13 @@ from dataclasses import field, fields
 from datetime import timedelta
 from functools import cache
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from backwave_django.core.durations import in_words
-from backwave_django.core.settings.validators import names, refusal
-
-if TYPE_CHECKING:
-    from backwave_django.core.settings.validators import Reader
+from backwave_django.core.settings.validators import Reader, names, refusal
 
 T = TypeVar("T")
 S = TypeVar("S", bound="Section")

@@ -8,19 +8,16 @@ variables are texts, so a reader also takes a text that has one meaning: ``"20"`
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from math import isfinite
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from backwave_django.core.durations import DIGITS, ZERO, as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.texts import same_word, trim
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 T = TypeVar("T")
 Reader: TypeAlias = Callable[[object, str], T]

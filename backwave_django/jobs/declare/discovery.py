@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 from importlib import import_module
-from typing import TYPE_CHECKING
 
-from django.apps import apps
+from django.apps import AppConfig, apps
 from django.utils.module_loading import module_has_submodule
 
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.validators import JOB_MODULES
 from backwave_django.logs import SafeLogger
-
-if TYPE_CHECKING:
-    from django.apps import AppConfig
 
 logger = SafeLogger("backwave")
 

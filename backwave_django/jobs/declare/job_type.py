@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Callable, Container, Iterable, Mapping
+from datetime import datetime, timedelta
 from enum import StrEnum
 from operator import attrgetter
 from typing import (
-    TYPE_CHECKING,
     Any,
     Final,
     Generic,
@@ -21,10 +22,16 @@ from typing import (
 from msgspec import Struct
 
 from backwave_django.compat.deprecation import old_attribute
+from backwave_django.core.durations import Duration
 from backwave_django.core.errors import InvalidDeclaration, WrongArguments
+from backwave_django.core.lifecycle.retries import Retry
+from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
-from backwave_django.jobs.enqueue.options import NO_OPTIONS, OptionValues
-from backwave_django.jobs.enqueue.shares import check_share
+from backwave_django.jobs.enqueue.limits import Limit
+from backwave_django.jobs.enqueue.options import NO_OPTIONS, OptionValues, UniqueRule
+from backwave_django.jobs.enqueue.shares import Share, check_share
+from backwave_django.jobs.enqueue.signatures import Signature
+from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.codec import (
     UNBOUND,
     UNNAMED,
@@ -35,28 +42,12 @@ from backwave_django.jobs.payload.codec import (
 from backwave_django.jobs.payload.encryption import NoKey, decrypt, encrypt
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
 from backwave_django.jobs.runtime import services
+from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.runtime.direct_call import local_attempt
-from backwave_django.jobs.runtime.function import JobFunction
-from backwave_django.jobs.runtime.parameters import Call
-from backwave_django.jobs.tags import encode_tags
+from backwave_django.jobs.runtime.function import First, Guard, JobFunction
+from backwave_django.jobs.runtime.parameters import Call, Parameters
+from backwave_django.jobs.tags import TagValue, encode_tags
 from backwave_django.jobs.validators import derive_wire_name
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Mapping
-    from datetime import datetime, timedelta
-
-    from backwave_django.core.durations import Duration
-    from backwave_django.core.lifecycle.retries import Retry
-    from backwave_django.jobs.enqueue.about import AboutFunction
-    from backwave_django.jobs.enqueue.limits import Limit
-    from backwave_django.jobs.enqueue.options import UniqueRule
-    from backwave_django.jobs.enqueue.shares import Share
-    from backwave_django.jobs.enqueue.signatures import Signature
-    from backwave_django.jobs.handles import JobHandle
-    from backwave_django.jobs.runtime.context import JobContext
-    from backwave_django.jobs.runtime.function import First, Guard
-    from backwave_django.jobs.runtime.parameters import Parameters
-    from backwave_django.jobs.tags import TagValue
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -8,16 +8,13 @@ from __future__ import annotations
 
 import inspect
 import json
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from collections.abc import Iterable, Iterator, Mapping, Set
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.settings.validators import refusal, whole
+from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.payload.documents import read_json
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Set
-
-    from backwave_django.jobs.declare.job_type import JobType
 
 #: The entry of one wire name: queue, version, aliases and parameters.
 Entry: TypeAlias = "dict[str, Any]"

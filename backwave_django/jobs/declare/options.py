@@ -4,28 +4,24 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypedDict
+from typing import Any, Final, TypeAlias, TypedDict
 
+from backwave_django.core.durations import Duration
 from backwave_django.core.errors import InvalidOption, InvalidOptionType
-from backwave_django.jobs.declare.job_type import Declaration, TimeoutMode
+from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.retries import Retry
+from backwave_django.jobs.declare.job_type import Declaration, RetryDelay, TimeoutMode
+from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.enqueue.options import check_priority, check_timeout, unique_rule
-from backwave_django.jobs.tags import validate_tags
+from backwave_django.jobs.enqueue.shares import Share
+from backwave_django.jobs.tags import TagValue, validate_tags
 from backwave_django.jobs.validators import (
     check_exceptions,
     check_queue,
     check_retry,
     check_wire_name,
 )
-
-if TYPE_CHECKING:
-    from backwave_django.core.durations import Duration
-    from backwave_django.core.lifecycle.job import IfDuplicate
-    from backwave_django.core.lifecycle.retries import Retry
-    from backwave_django.jobs.declare.job_type import RetryDelay
-    from backwave_django.jobs.enqueue.about import AboutFunction
-    from backwave_django.jobs.enqueue.shares import Share
-    from backwave_django.jobs.tags import TagValue
 
 Exceptions: TypeAlias = type[BaseException] | Sequence[type[BaseException]]
 #: Returns the value of an option as a declaration keeps it. Its second argument is the name.

@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from pkgutil import resolve_name
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.settings.fields import settings_of
-from backwave_django.core.settings.validators import flag, optional, whole
+from backwave_django.core.settings.validators import Reader, flag, optional, whole
 from backwave_django.core.texts import trim
+from backwave_django.jobs.declare.job_type import Declaration
 from backwave_django.jobs.declare.options import build_declaration
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from backwave_django.core.settings.validators import Reader
-    from backwave_django.jobs.declare.job_type import Declaration
-    from backwave_django.jobs.declare.registry import AnyJobType
+from backwave_django.jobs.declare.registry import AnyJobType
 
 
 def _exceptions(value: object, name: str) -> object:

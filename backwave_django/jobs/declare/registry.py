@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import difflib
 import threading
-from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from datetime import timedelta
+from typing import Any, Final, Protocol, TypeAlias
 
 from django.apps import apps
 from msgspec import Struct
@@ -21,17 +23,10 @@ from backwave_django.core.errors import (
 )
 from backwave_django.core.lifecycle.outcomes import Unroutable
 from backwave_django.core.lifecycle.retries import Retry, RetryTable
-from backwave_django.core.limits.keys import Declared, Limits, queue_key
+from backwave_django.core.limits.keys import Cap, Declared, Limits, queue_key
 from backwave_django.jobs.declare.job_type import JobType, is_reloaded
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
-    from contextlib import AbstractContextManager
-    from datetime import timedelta
-
-    from backwave_django.core.limits.keys import Cap
-    from backwave_django.jobs.handles import JobHandle
-    from backwave_django.jobs.runtime.parameters import Call
+from backwave_django.jobs.handles import JobHandle
+from backwave_django.jobs.runtime.parameters import Call
 
 AnyJobType: TypeAlias = JobType[Any, Any]
 #: Announces that a shutdown has begun. Further calls do nothing.

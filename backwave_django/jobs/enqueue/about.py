@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from collections.abc import Callable
+from typing import TypeAlias
 
 from django.apps import apps
 from django.core.exceptions import ValidationError
@@ -12,9 +13,6 @@ from backwave_django.core.bounds import MAX_ABOUT_CHARS
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.texts import same_word, trim
 from backwave_django.jobs.validators import check_key
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 #: A row, which needs nothing but its key: ``Order(pk=42)``. Or any other text.
 Subject: TypeAlias = "Model | str"

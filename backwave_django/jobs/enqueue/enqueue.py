@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
+from datetime import datetime
 from functools import cache, lru_cache
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Unpack
+from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack
 
 from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
@@ -18,28 +19,24 @@ from backwave_django import telemetry
 from backwave_django.compat.deprecation import old_attribute
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption, UsageError, WrongArguments
-from backwave_django.core.lifecycle.job import NewJob
+from backwave_django.core.lifecycle.job import Enqueued, NewJob
 from backwave_django.jobs import ports
-from backwave_django.jobs.enqueue.about import about_text
-from backwave_django.jobs.enqueue.options import NO_OPTIONS, Options, OptionValues, check_unique
-from backwave_django.jobs.enqueue.shares import share_of
+from backwave_django.jobs.enqueue.about import AboutFunction, about_text
+from backwave_django.jobs.enqueue.limits import Limit
+from backwave_django.jobs.enqueue.options import (
+    NO_OPTIONS,
+    Options,
+    OptionValues,
+    UniqueRule,
+    check_unique,
+)
+from backwave_django.jobs.enqueue.shares import Share, share_of
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
-from backwave_django.jobs.tags import CAUSED_BY, carrier, causes, encode_tags
+from backwave_django.jobs.runtime.parameters import Parameters
+from backwave_django.jobs.tags import CAUSED_BY, Insert, TagValue, carrier, causes, encode_tags
 from backwave_django.logs import SafeLogger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-    from datetime import datetime
-
-    from backwave_django.core.lifecycle.job import Enqueued
-    from backwave_django.jobs.enqueue.about import AboutFunction
-    from backwave_django.jobs.enqueue.limits import Limit
-    from backwave_django.jobs.enqueue.options import UniqueRule
-    from backwave_django.jobs.enqueue.shares import Share
-    from backwave_django.jobs.runtime.parameters import Parameters
-    from backwave_django.jobs.tags import Insert, TagValue
 
 P = ParamSpec("P")
 R = TypeVar("R")

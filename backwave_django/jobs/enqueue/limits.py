@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from uuid import UUID
 
 from backwave_django.compat.limits import literal_key, translate_limit
 from backwave_django.core.bounds import MAX_CAP, MAX_LIMIT_KEY_CHARS
@@ -11,10 +12,6 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import Cap, is_pattern, own_key, queue_of
 from backwave_django.core.limits.rates import Rate
 from backwave_django.jobs.validators import as_name, check_key
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from uuid import UUID
 
 
 @dataclass(frozen=True, slots=True)

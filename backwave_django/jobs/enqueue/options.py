@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, TypedDict
+from enum import StrEnum
+from typing import Any, Final, TypedDict
 from uuid import UUID
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
 from backwave_django.core.bounds import MAX_PRIORITY, MAX_UNIQUE_KEY_CHARS, MIN_PRIORITY
-from backwave_django.core.durations import ABOVE_ZERO, as_delay, as_duration
+from backwave_django.core.durations import ABOVE_ZERO, Duration, as_delay, as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import Debounce, EdgeMode, IfDuplicate
+from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.settings.validators import whole
-from backwave_django.jobs.enqueue.about import about_text
+from backwave_django.jobs.enqueue.about import Subject, about_text
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import as_id
-from backwave_django.jobs.tags import validate_tags
+from backwave_django.jobs.tags import TagValue, validate_tags
 from backwave_django.jobs.validators import (
     check_attempts,
     check_key,
@@ -27,15 +29,6 @@ from backwave_django.jobs.validators import (
     check_retry,
     validate_instant,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from enum import StrEnum
-
-    from backwave_django.core.durations import Duration
-    from backwave_django.core.lifecycle.retries import Retry
-    from backwave_django.jobs.enqueue.about import Subject
-    from backwave_django.jobs.tags import TagValue
 
 
 class OptionValues(TypedDict, total=False):

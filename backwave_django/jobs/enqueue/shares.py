@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import inspect
-from typing import TYPE_CHECKING, Any, TypeAlias
+from collections.abc import Callable, Mapping
+from typing import Any, TypeAlias
 from uuid import UUID
 
 from backwave_django.core.bounds import MAX_SHARE_CHARS
 from backwave_django.core.errors import InvalidOption
+from backwave_django.jobs.runtime.parameters import Parameters
 from backwave_django.jobs.validators import as_name, check_key
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from backwave_django.jobs.runtime.parameters import Parameters
 
 #: A parameter whose value is the share, or a function that returns it.
 Share: TypeAlias = "str | Callable[..., str | int | UUID | None]"

@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
 from uuid import UUID
 
 from backwave_django.core.errors import NotAnAncestor
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs import ports
 from backwave_django.jobs.handles import JobHandle
+from backwave_django.jobs.ports import JobRecord
 from backwave_django.jobs.validators import is_task, task_names
 
 if TYPE_CHECKING:
-    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.jobs.framework import Task
-    from backwave_django.jobs.ports import JobRecord
 
 R_co = TypeVar("R_co", covariant=True)
 

@@ -10,11 +10,12 @@ call began after them.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from inspect import iscoroutine
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -37,12 +38,8 @@ from backwave_django.core.lifecycle.checkpoints import (
 from backwave_django.core.signals import AttemptSignal, GiveUp
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.payload.exceptions import decode_exception, encode_exception
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.validators import check_key
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from backwave_django.jobs.runtime.checkpoints import Checkpoints
 
 #: The name of the remembered call that the running code belongs to.
 running_call: Final[ContextVar[str | None]] = ContextVar("backwave_running_call", default=None)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from contextvars import Context, copy_context
 from enum import Enum
-from typing import TYPE_CHECKING, Any
+from types import ModuleType
+from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.apps import apps
@@ -15,14 +17,8 @@ from django.utils.module_loading import import_string
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, InvalidOption
-from backwave_django.jobs.tags import CARRIED, validate_tags
+from backwave_django.jobs.tags import CARRIED, TagValue, validate_tags
 from backwave_django.logs import SafeLogger
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator
-    from types import ModuleType
-
-    from backwave_django.jobs.tags import TagValue
 
 logger = SafeLogger("backwave.job")
 

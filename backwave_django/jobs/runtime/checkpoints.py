@@ -6,9 +6,10 @@ saved result of each step that an earlier attempt has finished. That is a replay
 
 from __future__ import annotations
 
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import transaction
@@ -28,13 +29,8 @@ from backwave_django.core.lifecycle.checkpoints import (
 )
 from backwave_django.core.signals import Cancelled, CannotReplay, Released, SavedByNewerVersion
 from backwave_django.jobs.payload.codec import decode, encode
+from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.jobs.runtime.saved import SavedValues, Source
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
-    from contextlib import AbstractContextManager
-
-    from backwave_django.jobs.runtime.cancellation import Signals
 
 T = TypeVar("T")
 E = TypeVar("E", bound=BaseException)

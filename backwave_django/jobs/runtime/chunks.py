@@ -8,11 +8,13 @@ if its source has new ones.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager
 from datetime import date, time, timedelta
 from decimal import Decimal
 from itertools import islice
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 from uuid import UUID
 from zlib import crc32
 
@@ -34,13 +36,7 @@ from backwave_django.core.lifecycle.checkpoints import (
 from backwave_django.core.texts import is_storable
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.runtime.calls import running_call
-from backwave_django.jobs.runtime.checkpoints import DIGEST
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from contextlib import AbstractContextManager
-
-    from backwave_django.jobs.runtime.checkpoints import Checkpoints
+from backwave_django.jobs.runtime.checkpoints import DIGEST, Checkpoints
 
 #: Chunks, each with the position after it.
 _Pages: TypeAlias = "Iterator[tuple[list[Any], dict[str, Any]]]"

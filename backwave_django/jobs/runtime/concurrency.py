@@ -15,11 +15,13 @@ its parked waits.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from datetime import datetime
 from inspect import isawaitable
 from math import inf
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from asgiref.sync import sync_to_async
 from msgspec import Struct
@@ -27,17 +29,11 @@ from msgspec import Struct
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.checkpoints import MARK_PREFIXES, WAITING, Checkpoint, Mark
 from backwave_django.jobs.runtime import tasks
-from backwave_django.jobs.runtime.calls import CallCancelled, running_call
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-    from datetime import datetime
-
-    from backwave_django.jobs.runtime.calls import Call, Calls
-    from backwave_django.jobs.runtime.cancellation import Signals
-    from backwave_django.jobs.runtime.checkpoints import Checkpoints
-    from backwave_django.jobs.runtime.tasks import Task
-    from backwave_django.jobs.runtime.waits import Begun, Waits
+from backwave_django.jobs.runtime.calls import Call, CallCancelled, Calls, running_call
+from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
+from backwave_django.jobs.runtime.tasks import Task
+from backwave_django.jobs.runtime.waits import Begun, Waits
 
 T = TypeVar("T")
 

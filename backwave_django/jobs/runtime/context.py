@@ -4,49 +4,37 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Sized
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sized
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast, overload
+from uuid import UUID
 
 from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
 
 from backwave_django.compat.deprecation import old_keyword, warn
-from backwave_django.core.durations import as_timeout
+from backwave_django.core.durations import Duration, as_timeout
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import Cancelled
 from backwave_django.core.texts import object_in
+from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.codec import encode_output
 from backwave_django.jobs.runtime import ancestors
+from backwave_django.jobs.runtime.ancestors import Ancestor, NoAncestors, OfType, StoredAncestors
+from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.steps import Steps
-from backwave_django.jobs.tags import encode_tags, validate_tags
+from backwave_django.jobs.runtime.waits import Begun, Call, Waits
+from backwave_django.jobs.tags import TagValue, encode_tags, validate_tags
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-    from contextlib import AbstractContextManager
-    from datetime import datetime
-    from uuid import UUID
-
     import svcs
 
-    from backwave_django.core.durations import Duration
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.core.lifecycle.states import JobState
     from backwave_django.jobs.framework import Task, TaskResult
-    from backwave_django.jobs.handles import JobHandle
-    from backwave_django.jobs.runtime.ancestors import (
-        Ancestor,
-        NoAncestors,
-        OfType,
-        StoredAncestors,
-    )
-    from backwave_django.jobs.runtime.cancellation import Signals
-    from backwave_django.jobs.runtime.checkpoints import Checkpoints
-    from backwave_django.jobs.runtime.steps import Steps
-    from backwave_django.jobs.runtime.waits import Begun, Call, Waits
-    from backwave_django.jobs.tags import TagValue
 
 T = TypeVar("T")
 P = ParamSpec("P")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -13,8 +14,6 @@ from backwave_django.jobs.runtime.context import JobContext, current
 from backwave_django.jobs.tags import NO_TAGS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     import svcs
 
 

@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 from asgiref.sync import async_to_sync
 
 from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.jobs.runtime import services
-from backwave_django.jobs.runtime.context import current_context
+from backwave_django.jobs.runtime.context import JobContext, current_context
 from backwave_django.jobs.runtime.injection import constructor_injections, parameters_of
 from backwave_django.jobs.runtime.parameters import Parameters
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
-
-    from backwave_django.jobs.runtime.context import JobContext
 
 T = TypeVar("T")
 

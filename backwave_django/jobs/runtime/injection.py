@@ -6,13 +6,11 @@ import inspect
 import sys
 import types
 import typing
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, overload
+from collections.abc import Callable
+from typing import Any, Final, TypeVar, cast, overload
 
 from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.jobs.runtime.context import JobContext
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 T = TypeVar("T")
 

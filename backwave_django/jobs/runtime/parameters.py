@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Callable, Collection, Mapping
 from functools import cached_property, lru_cache
 from itertools import zip_longest
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from backwave_django.core.errors import InvalidDeclaration, WrongArguments
+from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.runtime.injection import (
     STARRED,
     injection_of,
@@ -17,11 +19,6 @@ from backwave_django.jobs.runtime.injection import (
     wants_context,
 )
 from backwave_django.jobs.runtime.wrappers import shifts_arguments, unseen_parameters
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
-
-    from backwave_django.jobs.runtime.context import JobContext
 
 Parameter = inspect.Parameter
 

@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import fields
 from inspect import getgeneratorlocals, isgenerator
 from itertools import count, islice
 from sys import maxsize
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from msgspec import Struct
 
 from backwave_django.core.bounds import MAX_GATHERED
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.checkpoints import Checkpoint, Mark
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.ports import JobProgress, JobRecord
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.jobs.runtime.checkpoints import Checkpoints
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 
 #: A character has up to four bytes, so a piece is no larger than an answer may be.
 _PIECE_CHARS: Final = 256 * 1024

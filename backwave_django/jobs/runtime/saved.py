@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import cached_property
 from itertools import islice
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from backwave_django.core.lifecycle.checkpoints import INPUT_PREFIX, SavedValue
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 #: One statement reads at most this many values, and stops after this many characters.
 _MOST_VALUES: Final = 1_000

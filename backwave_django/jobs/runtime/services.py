@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import atexit
 import threading
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
@@ -18,8 +19,6 @@ from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     import svcs
 
 _making: Final = ContextVar("backwave_making_instances", default=False)

@@ -5,19 +5,17 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from asgiref.sync import sync_to_async
 
 from backwave_django.core.signals import Cancelled, CannotReplay, GiveUp, Suspended
 from backwave_django.jobs.runtime.calls import Calls
+from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.chunks import ChunkLoops
 from backwave_django.jobs.runtime.concurrency import Conductor
 from backwave_django.jobs.runtime.waits import Waits
-
-if TYPE_CHECKING:
-    from backwave_django.jobs.runtime.cancellation import Signals
-    from backwave_django.jobs.runtime.checkpoints import Checkpoints
 
 
 class Steps:

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import sysconfig
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from collections.abc import Collection, Set
+from types import FrameType
+from typing import Any, Final, TypeAlias
 
 from django.apps import apps
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Set
-    from types import FrameType
 
 Task: TypeAlias = "asyncio.Task[Any]"
 

@@ -6,9 +6,10 @@ top of the function, and finds each wait by its name. A wait that is found ignor
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast, runtime_checkable
+from typing import Any, Final, Protocol, TypeVar, cast, runtime_checkable
 from uuid import UUID
 
 from msgspec import Struct
@@ -28,25 +29,19 @@ from backwave_django.core.lifecycle.checkpoints import (
     encode_waits,
     event_key,
 )
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.core.signals import Released, Suspended
 from backwave_django.jobs import ports
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import decode, encode
-from backwave_django.jobs.runtime.calls import running_call
+from backwave_django.jobs.ports import JobRecord
+from backwave_django.jobs.runtime.calls import Calls, running_call
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.parts import EndedParts, new_jobs, read_ended_parts, skip_batch
 from backwave_django.jobs.tags import carrier
 from backwave_django.jobs.validators import check_wait_name, validate_instant
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.jobs.ports import JobRecord
-    from backwave_django.jobs.runtime.calls import Calls
-    from backwave_django.jobs.runtime.checkpoints import Checkpoints
-
 
 R_co = TypeVar("R_co", covariant=True)
 

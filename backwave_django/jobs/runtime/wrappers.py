@@ -5,13 +5,11 @@ from __future__ import annotations
 import ast
 import inspect
 import sys
+from collections.abc import Iterator
 from types import FunctionType
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from backwave_django.jobs.runtime.injection import parameters_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 class _Forward(NamedTuple):

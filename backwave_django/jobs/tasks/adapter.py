@@ -6,6 +6,7 @@ This module needs no task framework. Only a project that has tasks loads one.
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Mapping
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack
 
@@ -18,8 +19,6 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.validators import DECLARATION, is_task, task_names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
     from backwave_django.jobs.framework import Task
 
     Function = TypeVar("Function", bound=Callable[..., Any])

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 from uuid import UUID
 
 from django.apps import apps
@@ -18,6 +19,7 @@ from backwave_django.jobs.framework import (
     DEFAULT_TASK_QUEUE_NAME,
     BaseTaskBackend,
     Task,
+    TaskResult,
     framework_of_backend,
 )
 from backwave_django.jobs.payload.extended_types import MASK
@@ -25,11 +27,6 @@ from backwave_django.jobs.runtime.parameters import Call
 from backwave_django.jobs.tasks import results
 from backwave_django.jobs.tasks.adapter import declared_job
 from backwave_django.jobs.tasks.job_type import TaskJob
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from backwave_django.jobs.framework import TaskResult
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from datetime import datetime
+from typing import Any, ParamSpec, TypeVar
+
+from django.dispatch import Signal
 
 from backwave_django.core.errors import UnserializableValue
 from backwave_django.jobs import ports
-from backwave_django.jobs.declare.job_type import JobType
-from backwave_django.jobs.framework import TaskResultStatus, framework_of_task
+from backwave_django.jobs.declare.job_type import Declaration, JobType
+from backwave_django.jobs.framework import (
+    Task,
+    TaskContext,
+    TaskResult,
+    TaskResultStatus,
+    framework_of_task,
+)
 from backwave_django.jobs.payload.codec import call_as_given, encode_output
+from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.tasks.results import (
     as_json,
     finish,
@@ -17,16 +28,6 @@ from backwave_django.jobs.tasks.results import (
     result_from_history,
     result_of_attempt,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-
-    from django.dispatch import Signal
-
-    from backwave_django.jobs.declare.job_type import Declaration
-    from backwave_django.jobs.framework import Task, TaskContext, TaskResult
-    from backwave_django.jobs.runtime.context import JobContext
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -3,29 +3,27 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, fields
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from datetime import datetime
+from typing import Any, Final, ParamSpec, TypeVar
 
 from backwave_django.core.lifecycle.outcomes import SPENDING, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.framework import (
+    Task,
     TaskError,
+    TaskResult,
     TaskResultStatus,
     framework_of_task,
     normalize_json,
 )
+from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.codec import call_as_given, decode
 from backwave_django.jobs.payload.extended_types import Secret
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from datetime import datetime
-
-    from backwave_django.jobs.framework import Task, TaskResult
-    from backwave_django.jobs.handles import JobHandle
-    from backwave_django.jobs.ports import JobHistory, JobRecord, PastAttempt
-    from backwave_django.jobs.runtime.context import JobContext
+from backwave_django.jobs.ports import JobHistory, JobRecord, PastAttempt
+from backwave_django.jobs.runtime.context import JobContext
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from argparse import ArgumentParser
+from typing import Any
 
 from backwave_django.management.base import DatabaseCommand
 from backwave_django.management.selection import act, add_job_arguments
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
 
 
 class Command(DatabaseCommand):

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from argparse import ArgumentTypeError
-from typing import TYPE_CHECKING, Any
+from argparse import ArgumentParser, ArgumentTypeError
+from typing import Any
 
 from django.core.management.base import CommandError
 
@@ -12,9 +12,6 @@ from backwave_django.core.texts import trim
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.payload.documents import read_json
 from backwave_django.management.base import DatabaseCommand, span
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
 
 _VALID = "use '[42]' or '{\"order_id\": 42}'"
 

@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from argparse import ArgumentParser
+from typing import Any
 
 from django.core.management.base import CommandError
 from django.db import connections, transaction
 
 from backwave_django import monitor, operations
 from backwave_django.conf import get_config
-from backwave_django.core.actions import ActionResult
+from backwave_django.core.actions import ActionResult, Actor
 from backwave_django.core.errors import UsageError
+from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.core.settings.validators import one_of
 from backwave_django.management.base import DatabaseCommand, actor_from, add_actor_arguments
 from backwave_django.management.beat import read_schedules
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
-
-    from backwave_django.core.actions import Actor
-    from backwave_django.core.schedules.schedule import ScheduleSpec
 
 
 class Command(DatabaseCommand):

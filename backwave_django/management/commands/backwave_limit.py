@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from argparse import ArgumentTypeError
-from typing import TYPE_CHECKING, Any, Final
+from argparse import ArgumentParser, ArgumentTypeError
+from typing import Any, Final
 
 from django.core.management.base import CommandError
 
 from backwave_django import monitor, operations
 from backwave_django.core.bounds import MAX_CAP
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import queue_key
+from backwave_django.core.limits.keys import CapChange, queue_key
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.settings.validators import optional, whole
 from backwave_django.core.texts import same_word
@@ -21,11 +21,6 @@ from backwave_django.management.base import (
     add_queue_check,
     queue_from,
 )
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
-
-    from backwave_django.core.limits.keys import CapChange
 
 #: Stands for an option that was not given, whose value does not change.
 KEEP: Final = object()

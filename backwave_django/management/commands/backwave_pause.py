@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from argparse import ArgumentParser
+from typing import Any
 
 from django.core.management.base import CommandError
 
@@ -17,9 +18,6 @@ from backwave_django.management.base import (
     queue_from,
     span,
 )
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
 
 
 class Command(DatabaseCommand):

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import sys
+from argparse import ArgumentParser
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.core.management.base import CommandError
 
@@ -14,9 +15,6 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.management.base import DatabaseCommand
 from backwave_django.management.manifests import FILE, print_changes, read_manifest
 from backwave_django.monitor.health.preflight import limits_that_gain_a_rate
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
 
 
 class Command(DatabaseCommand):

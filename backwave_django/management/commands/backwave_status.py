@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import sys
-from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from argparse import ArgumentParser
+from collections.abc import Iterator, Sequence
+from datetime import datetime, timedelta
+from typing import Any
 
 from django.core.management.base import CommandError
 
@@ -15,11 +17,6 @@ from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.management.terminal import Verbatim
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
-    from collections.abc import Iterator, Sequence
-    from datetime import datetime
 
 #: The exit code when jobs are not being run.
 NEEDS_ATTENTION = 2

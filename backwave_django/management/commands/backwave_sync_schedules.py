@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Any
+from argparse import ArgumentParser
+from typing import Any
 
 from django.core.management.base import CommandError
 from django.db import transaction
@@ -14,9 +15,6 @@ from backwave_django.core.schedules.schedule import DeclareResult
 from backwave_django.management.base import DatabaseCommand
 from backwave_django.store import default_store
 from backwave_django.store.declared_schedules import sync_schedules
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
 
 
 class Command(DatabaseCommand):

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from argparse import ArgumentParser
+from typing import Any
 
 from django.core.management.base import CommandError
 
 from backwave_django import monitor
 from backwave_django.management.base import DatabaseCommand, job_id
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
 
 
 class Command(DatabaseCommand):

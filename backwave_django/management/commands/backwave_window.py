@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from argparse import ArgumentParser
+from typing import Any
 
 from backwave_django import monitor, operations
 from backwave_django.management.base import (
@@ -12,9 +13,6 @@ from backwave_django.management.base import (
     add_queue_check,
     queue_from,
 )
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
 
 
 class Command(DatabaseCommand):

@@ -9,13 +9,15 @@ import re
 import socket
 import sys
 import threading
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import Error as DatabaseError
 from msgspec.structs import replace
 
@@ -52,11 +54,6 @@ from backwave_django.pumps.sessions.memory_databases import memory_databases_in_
 from backwave_django.pumps.supervisor.children import CHILD_OPTION, ParentProcess
 from backwave_django.pumps.supervisor.reloader import Reloader, watch_files
 from backwave_django.pumps.supervisor.supervisor import Supervisor
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-
-    from django.db.backends.base.base import BaseDatabaseWrapper
 
 logger = SafeLogger("backwave.pump")
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from datetime import timedelta
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import datetime, timedelta
+from typing import NamedTuple
 
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
@@ -15,7 +16,7 @@ from backwave_django.jobs.ports import Alert
 from backwave_django.models import Lease
 from backwave_django.monitor import remedies
 from backwave_django.monitor.database import is_read_only
-from backwave_django.monitor.failures import failure_groups
+from backwave_django.monitor.failures import FailureRow, failure_groups
 from backwave_django.monitor.formats import format_duration, format_instant
 from backwave_django.monitor.health.stalls import (
     dying_alerts,
@@ -29,21 +30,13 @@ from backwave_django.monitor.limits import unreadable
 from backwave_django.monitor.pumps import (
     GroupHealth,
     PumpLiveness,
+    PumpView,
     group_health,
     missed_pumps,
     pump_views,
 )
-from backwave_django.monitor.queues import queue_views
-from backwave_django.monitor.schedules import ScheduleStatus, schedule_views
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-    from datetime import datetime
-
-    from backwave_django.monitor.failures import FailureRow
-    from backwave_django.monitor.pumps import PumpView
-    from backwave_django.monitor.queues import QueueView
-    from backwave_django.monitor.schedules import ScheduleView
+from backwave_django.monitor.queues import QueueView, queue_views
+from backwave_django.monitor.schedules import ScheduleStatus, ScheduleView, schedule_views
 
 #: Stop counting expired leases at this number.
 MAX_LEASES = 1_000

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
+from datetime import datetime, timedelta
 
 from django.core.checks import run_checks
-from django.db.models import Exists, OuterRef, Q
+from django.db.models import Exists, Model, OuterRef, Q, QuerySet
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
@@ -22,12 +22,6 @@ from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.preflight import find_stranded
 from backwave_django.store.opening import DjangoExecutor
 from backwave_django.store.upkeep.purge import past_retention
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from datetime import datetime
-
-    from django.db.models import Model, QuerySet
 
 #: Clocks may differ by this much before it is worth an alert.
 CLOCK_TOLERANCE = timedelta(seconds=2)

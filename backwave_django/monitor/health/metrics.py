@@ -7,27 +7,23 @@ Their labels are names from code and settings: states, queues, groups and job ty
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, STEPS, UNKNOWN_TYPE
 from backwave_django.core.lifecycle.outcomes import NOT_STARTED
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.ports import Alert
 from backwave_django.models import AttemptCount, Pump
 from backwave_django.monitor.database import database_clock, statement_timeout
 from backwave_django.monitor.health.alerts import alerts, read_alert_inputs
 from backwave_django.monitor.health.openmetrics import Metric, MetricSample, histogram, written
 from backwave_django.monitor.health.standstill import Movement
-from backwave_django.monitor.pumps import ENDED, GroupHealth, group_health
+from backwave_django.monitor.pumps import ENDED, GroupHealth, PumpView, group_health
+from backwave_django.monitor.queues import QueueView
 from backwave_django.monitor.stats.counts import job_counts, type_counts
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
-    from datetime import datetime
-
-    from backwave_django.jobs.ports import Alert
-    from backwave_django.monitor.pumps import PumpView
-    from backwave_django.monitor.queues import QueueView
 
 _STEPS: Final = range(len(STEPS) + 1)
 #: These are added up over the running pumps of each group.

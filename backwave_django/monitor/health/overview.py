@@ -3,31 +3,25 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
 
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.jobs.ports import Alert
 from backwave_django.models import Job, Lease, OperatorAction
+from backwave_django.monitor.failures import FailureRow
 from backwave_django.monitor.health.alerts import alerts, read_alert_inputs
-from backwave_django.monitor.pumps import hide_problems
-from backwave_django.monitor.queues import worst_first
+from backwave_django.monitor.pumps import PumpView, hide_problems
+from backwave_django.monitor.queues import QueueView, worst_first
+from backwave_django.monitor.schedules import ScheduleView
+from backwave_django.monitor.stats.attempts import Runs
 from backwave_django.monitor.stats.counts import Capped, job_counts
 from backwave_django.monitor.stats.job_types import last_day
-from backwave_django.monitor.stats.last_hour import activity
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-    from datetime import datetime
-
-    from backwave_django.jobs.ports import Alert
-    from backwave_django.monitor.failures import FailureRow
-    from backwave_django.monitor.pumps import PumpView
-    from backwave_django.monitor.queues import QueueView
-    from backwave_django.monitor.schedules import ScheduleView
-    from backwave_django.monitor.stats.attempts import Runs
-    from backwave_django.monitor.stats.last_hour import LastHour
+from backwave_django.monitor.stats.last_hour import LastHour, activity
 
 #: Rows of each list.
 MOST: Final = 5

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
@@ -19,11 +22,6 @@ from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.jobs.selection import segments_of
 from backwave_django.monitor.pagination import walk
 from backwave_django.store.backends import database_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from contextlib import AbstractContextManager
-    from uuid import UUID
 
 #: The columns of a stored call. The tables may still be those of the release before.
 _CALL: Final = ("wire_name", "payload", "payload_version")

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from typing import TYPE_CHECKING, Final
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Final
+from uuid import UUID
 
 from django.db.models import Subquery
 from django.utils.translation import gettext as _
@@ -18,18 +21,17 @@ from backwave_django.jobs.ports import Alert
 from backwave_django.models import Job, Outcome
 from backwave_django.monitor import remedies
 from backwave_django.monitor.formats import format_duration, format_instant
-from backwave_django.monitor.health.standstill import PATIENCE, Cause, by_type, max_wait_of
-from backwave_django.monitor.pumps import dying_pumps
-from backwave_django.monitor.schedules import IN_A_ROW, ScheduleStatus, rule_of
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.monitor.health.standstill import Movement, Running, Standstill
-    from backwave_django.monitor.pumps import PumpView
-    from backwave_django.monitor.schedules import ScheduleView
+from backwave_django.monitor.health.standstill import (
+    PATIENCE,
+    Cause,
+    Movement,
+    Running,
+    Standstill,
+    by_type,
+    max_wait_of,
+)
+from backwave_django.monitor.pumps import PumpView, dying_pumps
+from backwave_django.monitor.schedules import IN_A_ROW, ScheduleStatus, ScheduleView, rule_of
 
 #: Job types that an alert names.
 _MAX_NAMED: Final = 3

@@ -7,10 +7,12 @@ queue gets one finding at most. Most facts are read only once some job has waite
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum, auto
 from functools import cache, cached_property
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from django.db.models import F, Max, OuterRef, Q, Subquery
 
@@ -24,19 +26,12 @@ from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window, stored_window
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import AttemptCount, Checkpoint, Lease, OperatorAction
-from backwave_django.monitor.limits import limit_views
-from backwave_django.monitor.pumps import ENDED
+from backwave_django.monitor.limits import LimitView, limit_views
+from backwave_django.monitor.pumps import ENDED, PumpView
+from backwave_django.monitor.queues import QueueView
 from backwave_django.monitor.stats.counts import CAP
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
-    from uuid import UUID
-
-    from backwave_django.monitor.limits import LimitView
-    from backwave_django.monitor.pumps import PumpView
-    from backwave_django.monitor.queues import QueueView
 
 #: How long work may stand still, unless a timeout, a job type's past or ``MAX_WAIT`` says more.
 PATIENCE: Final = timedelta(hours=1)

@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from datetime import datetime, timedelta
+from typing import Any
 
 from backwave_django.monitor.health.alerts import alerts, read_alert_inputs
-from backwave_django.monitor.pumps import group_health
+from backwave_django.monitor.pumps import PumpView, group_health
+from backwave_django.monitor.queues import QueueView
 from backwave_django.monitor.stats.attempts import attempts_since
 from backwave_django.monitor.stats.counts import job_counts
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from backwave_django.monitor.pumps import PumpView
-    from backwave_django.monitor.queues import QueueView
 
 
 def status(*, clock: datetime) -> dict[str, Any]:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
@@ -13,10 +15,6 @@ from backwave_django.monitor.jobs.details import SENSITIVE_JOB
 from backwave_django.monitor.jobs.explain import headline, iter_reasons
 from backwave_django.monitor.jobs.selection import of_tenant
 from backwave_django.store import load_database
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
 
 #: Jobs that are shown. The list of jobs has all of them.
 MAX_SHOWN: Final = 10

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
 from functools import reduce
 from operator import or_
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import F, Q
+from django.db.models import F, Q, QuerySet
 from django.db.models.functions import Left, Length
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
@@ -34,12 +36,6 @@ from backwave_django.core.lifecycle.checkpoints import (
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Checkpoint, Dependency, Job
 from backwave_django.monitor.formats import format_instant
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-    from datetime import datetime
-
-    from django.db.models import QuerySet
 
 #: The rows that a page reads. A job may have a step for each row of a file.
 MAX_ROWS: Final = 200

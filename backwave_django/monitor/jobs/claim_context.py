@@ -2,25 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from datetime import datetime
 from functools import cache, cached_property
-from typing import TYPE_CHECKING
+from uuid import UUID
 
 from django.db.models import Count
 
 from backwave_django.conf import get_config
 from backwave_django.core.limits.keys import keys_of, queue_of
-from backwave_django.models import Lease, Queue
-from backwave_django.monitor.limits import limit_views
-from backwave_django.monitor.pumps import pump_views
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.models import Job
-    from backwave_django.monitor.limits import LimitView
-    from backwave_django.monitor.pumps import PumpView
+from backwave_django.models import Job, Lease, Queue
+from backwave_django.monitor.limits import LimitView, limit_views
+from backwave_django.monitor.pumps import PumpView, pump_views
 
 #: Jobs that are named as holders of a limit.
 MAX_HOLDERS = 5

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Iterable, Sequence
+from datetime import datetime, timedelta
+from typing import NamedTuple
+from uuid import UUID
 
 from django.db.models import Exists
 from django.db.models.functions import Left
@@ -10,6 +13,7 @@ from django.db.models.functions import Left
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import JobState
+from backwave_django.jobs.ports import Reason
 from backwave_django.models import (
     Checkpoint,
     Dependency,
@@ -24,13 +28,6 @@ from backwave_django.monitor.jobs.checkpoints import SavedSteps, saved_steps
 from backwave_django.monitor.jobs.claim_context import ClaimContext
 from backwave_django.monitor.jobs.explain import headline, iter_reasons, why
 from backwave_django.monitor.pumps import PumpView, view
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-    from datetime import datetime, timedelta
-    from uuid import UUID
-
-    from backwave_django.jobs.ports import Reason
 
 #: These limits keep the page fast for a job that was requeued for months.
 MAX_OUTCOMES = 100

@@ -6,15 +6,16 @@ fix them all together. A job that nothing blocks has one reason, which says what
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import datetime, timedelta
+from uuid import UUID
 
 from django.db.models import Exists, OuterRef
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django.conf import get_config
-from backwave_django.core.lifecycle.checkpoints import WaitKind
+from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import REQUEUEABLE, TERMINAL, Cause, JobState
 from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
@@ -22,13 +23,14 @@ from backwave_django.core.limits.keys import keys_of
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.ports import Reason
 from backwave_django.jobs.validators import is_found
-from backwave_django.models import Dependency, Job, Lease, Outcome, Queue
+from backwave_django.models import Dependency, Job, Lease, Outcome, Pump, Queue
 from backwave_django.monitor import remedies
 from backwave_django.monitor.formats import format_duration, format_instant
 from backwave_django.monitor.jobs.checkpoints import saved_at, waits_of
 from backwave_django.monitor.jobs.claim_context import MAX_HOLDERS, ClaimContext
 from backwave_django.monitor.labels import describe_ending
 from backwave_django.monitor.limits import (
+    LimitView,
     closed_text,
     full_text,
     opens_at,
@@ -38,15 +40,6 @@ from backwave_django.monitor.limits import (
 from backwave_django.monitor.pumps import ENDED, PumpView, pump_of
 from backwave_django.monitor.queues import is_paused
 from backwave_django.store.backends import database_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.checkpoints import Wait
-    from backwave_django.models import Pump
-    from backwave_django.monitor.limits import LimitView
 
 #: Parents that are named before the rest is summed up.
 MAX_PARENTS = 20

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILURES
 from backwave_django.models import Dependency, Job, Outcome
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
 
 #: A larger picture would not be more useful.
 MAX_NODES: Final = 5_000

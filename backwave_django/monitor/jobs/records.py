@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 from uuid import UUID
 
 from django.db import connections
+from django.db.models import QuerySet
 from django.db.models.expressions import RawSQL
 
 from backwave_django.conf import get_config
@@ -16,11 +18,6 @@ from backwave_django.jobs.ports import JobHistory, JobProgress, JobRecord, PastA
 from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
 from backwave_django.store import default_store, load_database
 from backwave_django.store.enqueue.dependencies import ancestors_of
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from django.db.models import QuerySet
 
 
 def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from datetime import UTC, datetime, timedelta, tzinfo
+from typing import Any, Final, NamedTuple
+from uuid import UUID
 
-from django.db.models import BooleanField, Func, OuterRef, Q, Subquery, TextField, Value
+from django.db.models import BooleanField, Func, OuterRef, Q, QuerySet, Subquery, TextField, Value
 from django.db.models.expressions import RawSQL
 from django.db.models.fields.json import KeyTextTransform
 from django.db.models.functions import Cast, Coalesce, Collate
@@ -35,13 +37,6 @@ from backwave_django.monitor.formats import read_instant, read_time
 from backwave_django.monitor.pagination import Segment, walk
 from backwave_django.store import load_database
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-    from datetime import datetime, tzinfo
-    from uuid import UUID
-
-    from django.db.models import QuerySet
 
 
 def _is_in(states: Iterable[str]) -> Q:

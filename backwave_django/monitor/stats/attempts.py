@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from django.db.models import Sum
 
@@ -13,9 +14,6 @@ from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, PERIOD, perc
 from backwave_django.models import AttemptCount
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
 
 #: The last hour has a place for each period that pumps count in.
 PERIODS: Final = timedelta(hours=1) // PERIOD

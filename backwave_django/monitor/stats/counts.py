@@ -5,17 +5,15 @@ Each count walks one index and stops at ``CAP``, so that it costs the same on an
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_COUNTED
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import for_each
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from datetime import datetime
 
 CAP: Final = MAX_COUNTED
 

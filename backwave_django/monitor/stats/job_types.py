@@ -5,20 +5,16 @@ The numbers are those of the metrics. Pumps store them, so no page reads jobs fo
 
 from __future__ import annotations
 
-from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from typing import Any, Final, NamedTuple
 
+from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.monitor.formats import local
 from backwave_django.monitor.stats.attempts import MAX_COUNTED, Runs
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-
-    from backwave_django.jobs.declare.job_type import JobType
 
 HOUR: Final = timedelta(hours=1)
 HOURS: Final = 24

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from datetime import datetime
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from backwave_django.store import default_store
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import SkipScan, for_each
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from datetime import datetime
-
-    from backwave_django.store.sql.executor import Executor
 
 #: Places of a queue that are looked at: its shares, each at each limit key and priority.
 _MAX_PLACES: Final = 200

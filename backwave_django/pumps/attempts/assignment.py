@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from datetime import datetime
+from threading import Thread
+from uuid import UUID
 
 from msgspec import Struct, field
 
 from backwave_django.core.driver import events as e
+from backwave_django.core.driver.config import DriverConfig
+from backwave_django.core.lifecycle.checkpoints import Setbacks
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.runtime.cancellation import Signals
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from datetime import datetime
-    from threading import Thread
-    from uuid import UUID
-
-    from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.lifecycle.checkpoints import Setbacks
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.pumps.event_loop.executor import SyncCallExecutor
+from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 
 
 def _ignore_event(_event: e.ProgressSaved) -> None:

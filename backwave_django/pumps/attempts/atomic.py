@@ -9,17 +9,23 @@ each result.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from datetime import timedelta
 from typing import TYPE_CHECKING, Final
 
 from django.db import connections, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
 from msgspec import Struct, field
 
 from backwave_django.core.driver import atomic
 from backwave_django.core.driver import events as e
 from backwave_django.core.errors import StoreError
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.signals import Cancelled
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.reporting.tracebacks import describe
 from backwave_django.pumps.reporting.variables import hidden
@@ -27,14 +33,6 @@ from backwave_django.store.opening import project_transaction
 from backwave_django.store.sql.faults import is_refused_data, is_transient, sqlstate
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from datetime import timedelta
-
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.pumps.attempts.assignment import Assignment
-    from backwave_django.pumps.clock import Clock
     from backwave_django.store.store import DatabaseStore
 
 logger = SafeLogger("backwave.job")

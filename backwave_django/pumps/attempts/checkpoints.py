@@ -2,28 +2,28 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from datetime import datetime
+from typing import Final
+from uuid import UUID
 
 from django.db import Error as DatabaseError
 from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.asyncio import async_unsafe
 
 from backwave_django.core.errors import InsideTransaction, StoreError, StoreUnavailable
-from backwave_django.core.lifecycle.checkpoints import MARK_PREFIXES
+from backwave_django.core.lifecycle.checkpoints import (
+    MARK_PREFIXES,
+    Checkpoint,
+    SavedValue,
+    Setbacks,
+)
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.atomic import AtomicRunner
 from backwave_django.store.opening import project_transaction
 from backwave_django.store.sql.faults import is_outage
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
-    from backwave_django.core.lifecycle.checkpoints import Checkpoint, SavedValue, Setbacks
-    from backwave_django.pumps.attempts.assignment import Assignment
-    from backwave_django.pumps.attempts.atomic import AtomicRunner
 
 #: With pauses of up to a second, an answer outlasts an outage of five minutes.
 _MOST_TRIES: Final = 300

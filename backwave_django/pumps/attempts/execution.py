@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, TypeAlias
+from datetime import datetime
+from typing import Any, TypeAlias
 
 from asgiref.sync import sync_to_async
 from msgspec import Struct
@@ -11,29 +13,22 @@ from msgspec import Struct
 from backwave_django.core.driver import events as e
 from backwave_django.core.durations import as_wait
 from backwave_django.core.errors import JobTimedOut
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind, Unroutable
 from backwave_django.core.signals import Cancelled, Released, SavedByNewerVersion, Snooze, Suspended
 from backwave_django.jobs.declare.job_type import TimeoutMode
+from backwave_django.jobs.declare.registry import AnyJobType
+from backwave_django.jobs.runtime.context import JobContext
+from backwave_django.jobs.runtime.parameters import Call
 from backwave_django.jobs.tags import encode_tags
+from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.interruption import Interruption
-from backwave_django.pumps.reporting.attempt_log import AttemptEnd
+from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.joblog import JobLog
+from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
 from backwave_django.pumps.reporting.tracebacks import describe
 from backwave_django.pumps.reporting.variables import hidden
-from backwave_django.pumps.retries import decide
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from datetime import datetime
-
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.jobs.declare.registry import AnyJobType
-    from backwave_django.jobs.runtime.context import JobContext
-    from backwave_django.jobs.runtime.parameters import Call
-    from backwave_django.pumps.attempts.assignment import Assignment
-    from backwave_django.pumps.clock import Clock
-    from backwave_django.pumps.joblog import JobLog
-    from backwave_django.pumps.reporting.attempt_log import AttemptLogger
-    from backwave_django.pumps.retries import RetryDecision
+from backwave_django.pumps.retries import RetryDecision, decide
 
 #: Calls the next middleware or the job function. The result of an async handler is awaited.
 Handler: TypeAlias = "Callable[[JobContext], Any]"

@@ -30,20 +30,17 @@ import asyncio
 import ctypes
 import signal
 import threading
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
+from typing import Final, NoReturn, TypeVar
 
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.errors import JobTimedOut
 from backwave_django.core.signals import Cancelled
+from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.pumps.event_loop.task_groups import find_tasks
 from backwave_django.pumps.exception_groups import signal_of
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from backwave_django.jobs.runtime.cancellation import Signals
 
 T = TypeVar("T")
 

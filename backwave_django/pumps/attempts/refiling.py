@@ -12,25 +12,21 @@ from __future__ import annotations
 
 import threading
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Final
+from typing import Final
+from uuid import UUID
 
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.declare.registry import CannotRun, registry, route
+from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.runtime.carried import applied
 from backwave_django.jobs.tags import CARRIED
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.clock import Clock
 from backwave_django.store import default_store
-from backwave_django.store.claim.refiling import read_behind, read_calls, set_limit_keys
+from backwave_django.store.claim.refiling import StoredCall, read_behind, read_calls, set_limit_keys
 from backwave_django.store.sql.faults import database_errors
-
-if TYPE_CHECKING:
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.jobs.enqueue.limits import Limit
-    from backwave_django.pumps.attempts.assignment import Assignment
-    from backwave_django.pumps.clock import Clock
-    from backwave_django.store.claim.refiling import StoredCall
-    from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.session import Session
 
 logger = SafeLogger("backwave.pump")
 

@@ -5,48 +5,51 @@ Every error in a job function becomes an outcome. No exception of a job function
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, ExitStack
 from contextvars import Context
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING
 
 from asgiref.sync import sync_to_async
 
 from backwave_django.core.driver import events as e
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind, Unroutable
 from backwave_django.core.lifecycle.retries import Retry
-from backwave_django.jobs.declare.registry import CannotRun, registry, route
+from backwave_django.jobs.declare.registry import AnyJobType, CannotRun, registry, route
 from backwave_django.jobs.runtime.carried import NoEntry, aapplied, applied
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.tags import CARRIED, OBSERVING, causes, causes_in
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.atomic import AtomicRunner
 from backwave_django.pumps.attempts.checkpoints import LeasedCheckpoints
-from backwave_django.pumps.attempts.execution import Execution, apply_middleware, make_failure_event
+from backwave_django.pumps.attempts.execution import (
+    Execution,
+    Handler,
+    Middleware,
+    apply_middleware,
+    make_failure_event,
+)
 from backwave_django.pumps.attempts.refiling import missing_limit, refile
+from backwave_django.pumps.attempts.scope import Scopes, Services
+from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.joblog import JobLog, current_log
 from backwave_django.pumps.plans import config_with
-from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger, kind_of
+from backwave_django.pumps.reporting.attempt_log import (
+    AttemptEnd,
+    AttemptLogger,
+    AttemptObserver,
+    kind_of,
+)
+from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.reporting.tracebacks import describe
 from backwave_django.pumps.retries import decide, is_last
 from backwave_django.pumps.sessions.backoff import current_signals
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from datetime import datetime
-
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.jobs.declare.registry import AnyJobType
-    from backwave_django.pumps.attempts.atomic import AtomicRunner
-    from backwave_django.pumps.attempts.execution import Handler, Middleware
-    from backwave_django.pumps.attempts.scope import Scopes, Services
-    from backwave_django.pumps.clock import Clock
-    from backwave_django.pumps.event_loop.executor import SyncCallExecutor
-    from backwave_django.pumps.reporting.attempt_log import AttemptObserver
-    from backwave_django.pumps.reporting.progress import ProgressBoard
 
 logger = SafeLogger("backwave.job")
 

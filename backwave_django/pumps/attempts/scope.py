@@ -11,6 +11,7 @@ from __future__ import annotations
 import decimal
 import os
 import sys
+from collections.abc import Awaitable, Callable
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
@@ -20,16 +21,14 @@ from django.core.cache import caches, close_caches
 from django.core.cache.backends.base import BaseCache
 
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.event_loop.task_groups import cancel_leftover_tasks
 from backwave_django.pumps.forks import end_if_forked
 from backwave_django.pumps.reporting import sentry
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     import svcs
 
-    from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 
 T = TypeVar("T")
 logger = SafeLogger("backwave.job")

@@ -2,34 +2,30 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.conf import settings
 from django.urls import get_resolver
 from django.utils.module_loading import import_string
 
+from backwave_django.conf import Config, GroupSettings
+from backwave_django.core.driver.events import AttemptEnded
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
+from backwave_django.pumps.attempts.execution import Middleware
 from backwave_django.pumps.attempts.runner import AttemptRunner
 from backwave_django.pumps.attempts.scope import Scopes
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
-from backwave_django.pumps.reporting.attempt_log import AttemptLogger
+from backwave_django.pumps.reporting.attempt_log import AttemptLogger, AttemptObserver
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.sessions.connections import AttemptConnections
 from backwave_django.store.opening import default_store
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from backwave_django.conf import Config, GroupSettings
-    from backwave_django.core.driver.events import AttemptEnded
-    from backwave_django.pumps.attempts.assignment import Assignment
-    from backwave_django.pumps.attempts.execution import Middleware
-    from backwave_django.pumps.reporting.attempt_log import AttemptObserver
 
 logger = SafeLogger("backwave.pump")
 

@@ -11,10 +11,11 @@ import os
 import threading
 import time
 from collections import deque
+from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
+from typing import Any, Final, ParamSpec, Protocol, TypeVar
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 
@@ -22,9 +23,6 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.event_loop.task_groups import is_in_job_task
 from backwave_django.pumps.forks import end_if_forked
 from backwave_django.store.sql.connecting import log_fallback
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 logger = SafeLogger("backwave.pump")
 P = ParamSpec("P")

@@ -8,10 +8,11 @@ import selectors
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Coroutine, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from traceback import extract_stack
+from traceback import FrameSummary, extract_stack
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from django.db import connections
@@ -20,10 +21,6 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.event_loop.task_groups import LIBRARY_PATHS, AttemptTasks, make_task
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Sequence
-    from concurrent.futures import Future
-    from traceback import FrameSummary
-
     _Attempts = Sequence[tuple[AttemptTasks, Callable[[], Coroutine[Any, Any, None]]]]
 
 logger = SafeLogger("backwave.pump")

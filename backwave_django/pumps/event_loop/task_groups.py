@@ -6,18 +6,15 @@ import asyncio
 import logging
 import sys
 import sysconfig
+from collections.abc import Mapping
 from contextvars import Context, ContextVar, copy_context
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.reporting.attempt_log import fields_of
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.core.lifecycle.leases import PumpInfo
 
 logger = SafeLogger("backwave.job")
 

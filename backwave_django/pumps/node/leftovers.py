@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from django.db import connections
 from django.db.utils import Error as DatabaseError
 
@@ -11,10 +9,8 @@ from backwave_django.core.errors import StoreError
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock, statement_timeout
 from backwave_django.monitor.stats.counts import lane_counts
+from backwave_django.pumps.plans import NodePlan
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from backwave_django.pumps.plans import NodePlan
 
 logger = SafeLogger("backwave.pump")
 

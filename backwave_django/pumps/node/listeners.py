@@ -8,6 +8,7 @@ import socket
 import sqlite3
 import threading
 from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -22,8 +23,6 @@ from backwave_django.store.hints import CHANNEL, Hint, decode, is_probe, probe
 from backwave_django.store.sql.faults import database_errors
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
     import psycopg
 
 logger = SafeLogger("backwave.pump")

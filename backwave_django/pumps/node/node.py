@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 from contextlib import ExitStack
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.conf import settings
 from django.db import connections
@@ -15,9 +16,10 @@ from django.db.utils import Error as DatabaseError
 
 from backwave_django.alerting import checking
 from backwave_django.compat.health_file import HealthFile
+from backwave_django.conf import Config, GroupSettings
 from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
 from backwave_django.core.lifecycle.leases import PumpInfo
-from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.declare.registry import Notice, registry
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
@@ -26,17 +28,19 @@ from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor, SyncCallThreads
 from backwave_django.pumps.event_loop.loops import EventLoops
 from backwave_django.pumps.forks import default_sigterm_in_forks
-from backwave_django.pumps.identity import memory_bytes, this_process
+from backwave_django.pumps.identity import Identity, memory_bytes, this_process
 from backwave_django.pumps.joblog import keep_log_lines
 from backwave_django.pumps.node.notifications import HintSource
 from backwave_django.pumps.node.restarts import Restarts
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, HALTED, Shutdown, StopSignals
-from backwave_django.pumps.node.systemd import ServiceManager
-from backwave_django.pumps.plans import driver_config
+from backwave_django.pumps.node.systemd import Manager, ServiceManager
+from backwave_django.pumps.own_process.client import OwnProcesses
+from backwave_django.pumps.plans import NodePlan, driver_config
 from backwave_django.pumps.pump.dead_pumps import dead_pumps, has_lost_jobs
 from backwave_django.pumps.pump.inbox import Inbox
 from backwave_django.pumps.pump.main_thread import MainThread, MainThreadWorker
 from backwave_django.pumps.pump.pump import Pump
+from backwave_django.pumps.pump.store_client import PumpStore
 from backwave_django.pumps.pump.workers import Workers
 from backwave_django.pumps.reporting.attempt_log import AttemptLogger
 from backwave_django.pumps.reporting.counts import AttemptCounter
@@ -48,17 +52,6 @@ from backwave_django.pumps.sessions.pool import Sessions
 from backwave_django.pumps.sessions.threads import close_with_threads
 from backwave_django.store.declared_schedules import sync_at_start
 from backwave_django.store.opening import open_pump_store, with_observers
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from backwave_django.conf import Config, GroupSettings
-    from backwave_django.jobs.declare.registry import Notice
-    from backwave_django.pumps.identity import Identity
-    from backwave_django.pumps.node.systemd import Manager
-    from backwave_django.pumps.own_process.client import OwnProcesses
-    from backwave_django.pumps.plans import NodePlan
-    from backwave_django.pumps.pump.store_client import PumpStore
 
 logger = SafeLogger("backwave.pump")
 

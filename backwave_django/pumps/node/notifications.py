@@ -8,22 +8,19 @@ NOTIFY, on a dedicated connection; or, on SQLite, by watching the file's version
 from __future__ import annotations
 
 import threading
-from typing import TYPE_CHECKING, Final, Protocol, Self
+from collections.abc import Callable, Sequence
+from types import TracebackType
+from typing import Final, Protocol, Self
 
 from django.db import connections
 
+from backwave_django.conf import Config
 from backwave_django.core.driver.events import CancelHinted, DueHinted
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.node.listeners import FileWatch, PostgresListener
+from backwave_django.pumps.pump.pump import Pump
 from backwave_django.store.backends import database_of
 from backwave_django.store.hints import Hint, hub
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from types import TracebackType
-
-    from backwave_django.conf import Config
-    from backwave_django.pumps.pump.pump import Pump
 
 logger = SafeLogger("backwave.pump")
 

@@ -5,18 +5,15 @@ from __future__ import annotations
 import os
 import signal
 import threading
+from collections.abc import Callable, Collection
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final, Self
+from types import FrameType, TracebackType
+from typing import Final, Self
 
 from backwave_django.core.bounds import EXIT_GRACE
 from backwave_django.logs import SafeLogger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-    from types import FrameType, TracebackType
-
-    from backwave_django.pumps.clock import Clock
-    from backwave_django.pumps.pump.pump import Pump
+from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.pump.pump import Pump
 
 logger = SafeLogger("backwave.pump")
 

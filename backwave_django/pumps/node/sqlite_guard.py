@@ -6,18 +6,14 @@ Meanwhile no other pump could renew its leases or record an outcome.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.pumps import pump_views
 from backwave_django.pumps.limitations import ONE_PUMP
+from backwave_django.pumps.plans import NodePlan
 from backwave_django.pumps.pump.dead_pumps import dead_pumps
 from backwave_django.store.backends import database_of
-
-if TYPE_CHECKING:
-    from backwave_django.pumps.plans import NodePlan
 
 
 def refuse_other_pumps(plan: NodePlan, *, processes: int, using: str) -> None:

@@ -9,12 +9,13 @@ import os
 import resource
 import selectors
 import signal
+import socket
 import sys
 import threading
 from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 from uuid import UUID
 
 from django.core import checks
@@ -36,9 +37,6 @@ from backwave_django.pumps.own_process.protocol import Channel, event_fields, re
 from backwave_django.pumps.reporting import sentry
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.sessions.connections import AttemptConnections
-
-if TYPE_CHECKING:
-    import socket
 
 _LISTEN_SECONDS: Final = 0.2
 _PR_SET_PDEATHSIG: Final = 1

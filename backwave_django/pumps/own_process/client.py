@@ -16,9 +16,10 @@ import sys
 import threading
 import time
 from contextlib import ExitStack, suppress
+from datetime import timedelta
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import IO, Final, NamedTuple
 
 from django.conf import settings
 from django.core import mail
@@ -32,18 +33,13 @@ from backwave_django.core.lifecycle.checkpoints import Setbacks
 from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.limitations import CAN_ISOLATE
 from backwave_django.pumps.own_process.protocol import Channel, job_fields, read_event
 from backwave_django.pumps.reporting.attempt_log import fields_of
+from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.reporting.tracebacks import crash, cut
-
-if TYPE_CHECKING:
-    from datetime import timedelta
-    from typing import IO
-
-    from backwave_django.pumps.attempts.assignment import Assignment
-    from backwave_django.pumps.clock import Clock
-    from backwave_django.pumps.reporting.progress import ProgressBoard
 
 logger = SafeLogger("backwave.job")
 

@@ -19,9 +19,10 @@ import socket
 import stat
 import sys
 import threading
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 
 from django.core.cache import caches, close_caches
 from django.db import connections
@@ -32,9 +33,6 @@ from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.child import load_project, run_and_exit
 from backwave_django.pumps.own_process.client import ABORT, ATTEMPT_OPTION, kill_group
 from backwave_django.pumps.own_process.protocol import Channel
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 logger = SafeLogger("backwave.pump")
 

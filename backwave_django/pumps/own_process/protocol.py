@@ -9,9 +9,10 @@ from __future__ import annotations
 import json
 import selectors
 import socket
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, get_args
+from typing import Any, Final, get_args
 from uuid import UUID
 
 from msgspec import structs
@@ -19,9 +20,6 @@ from msgspec import structs
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
 
 _BYTES: Final = 65_536
 #: Unlike the default one, this needs no file descriptor, of which jobs may have left none.

@@ -6,7 +6,9 @@ lease is the fence, so the outcome of a job that is still running is refused.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Collection
+from datetime import timedelta
+from uuid import UUID
 
 from django.db import connections
 from django.db.utils import Error as DatabaseError
@@ -19,11 +21,6 @@ from backwave_django.pumps.identity import is_gone, this_process
 from backwave_django.store.opening import default_store
 from backwave_django.store.upkeep.due import find_due_sweeps
 from backwave_django.store.upkeep.hosts import has_expired_leases, pumps_of_host, renew_leases_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-    from datetime import timedelta
-    from uuid import UUID
 
 logger = SafeLogger("backwave.pump")
 

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.durations import in_words
 from backwave_django.core.lifecycle.leases import PumpHealth, PumpStatus
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.identity import memory_bytes
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import timedelta
-
-    from backwave_django.pumps.clock import Clock
 
 logger = SafeLogger("backwave.pump")
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 import sys
 from collections import deque
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from backwave_django.core.driver.events import Event
+from backwave_django.core.driver.events import Event
 
 #: No inbox ever holds as many events.
 _NEVER: Final = sys.maxsize

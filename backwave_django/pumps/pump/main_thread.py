@@ -9,25 +9,20 @@ from __future__ import annotations
 
 import faulthandler
 import threading
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+from uuid import UUID
 
 from backwave_django.core.bounds import SLOT_GRACE
-from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.driver.events import FinishRequested
+from backwave_django.core.driver.commands import CancelReason, Execute
+from backwave_django.core.driver.config import DriverConfig
+from backwave_django.core.driver.events import AttemptEnded, FinishRequested
+from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.interruption import interrupt_system_calls
 from backwave_django.pumps.pump.workers import Workers
 from backwave_django.pumps.sessions.connections import close_connections
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from uuid import UUID
-
-    from backwave_django.core.driver.commands import Execute
-    from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.driver.events import AttemptEnded
-    from backwave_django.pumps.attempts.assignment import Assignment
 
 #: How long the main thread may take to return from a job after its pump has stopped.
 _RETURN_SECONDS: Final = 1.0

@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from typing import TYPE_CHECKING, Final, TypeAlias
+from collections.abc import Callable
+from datetime import datetime
+from typing import Final, TypeAlias
+from uuid import UUID
 
 from django.db import connections
 from msgspec import Struct
@@ -16,34 +19,38 @@ from msgspec.structs import replace
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
+from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.driver.recorder import Recorder
 from backwave_django.core.errors import StoreError, StoreUnavailable
-from backwave_django.core.lifecycle.leases import FINISHING, LeaseHealth
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.leases import (
+    FINISHING,
+    BeatAnswer,
+    LeaseHealth,
+    PumpInfo,
+    PumpStatus,
+)
 from backwave_django.core.lifecycle.outcomes import Verdict
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.runner import AttemptRunner
+from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.event_loop.loops import EventLoops
 from backwave_django.pumps.pump.health import HealthTracker
 from backwave_django.pumps.pump.inbox import Inbox
 from backwave_django.pumps.pump.recordings import save_recording
-from backwave_django.pumps.pump.store_client import StoreClient, Turn, lost_leases, merge_turns
+from backwave_django.pumps.pump.store_client import (
+    PumpStore,
+    StoreClient,
+    Turn,
+    lost_leases,
+    merge_turns,
+)
 from backwave_django.pumps.pump.workers import Workers
 from backwave_django.pumps.reporting.attempt_log import fields_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.core.lifecycle.leases import BeatAnswer, PumpInfo, PumpStatus
-    from backwave_django.pumps.attempts.assignment import Assignment
-    from backwave_django.pumps.attempts.runner import AttemptRunner
-    from backwave_django.pumps.clock import Clock
-    from backwave_django.pumps.event_loop.loops import EventLoops
-    from backwave_django.pumps.pump.store_client import PumpStore
-    from backwave_django.pumps.reporting.counts import AttemptCounter
-    from backwave_django.pumps.reporting.progress import ProgressBoard
+from backwave_django.pumps.reporting.counts import AttemptCounter
+from backwave_django.pumps.reporting.progress import ProgressBoard
 
 logger = SafeLogger("backwave.pump")
 

@@ -6,14 +6,10 @@ import gzip
 import json
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING
 from zlib import crc32
 
-from backwave_django.core.driver.recorder import without_rows
+from backwave_django.core.driver.recorder import Recorder, without_rows
 from backwave_django.logs import SafeLogger
-
-if TYPE_CHECKING:
-    from backwave_django.core.driver.recorder import Recorder
 
 logger = SafeLogger("backwave.pump")
 

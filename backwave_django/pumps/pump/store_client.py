@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Sequence
+from datetime import datetime
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from uuid import UUID
 
 from msgspec import Struct
 
@@ -12,21 +15,16 @@ from backwave_django.core.contract import Store, TurnFailed
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.errors import StoreBroken, StoreUnavailable
-from backwave_django.core.lifecycle.leases import DIED, Beat, LeaseHealth, PumpStatus
+from backwave_django.core.lifecycle.attempt_counts import AttemptCount
+from backwave_django.core.lifecycle.leases import DIED, Beat, LeaseHealth, PumpInfo, PumpStatus
 from backwave_django.core.lifecycle.outcomes import Outcome, Verdict
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.pump.health import HealthTracker
+from backwave_django.pumps.reporting.counts import AttemptCounter
+from backwave_django.pumps.reporting.progress import ProgressBoard
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.attempt_counts import AttemptCount
-    from backwave_django.core.lifecycle.leases import PumpInfo
-    from backwave_django.pumps.clock import Clock
-    from backwave_django.pumps.pump.health import HealthTracker
-    from backwave_django.pumps.reporting.counts import AttemptCounter
-    from backwave_django.pumps.reporting.progress import ProgressBoard
     from backwave_django.store.report.celery_values import Success
 
 logger = SafeLogger("backwave.pump")

@@ -9,13 +9,11 @@ from __future__ import annotations
 
 import time
 from collections import deque
+from collections.abc import Iterable
 from contextlib import suppress
 from queue import SimpleQueue
 from threading import get_ident
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
+from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
 

@@ -5,34 +5,36 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextvars import Context
+from datetime import datetime, timedelta
 from functools import partial
 from queue import Empty
-from typing import TYPE_CHECKING, Final
+from typing import Final
+from uuid import UUID
 
 from django.db import connections
 
-from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.driver.events import AttemptBegan, AttemptLost, JobTypesMeasured, Ticked
+from backwave_django.core.driver.commands import CancelReason, Execute
+from backwave_django.core.driver.config import DriverConfig
+from backwave_django.core.driver.events import (
+    AttemptBegan,
+    AttemptEnded,
+    AttemptLost,
+    Event,
+    JobTypesMeasured,
+    Ticked,
+)
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.runner import AttemptRunner
+from backwave_django.pumps.event_loop.loops import EventLoops
 from backwave_django.pumps.event_loop.task_groups import AttemptTasks
+from backwave_django.pumps.pump.inbox import Inbox
 from backwave_django.pumps.pump.load import LoadMeter
 from backwave_django.pumps.pump.work_queue import WorkQueue
 from backwave_django.pumps.sessions.connections import interrupt_statements
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-    from datetime import datetime, timedelta
-    from uuid import UUID
-
-    from backwave_django.core.driver.commands import Execute
-    from backwave_django.core.driver.config import DriverConfig
-    from backwave_django.core.driver.events import AttemptEnded, Event
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.pumps.attempts.runner import AttemptRunner
-    from backwave_django.pumps.event_loop.loops import EventLoops
-    from backwave_django.pumps.pump.inbox import Inbox
 
 logger = SafeLogger("backwave.pump")
 

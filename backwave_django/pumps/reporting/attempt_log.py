@@ -10,6 +10,8 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections.abc import Mapping
+from datetime import datetime
 from traceback import clear_frames
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -19,22 +21,18 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.verdicts import judge
 from backwave_django.core.durations import in_words
-from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.signals import RetryAfter
+from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.reporting.tracebacks import is_printable
 from backwave_django.pumps.reporting.variables import hidden
 from backwave_django.telemetry import trace_id
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-
-    from backwave_django.core.lifecycle.job import LeasedJob
     from backwave_django.core.lifecycle.leases import PumpInfo
-    from backwave_django.core.lifecycle.outcomes import Failure
-    from backwave_django.jobs.runtime.cancellation import Signals
     from backwave_django.pumps.retries import RetryDecision
 
 logger = SafeLogger("backwave.job")

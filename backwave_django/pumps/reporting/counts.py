@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import threading
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
-from backwave_django.core.lifecycle.attempt_counts import UNKNOWN_TYPE, Counts
+from backwave_django.core.lifecycle.attempt_counts import UNKNOWN_TYPE, AttemptCount, Counts
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from backwave_django.core.lifecycle.attempt_counts import AttemptCount
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.pumps.reporting.attempt_log import AttemptEnd
+from backwave_django.pumps.reporting.attempt_log import AttemptEnd
 
 
 class AttemptCounter:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
+from uuid import UUID
 
 from backwave_django.core.lifecycle.leases import Progress
+from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.texts import make_storable
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.outcomes import Outcome
     from backwave_django.store.report.celery_values import Success
 
 MAX_MESSAGE_CHARS: Final = 200

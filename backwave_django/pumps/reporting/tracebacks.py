@@ -9,7 +9,8 @@ import traceback
 from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from types import TracebackType
+from typing import Any, Final
 
 import backwave_django
 from backwave_django.core.bounds import (
@@ -19,9 +20,6 @@ from backwave_django.core.bounds import (
 )
 from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.texts import is_storable, make_storable
-
-if TYPE_CHECKING:
-    from types import TracebackType
 
 #: Backwave's own frames show how a job function was called, never why it failed.
 _OWN: Final = f"{Path(backwave_django.__file__).resolve().parent}/"

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
+from uuid import UUID
 
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.reporting.attempt_log import AttemptEnd
 from backwave_django.telemetry import attributes, context_of, get_tracer, mark_failed
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from uuid import UUID
-
     from opentelemetry.trace import Span, Tracer
-
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.pumps.reporting.attempt_log import AttemptEnd
 
 
 logger = SafeLogger("backwave.job")

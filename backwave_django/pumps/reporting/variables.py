@@ -6,19 +6,15 @@ the decorated function on, and those that call it hold the same arguments.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache
-from types import FunctionType, TracebackType
-from typing import TYPE_CHECKING, Any, Final
+from types import CodeType, FrameType, FunctionType, TracebackType
+from typing import Any, Final
 
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
 from backwave_django.jobs.runtime import function
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from types import CodeType, FrameType
-
-    from backwave_django.core.lifecycle.job import LeasedJob
 
 #: Exceptions may override their attributes, so these are read and set through the base class.
 _BASE: Final[Any] = vars(BaseException)

@@ -9,24 +9,21 @@ from __future__ import annotations
 
 import threading
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import WeakSet
 
 from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.pumps.sessions.connections import (
+    AttemptConnections,
     BorrowedConnection,
     close_connections,
     this_thread,
 )
+from backwave_django.pumps.sessions.pool import Source
 from backwave_django.store.backends import behind
 from backwave_django.store.sql.connecting import log_fallback
-
-if TYPE_CHECKING:
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
-    from backwave_django.pumps.sessions.connections import AttemptConnections
-    from backwave_django.pumps.sessions.pool import Source
 
 
 class AsyncAttemptConnections:

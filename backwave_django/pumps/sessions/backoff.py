@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from backwave_django.conf import get_config
 from backwave_django.core.signals import Cancelled
+from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.logs import SafeLogger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from backwave_django.jobs.runtime.cancellation import Signals
-    from backwave_django.pumps.sessions.session import ServerSession
+from backwave_django.pumps.sessions.session import ServerSession
 
 logger = SafeLogger("backwave.job")
 

@@ -7,27 +7,22 @@ reaches the next: no transaction, hook or query log, and no tenant that a job fu
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import ConnectionHandler
 
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.sessions.backoff import acquire_with_backoff
-from backwave_django.pumps.sessions.pool import NewSessions
+from backwave_django.pumps.sessions.pool import NewSessions, Sessions, Source
+from backwave_django.pumps.sessions.session import Parameters, ServerSession
 from backwave_django.store.backends import behind
 from backwave_django.store.sql.connecting import log_fallback
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
-    from backwave_django.pumps.sessions.pool import Sessions, Source
-    from backwave_django.pumps.sessions.session import Parameters, ServerSession
 
 logger = SafeLogger("backwave.job")
 

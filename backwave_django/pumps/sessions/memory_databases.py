@@ -6,18 +6,16 @@ Their connections lock whole tables and never wait for each other, so jobs on th
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.db import connections
 
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.groups import StopRule
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 @contextmanager

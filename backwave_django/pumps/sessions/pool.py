@@ -5,17 +5,13 @@ from __future__ import annotations
 import os
 import time
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from collections.abc import Callable, Iterator
+from typing import Any, Final, Protocol
 
-from backwave_django.pumps.sessions.session import ServerSession
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from backwave_django.pumps.sessions.session import Connect, Parameters, ServerSession
 from backwave_django.pumps.sessions.sqlite import open_sqlite
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
-    from backwave_django.pumps.sessions.session import Connect, Parameters
 
 #: How long a session waits for the next attempt.
 REST_SECONDS: Final = 5.0

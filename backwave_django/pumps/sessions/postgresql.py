@@ -7,18 +7,17 @@ from copy import copy
 from typing import TYPE_CHECKING, Any, Final
 
 import psycopg
+from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.errors import ConnectionTimeout
 from psycopg.pq import ExecStatus, PipelineStatus, TransactionStatus
 
-from backwave_django.pumps.sessions.session import ServerSession, identity
+from backwave_django.pumps.sessions.session import Connect, Parameters, ServerSession, identity
 from backwave_django.store.backends.postgresql.connection import ENDS_WHEN_CUT, with_timeout
 from backwave_django.store.sql.connecting import log_fallback
 
 if TYPE_CHECKING:
-    from django.db.backends.base.base import BaseDatabaseWrapper
     from psycopg.pq.abc import PGresult
 
-    from backwave_django.pumps.sessions.session import Connect, Parameters
 
 #: How long an attempt waits for its session to be reset. It takes a tenth of a millisecond. A
 #: server that hangs must not hold up the outcome, which may belong to another database.

@@ -5,14 +5,11 @@ from __future__ import annotations
 import sqlite3
 from contextlib import suppress
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from backwave_django.pumps.sessions.session import ServerSession, references
+from django.db.backends.base.base import BaseDatabaseWrapper
 
-if TYPE_CHECKING:
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
-    from backwave_django.pumps.sessions.session import Connect, Parameters
+from backwave_django.pumps.sessions.session import Connect, Parameters, ServerSession, references
 
 #: The pragmas that affect results, lock waits or durability. Each costs some microseconds.
 _PRAGMAS: Final = (

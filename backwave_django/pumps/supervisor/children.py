@@ -7,15 +7,13 @@ import socket
 import subprocess
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.utils.autoreload import get_child_arguments
 
 from backwave_django.pumps.own_process.protocol import Channel
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 #: The hidden option that gives a child the file descriptor that closes when its parent ends.
 CHILD_OPTION: Final = "--child-of"

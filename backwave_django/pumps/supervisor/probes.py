@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import sys
 import threading
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from socket import AF_INET, AF_INET6, SHUT_RD, socket
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
 from django.db import connections
 from django.db.utils import Error as DatabaseError
@@ -23,9 +24,6 @@ from backwave_django.monitor.pumps import PumpLiveness, pump_views
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import this_process
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator
 
 logger = SafeLogger("backwave.pump")
 

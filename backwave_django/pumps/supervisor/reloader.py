@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.apps import apps
 from django.utils.autoreload import (
@@ -20,9 +21,6 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.event_loop.task_groups import LIBRARY_PATHS
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, StopSignals, code_of
 from backwave_django.pumps.supervisor.children import Child, end_all
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 logger = SafeLogger("backwave.pump")
 

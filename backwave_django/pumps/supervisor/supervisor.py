@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import math
 import signal
+from collections.abc import Callable
 from contextlib import nullcontext
+from datetime import timedelta
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import Struct, field
 
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
+from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.node.restarts import Restarts
 from backwave_django.pumps.node.shutdown import (
     ABANDONED,
@@ -22,15 +25,8 @@ from backwave_django.pumps.node.shutdown import (
     code_of,
 )
 from backwave_django.pumps.node.systemd import ServiceManager
-from backwave_django.pumps.plans import drain_seconds
+from backwave_django.pumps.plans import NodePlan, drain_seconds
 from backwave_django.pumps.supervisor.children import Child, end_all
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from datetime import timedelta
-
-    from backwave_django.pumps.clock import Clock
-    from backwave_django.pumps.plans import NodePlan
 
 logger = SafeLogger("backwave.pump")
 

@@ -3,33 +3,28 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from datetime import datetime, timedelta, tzinfo
+from typing import Any, ClassVar, Final
 
 from django.db import transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
 
+from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.limits.keys import queue_key
 from backwave_django.store import checkpoints, insert
 from backwave_django.store.claim import lease, limited
 from backwave_django.store.report import portable
+from backwave_django.store.sql.executor import Executor
+from backwave_django.store.sql.rows import Applied
 from backwave_django.store.sql.session import Operations, Session
 from backwave_django.store.sql.statements import Statement, Word
 from backwave_django.store.sql.transactions import atomic_keeping_error
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping, Sequence
-    from contextlib import AbstractContextManager
-    from datetime import datetime, timedelta, tzinfo
-
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
-    from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.core.lifecycle.outcomes import Outcome
-    from backwave_django.store.sql.executor import Executor
-    from backwave_django.store.sql.rows import Applied
-    from backwave_django.store.sql.values import Values
+from backwave_django.store.sql.values import Values
 
 #: The words that PostgreSQL and SQLite share.
 COMMON_WORDS: Final = {

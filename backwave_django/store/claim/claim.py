@@ -2,27 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from datetime import datetime
 from itertools import groupby
-from typing import TYPE_CHECKING
 
-from backwave_django.core.contract import ClaimAnswer
+from backwave_django.core.contract import ClaimAnswer, ClaimRequest
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.logs import SafeLogger
-from backwave_django.store.claim.lanes import Cursors, LaneMemory
+from backwave_django.store.claim.lanes import Cursors, LaneMemory, Survey
 from backwave_django.store.claim.limited import next_tokens, take_within_limits
 from backwave_django.store.claim.shares import take_turns
 from backwave_django.store.claim.survey import survey
 from backwave_django.store.edits import repair_and_retry
 from backwave_django.store.sql.faults import database_errors
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-
-    from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.store.claim.lanes import Survey
-    from backwave_django.store.sql.rows import Lane
-    from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.rows import Lane
+from backwave_django.store.sql.session import Session
 
 logger = SafeLogger("backwave.store")
 

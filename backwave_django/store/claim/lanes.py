@@ -7,21 +7,18 @@ slow while an open transaction prevents their cleanup.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct, field
 
+from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.limits.keys import own_key
 from backwave_django.store.claim.rotation import Rotation
 from backwave_django.store.sql.rows import Lane
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-
-    from backwave_django.core.contract import ClaimRequest
-    from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.session import Session
 
 #: How long a pump that finds full batches may trust its floors and its list of lanes.
 TRUST_FOR: Final = timedelta(seconds=1)

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+from uuid import UUID
 
+from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.store.report.unroutable import LeftToOthers
+from backwave_django.store.sql.rows import Lane
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.contract import ClaimRequest
-    from backwave_django.store.sql.rows import Lane
-    from backwave_django.store.sql.session import Session
 
 _CANDIDATES: Final = """
 SELECT j.id FROM {{job}} j{{index:{index}}} WHERE j.state = 'scheduled' AND {lane}

@@ -8,10 +8,15 @@ exist for a key, and pumps never meet the transactions that write limits.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from msgspec import Struct
 
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.keys import (
     UNLIMITED,
     Cap,
@@ -24,17 +29,9 @@ from backwave_django.core.limits.keys import (
 from backwave_django.core.limits.rates import Rate, UnreadableRate, stored_rate
 from backwave_django.store.claim.lease import candidates, lease_rows
 from backwave_django.store.claim.survey import warn
+from backwave_django.store.sql.rows import Lane
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.store.sql.rows import Lane
-    from backwave_django.store.sql.session import Session
 
 
 class _Chosen(NamedTuple):

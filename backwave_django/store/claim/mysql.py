@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from datetime import datetime
 
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.store.claim.lanes import known_lanes
 from backwave_django.store.claim.limited import take_within_limits
 from backwave_django.store.claim.survey import SERVED
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.session import Session
 
 
 def claim_known(

@@ -7,27 +7,23 @@ is made once: see ``report/postgresql.py``.
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
+from datetime import datetime
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
+from uuid import UUID
 
+from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.lifecycle.retries import RetryTable
 from backwave_django.store.claim.lanes import LaneMemory, known_lanes
 from backwave_django.store.report.postgresql import read_applied, report_query
 from backwave_django.store.report.unroutable import LeftToOthers
-from backwave_django.store.sql.rows import ANY_LEASE
+from backwave_django.store.sql.executor import Query
+from backwave_django.store.sql.rows import ANY_LEASE, Applied, Lane
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.lifecycle.outcomes import Outcome
-    from backwave_django.core.lifecycle.retries import RetryTable
-    from backwave_django.store.sql.executor import Query
-    from backwave_django.store.sql.rows import Applied, Lane
-    from backwave_django.store.sql.session import Session
 
 
 class ClaimedRow(NamedTuple):

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+from uuid import UUID
 
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import lock_found
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.store.sql.session import Session
 
 
 class Neighbour(NamedTuple):

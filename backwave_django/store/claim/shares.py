@@ -7,14 +7,20 @@ Jobs that are locked but not leased are free again at the commit.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import datetime
+from typing import Final
+from uuid import UUID
 
 from msgspec import Struct, field
 
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.keys import own_key
 from backwave_django.store.claim.lanes import Cursors
 from backwave_django.store.claim.lease import candidates, lease_rows
 from backwave_django.store.claim.limited import (
+    Rooms,
     fill,
     hold,
     measure,
@@ -22,17 +28,8 @@ from backwave_django.store.claim.limited import (
     rooms_of,
     take_tokens,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.store.claim.limited import Rooms
-    from backwave_django.store.sql.rows import Lane
-    from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.rows import Lane
+from backwave_django.store.sql.session import Session
 
 #: A forgotten turn only lets one share go first again.
 _MAX_REMEMBERED: Final = 10_000

@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
 from functools import cache
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_KEYS_PER_CLAIM
-from backwave_django.core.limits.keys import queue_key
+from backwave_django.core.limits.keys import Declared, queue_key
 from backwave_django.core.limits.windows import UnreadableWindow, stored_window
 from backwave_django.logs import SafeLogger
 from backwave_django.store.claim.lanes import Cursors, Survey
 from backwave_django.store.claim.rotation import in_round
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.rows import Lane
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import SkipScan, for_each
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from datetime import datetime
-
-    from backwave_django.core.limits.keys import Declared
-    from backwave_django.store.sql.executor import Executor
-    from backwave_django.store.sql.session import Session
 
 logger = SafeLogger("backwave.store")
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 from backwave_django.core.errors import StoreUnavailable, UnknownParent
 from backwave_django.core.lifecycle.dependencies import (
@@ -13,20 +16,13 @@ from backwave_django.core.lifecycle.dependencies import (
     parents_first,
     resolve_edges,
 )
-from backwave_django.core.lifecycle.job import EdgeMode, Enqueued
+from backwave_django.core.lifecycle.job import EdgeMode, Enqueued, NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.enqueue.unique_keys import HoldersChanged, Keys, resolve_keys
 from backwave_django.store.report.dependents import cancel_rows, queue_parents
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import reachable
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.store.sql.session import Session
 
 Edges = dict["UUID", EdgeMode]
 

@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
-from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate
+from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.enqueue.dependencies import enqueue_related
 from backwave_django.store.enqueue.lines import enqueue_in_line
 from backwave_django.store.hints import announce
 from backwave_django.store.insert import insert_plain
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.session import Session
 
 
 def enqueue(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:

@@ -9,28 +9,23 @@ The key itself is not locked, because PostgreSQL has room for only a few thousan
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
 from backwave_django.core.errors import StoreUnavailable
-from backwave_django.core.lifecycle.job import EdgeMode, Enqueued, IfDuplicate
-from backwave_django.core.lifecycle.states import JobState
+from backwave_django.core.lifecycle.job import EdgeMode, Enqueued, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.enqueue.unique_keys import HoldersChanged
 from backwave_django.store.insert import insert_related, job_row
 from backwave_django.store.report.dependents import cancel_rows, queue_parents
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import delete_where, lock_found
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.core.lifecycle.states import Cause
-    from backwave_django.store.sql.session import Session
 
 #: A try fails only if another transaction has joined the line, so some enqueue always succeeds.
 _TRIES: Final = 10_000

@@ -6,29 +6,22 @@ Keys are stored as given, so that those of existing jobs keep out their duplicat
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any
+from typing import Any
+from uuid import UUID
 
 from django.db import transaction
-from django.db.models import OuterRef, Subquery
+from django.db.models import OuterRef, QuerySet, Subquery
 
 from backwave_django import tenants
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import Cause
 from backwave_django.jobs.runtime.carried import tenant_tags
-from backwave_django.jobs.tags import CARRIED
+from backwave_django.jobs.tags import CARRIED, Insert
 from backwave_django.models import Job
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from uuid import UUID
-
-    from django.db.models import QuerySet
-
-    from backwave_django.core.lifecycle.job import Enqueued, NewJob
-    from backwave_django.jobs.tags import Insert
 
 
 def insert_apart(insert: Insert, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:

@@ -14,26 +14,22 @@ be replaced are locked before the others, so batches that mix policies can deadl
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import datetime
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import FAILURES
 from backwave_django.logs import SafeLogger
 from backwave_django.store.insert import insert_related
 from backwave_django.store.report.dependents import append_cancelled, cancel_rows
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.store.sql.session import Session
 
 logger = SafeLogger("backwave.store")
 

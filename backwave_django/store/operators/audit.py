@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, Final
 
 from msgspec import Struct, field
 
-from backwave_django.core.actions import ActionResult
+from backwave_django.core.actions import ActionResult, Actor
 from backwave_django.models import OperatorAction
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-
-    from backwave_django.core.actions import Actor
-    from backwave_django.store.sql.session import Session
 
 _WRITE: Final = Statement(
     """

@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final
+from uuid import UUID
 
-from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.jobs import (
+    Locked,
     answer_not_found,
     answer_refused,
     answers_to,
     lock_jobs,
 )
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.upkeep.purge import UNNEEDED, EndedJob, delete_jobs
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.actions import Actor
-    from backwave_django.store.operators.jobs import Locked
-    from backwave_django.store.sql.session import Session
 
 _NEEDED: Final = "others that have not ended depend on it, or belong to its workflow"
 _UNNEEDED: Final = Statement(

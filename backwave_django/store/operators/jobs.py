@@ -5,24 +5,20 @@ Unlike a pump, an operator action waits: rows are locked, not skipped.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
 
-from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.states import CANCELLABLE, Cause, JobState
 from backwave_django.store.enqueue.lines import cancel_in_line
 from backwave_django.store.hints import announce, announce_cancel
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.report.dependents import cancel_rows, settle_dependents
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import in_turn, lock_found
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.actions import Actor
-    from backwave_django.store.sql.session import Session
 
 
 class _Lease(NamedTuple):

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Unpack
+from datetime import datetime
+from typing import Final, Unpack
 
+from backwave_django.core.actions import Actor
 from backwave_django.core.limits.keys import (
     UNLIMITED,
     Cap,
+    CapChange,
     cap_view,
     queue_of,
     source_of,
@@ -16,14 +19,8 @@ from backwave_django.core.limits.rates import stored_rate
 from backwave_django.core.limits.windows import Window
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.queues import ADD_QUEUE
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from backwave_django.core.actions import Actor
-    from backwave_django.core.limits.keys import CapChange
-    from backwave_django.store.sql.session import Session
 
 # A row that two operators make at once is there for both, so neither loses what the other chose.
 _ADD: Final = Statement(

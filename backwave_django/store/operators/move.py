@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final
+from uuid import UUID
 
-from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.states import CANCELLABLE, JobState
 from backwave_django.store.hints import announce
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.jobs import (
+    Locked,
     answer_not_found,
     answer_refused,
     answers_to,
     lock_jobs,
 )
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.actions import Actor
-    from backwave_django.store.operators.jobs import Locked
-    from backwave_django.store.sql.session import Session
 
 _MOVE: Final = Statement(
     "UPDATE {job} SET queue = %(queue)s, priority = %(priority)s WHERE id = %(job)s"

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
 
-from backwave_django.core.actions import ActionResult
+from backwave_django.core.actions import ActionResult, Actor
 from backwave_django.core.durations import stored_duration
 from backwave_django.core.lifecycle.leases import is_running
 from backwave_django.store.operators.audit import Audit
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.actions import Actor
-    from backwave_django.store.sql.session import Session
 
 ADD_QUEUE: Final = Statement(
     "INSERT INTO {queue} (name, paused) VALUES (%(queue)s, {false}) {or_nothing:name}"

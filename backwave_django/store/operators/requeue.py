@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from datetime import datetime
+from typing import Any, Final
+from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.checkpoints import describe_start
 from backwave_django.core.lifecycle.dependencies import (
     due_after_release,
@@ -22,25 +25,18 @@ from backwave_django.store.enqueue.dependencies import read_states
 from backwave_django.store.hints import announce
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.jobs import (
+    Locked,
     answer_not_found,
     answer_refused,
     answers_to,
     lock_jobs,
 )
 from backwave_django.store.operators.steps import check_step, forget_all, forget_from
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import is_duplicate
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import reachable
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.actions import Actor
-    from backwave_django.store.operators.jobs import Locked
-    from backwave_django.store.sql.executor import Executor
-    from backwave_django.store.sql.session import Session
 
 _INTO: Final = """
 SELECT parent_id AS parent, child_id AS child, mode FROM {dependency} WHERE child_id {any:jobs}

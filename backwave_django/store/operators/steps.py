@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Collection, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from msgspec.structs import replace
 
-from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.lifecycle.checkpoints import (
     POSITION,
@@ -27,16 +30,9 @@ from backwave_django.store.hints import announce
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.jobs import Locked, answer_not_found, answer_refused, lock_jobs
 from backwave_django.store.sql.faults import database_errors, is_duplicate
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import delete_where
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.actions import Actor
-    from backwave_django.store.sql.session import Session
 
 _MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(due)s WHERE id = %(job)s")
 _SAVE_EVENT: Final = Statement(

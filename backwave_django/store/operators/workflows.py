@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 from msgspec import Struct
 
-from backwave_django.core.actions import ActionResult, WorkflowAnswer
+from backwave_django.core.actions import ActionResult, Actor, WorkflowAnswer
 from backwave_django.core.lifecycle.dependencies import parents_first
-from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
+from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import CANCELLABLE, TERMINAL, Cause, JobState
 from backwave_django.core.lifecycle.workflows import (
     NOTHING_TO_CANCEL,
     NOTHING_TO_RETRY,
     STILL_ALIVE,
+    Edge,
+    NewWorkflow,
+    RetryScope,
     Standing,
     key_is_held,
     partly_purged,
@@ -30,17 +36,8 @@ from backwave_django.store.operators.jobs import cancel_each, lock_jobs
 from backwave_django.store.operators.requeue import Requeuer, edges_into, in_key_order
 from backwave_django.store.operators.steps import forget_all
 from backwave_django.store.report.dependents import settle_dependents
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.actions import Actor
-    from backwave_django.core.lifecycle.job import Enqueued
-    from backwave_django.core.lifecycle.workflows import Edge, NewWorkflow, RetryScope
-    from backwave_django.store.sql.session import Session
 
 _INSERT: Final = Statement(
     """

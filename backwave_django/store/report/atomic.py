@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from datetime import datetime, timedelta
+from typing import Final
+from uuid import UUID
 
-from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind, Reported
 from backwave_django.store.report.report import apply_and_settle
 from backwave_django.store.sql.rows import ANY_LEASE
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from datetime import datetime, timedelta
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.outcomes import Outcome, Reported
-    from backwave_django.store.sql.session import Session
 
 _RECORDED: Final = Statement(
     "SELECT o.id FROM {outcome} o"

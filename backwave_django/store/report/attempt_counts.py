@@ -6,17 +6,14 @@ all pumps, and each transaction here is short and takes them in the same order.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable, Iterator
+from datetime import datetime
+from typing import Final
 
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, AttemptCount
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import delete_where
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from datetime import datetime
-
-    from backwave_django.store.sql.session import Session
 
 _ADD: Final = Statement(
     """

@@ -7,7 +7,10 @@ their parent's id goes into the settle queue.
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 from backwave_django.core.bounds import MAX_SETTLED_IN_REPORT
 from backwave_django.core.lifecycle.dependencies import due_after_release, is_dead
@@ -16,16 +19,10 @@ from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.hints import announce
 from backwave_django.store.report.observers import observe_ends
 from backwave_django.store.report.waits import wake_for_parts
+from backwave_django.store.sql.executor import Executor
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import delete_found, in_turn, lock_found
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.store.sql.executor import Executor
-    from backwave_django.store.sql.session import Session
 
 
 class _Edge(NamedTuple):

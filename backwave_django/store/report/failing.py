@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 from backwave_django.core.lifecycle.failure_groups import (
     KnownFailure,
@@ -10,16 +13,10 @@ from backwave_django.core.lifecycle.failure_groups import (
     is_worth_noting,
     may_be_back,
 )
+from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.texts import make_storable
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.outcomes import Outcome
-    from backwave_django.store.sql.session import Session
 
 
 class _Failing(NamedTuple):

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from datetime import datetime
+from typing import Final
+from uuid import UUID
 
+from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
+from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
-    from backwave_django.core.lifecycle.states import Cause, JobState
 
 APPEND: Final = Statement(
     """

@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Collection, Iterable, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from msgspec.structs import replace
 
 from backwave_django.core.lifecycle.observers import Ended, may_concern
-from backwave_django.core.lifecycle.outcomes import SPENDING
+from backwave_django.core.lifecycle.outcomes import SPENDING, Outcome
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.hints import announce
 from backwave_django.store.insert import insert_plain
+from backwave_django.store.sql.rows import Applied
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.outcomes import Outcome
-    from backwave_django.store.sql.rows import Applied
-    from backwave_django.store.sql.session import Session
 
 
 class _Ended(NamedTuple):

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from backwave_django.core.lifecycle.outcomes import (
+    Outcome,
     Reported,
     Verdict,
     after_request,
@@ -14,18 +18,10 @@ from backwave_django.core.lifecycle.outcomes import (
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.texts import object_in
 from backwave_django.store.report.history import APPEND, line
-from backwave_django.store.sql.rows import Applied
+from backwave_django.store.sql.rows import Applied, Fence
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import in_turn
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
-    from datetime import datetime, timedelta
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.outcomes import Outcome
-    from backwave_django.store.sql.rows import Fence
-    from backwave_django.store.sql.session import Session
 
 
 class Held(NamedTuple):

@@ -6,22 +6,17 @@ only: from the given rows, one by one, to the table's row by its key.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+from uuid import UUID
 
-from backwave_django.core.lifecycle.outcomes import Reported, Verdict
+from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.store.sql.rows import Applied
+from backwave_django.store.sql.executor import Query
+from backwave_django.store.sql.rows import Applied, Fence
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime, timedelta
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.outcomes import Outcome
-    from backwave_django.store.sql.executor import Query
-    from backwave_django.store.sql.rows import Fence
-    from backwave_django.store.sql.session import Session
 
 
 class ReportRow(NamedTuple):

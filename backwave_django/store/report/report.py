@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final
 
 from backwave_django.core.contract import ReportAnswer
 from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind, Reported, Verdict
@@ -16,14 +18,8 @@ from backwave_django.store.report.observers import is_watched, observe_applied
 from backwave_django.store.report.unroutable import notify_other_pumps, resolve_unroutable
 from backwave_django.store.report.waits import resume_or_await
 from backwave_django.store.sql.faults import database_errors, is_refused_data
-from backwave_django.store.sql.rows import ANY_LEASE, Fence
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-
-    from backwave_django.store.sql.rows import Applied
-    from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.rows import ANY_LEASE, Applied, Fence
+from backwave_django.store.sql.session import Session
 
 logger = SafeLogger("backwave.store")
 

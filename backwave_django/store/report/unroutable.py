@@ -2,26 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from msgspec import Struct, field
 
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY
-from backwave_django.core.lifecycle.outcomes import Unroutable, should_quarantine
+from backwave_django.core.lifecycle.outcomes import Outcome, Unroutable, should_quarantine
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.hints import announce_any
-from backwave_django.store.pumps import running_pumps
+from backwave_django.store.pumps import RunningPump, running_pumps
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import in_turn, lock_found
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.outcomes import Outcome
-    from backwave_django.store.pumps import RunningPump
-    from backwave_django.store.sql.session import Session
 
 
 class _UnroutableJob(NamedTuple):

@@ -6,19 +6,16 @@ the events and edges that were committed between its start and its locks.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind, event_key, is_only_gathering
 from backwave_django.store.checkpoints import read_waits
 from backwave_django.store.hints import announce_any
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.store.sql.session import Session
 
 
 class _Event(NamedTuple):

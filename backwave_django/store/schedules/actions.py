@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING
 
-from backwave_django.core.actions import ActionResult, ScheduleAnswer
+from backwave_django.core.actions import ActionResult, Actor, ScheduleAnswer
 from backwave_django.core.schedules import transitions
+from backwave_django.core.schedules.schedule import DeclareRow, ScheduleRow, ScheduleSpec
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.schedules.rows import (
     insert_schedule,
@@ -15,14 +17,7 @@ from backwave_django.store.schedules.rows import (
     update_schedules,
 )
 from backwave_django.store.schedules.runs import add_jobs, overlapping_schedules
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-    from datetime import datetime
-
-    from backwave_django.core.actions import Actor
-    from backwave_django.core.schedules.schedule import DeclareRow, ScheduleRow, ScheduleSpec
-    from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.session import Session
 
 _GONE = (ActionResult.GONE, "")
 

@@ -6,11 +6,21 @@ decision applies only if the row is still as it was seen, and no scheduled time 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Iterable, Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
 
 from backwave_django import telemetry
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.schedules import transitions
-from backwave_django.core.schedules.schedule import RunResult, RunRow, RunsAnswer, SchedulesAnswer
+from backwave_django.core.schedules.schedule import (
+    Decision,
+    RunResult,
+    RunRow,
+    RunsAnswer,
+    ScheduleRow,
+    SchedulesAnswer,
+)
 from backwave_django.store.hints import announce
 from backwave_django.store.insert import insert_plain
 from backwave_django.store.schedules.rows import (
@@ -18,16 +28,9 @@ from backwave_django.store.schedules.rows import (
     read_active_schedules,
     update_schedules,
 )
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.upkeep.due import find_due_sweeps
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-    from datetime import datetime
-
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.core.schedules.schedule import Decision, ScheduleRow
-    from backwave_django.store.sql.session import Session
 
 
 class _Run(NamedTuple):

@@ -6,8 +6,9 @@ other: with a fresh token, a role or a ``search_path``.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
@@ -15,9 +16,6 @@ from django.db.utils import load_backend
 
 from backwave_django.logs import SafeLogger
 from backwave_django.store.sql.faults import database_errors
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
 
 logger = SafeLogger("backwave.store")
 

@@ -7,15 +7,12 @@ to and from its database's types.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeVar
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from typing import Any, ClassVar, Protocol, TypeVar
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
-    from contextlib import AbstractContextManager
-
-    from backwave_django.store.sql.statements import Dialect, Statement
-    from backwave_django.store.sql.values import Values
+from backwave_django.store.sql.statements import Dialect, Statement
+from backwave_django.store.sql.values import Values
 
 R = TypeVar("R", bound=tuple[Any, ...])
 Row = tuple[Any, ...]

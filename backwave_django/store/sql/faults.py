@@ -10,16 +10,14 @@ from __future__ import annotations
 import functools
 import sqlite3
 import sys
-from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
+from collections.abc import Callable
+from typing import Final, ParamSpec, TypeVar
 
 from django.db import Error as DjangoError
 from django.db import InterfaceError, OperationalError
 
 from backwave_django.core.errors import StoreBroken, StoreError, StoreUnavailable
 from backwave_django.core.texts import without_passwords
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 #: Connection trouble, and resources that run out for a while (connections, memory, disk).
 _TRANSIENT_CLASSES: Final = frozenset({"08", "53"})

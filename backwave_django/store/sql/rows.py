@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
 
-if TYPE_CHECKING:
-    from backwave_django.core.lifecycle.outcomes import Reported
+from backwave_django.core.lifecycle.outcomes import Reported
 
 
 class Fence(Struct, frozen=True, kw_only=True):

@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+from datetime import datetime, timedelta
+from typing import Any, Final, NamedTuple, TypeVar, cast
+from uuid import UUID
 
+from backwave_django.core.contract import ClaimRequest
+from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.ids import new_id
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import database_errors, is_deadlock
+from backwave_django.store.sql.rows import Applied, Fence, Lane
 from backwave_django.store.sql.statements import Dialect, Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping, Sequence
-    from datetime import datetime, timedelta
-    from uuid import UUID
-
-    from backwave_django.core.contract import ClaimRequest
-    from backwave_django.core.lifecycle.job import LeasedJob
-    from backwave_django.core.lifecycle.outcomes import Outcome
-    from backwave_django.core.store_settings import StoreSettings
-    from backwave_django.store.sql.executor import Executor
-    from backwave_django.store.sql.rows import Applied, Fence, Lane
 
 T = TypeVar("T")
 R = TypeVar("R", bound=tuple[Any, ...])

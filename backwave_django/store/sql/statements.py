@@ -8,8 +8,8 @@ after ``--`` are removed. Values are always parameters: ``%(name)s``.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Iterable, Mapping
 from typing import (
-    TYPE_CHECKING,
     Any,
     ClassVar,
     Final,
@@ -19,6 +19,9 @@ from typing import (
     TypeVar,
     overload,
 )
+from uuid import UUID
+
+from django.db import models
 
 from backwave_django.core.lifecycle.outcomes import FAILING, NOT_STARTED, SPENDING, SURVIVED
 from backwave_django.models import (
@@ -40,12 +43,6 @@ from backwave_django.models import (
     Workflow,
 )
 from backwave_django.models.choices import FAILING_STATES, TERMINAL_STATES
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-    from uuid import UUID
-
-    from django.db import models
 
 #: A function of an executor and parameters, which returns the rows of a statement.
 Steps: TypeAlias = "Callable[[Any, Mapping[str, Any]], list[Any]]"

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from functools import cache
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
+from uuid import UUID
 
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import database_errors, is_duplicate
-from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
-    from uuid import UUID
-
-    from backwave_django.store.sql.executor import Executor
-    from backwave_django.store.sql.statements import Id, Steps
+from backwave_django.store.sql.statements import Id, Statement, Steps
 
 R = TypeVar("R", bound=tuple[Any, ...])
 

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from django.db import transaction
 
 from backwave_django.core.signals import Cancelled
 from backwave_django.store.sql.faults import database_errors
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 @contextmanager

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from datetime import datetime
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
@@ -14,14 +15,10 @@ from backwave_django.store.report.dependents import leave_queue, queue_parents, 
 from backwave_django.store.report.history import APPEND, END, line
 from backwave_django.store.report.observers import observe_ends
 from backwave_django.store.sql.pauses import give_way
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import in_turn, lock_found
 from backwave_django.store.upkeep.due import Sweep, find_due_sweep
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from backwave_django.store.sql.session import Session
 
 #: No id comes before it.
 _FIRST: Final = UUID(int=0)

@@ -5,18 +5,14 @@ A pump's sweeps run together, and mostly none of them has anything to do.
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from backwave_django.store.sql.session import Session
 
 #: The sweeps of one round follow each other within milliseconds; a round comes every few seconds.
 _FRESH: Final = timedelta(seconds=1)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from backwave_django.core.contract import SweepAnswer
 from backwave_django.core.lifecycle.attempt_counts import Counts
@@ -17,16 +20,10 @@ from backwave_django.store.report.history import APPEND, line
 from backwave_django.store.report.observers import observe_ends
 from backwave_django.store.report.report import apply
 from backwave_django.store.sql.rows import ANY_LEASE, Fence
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import delete_found, in_turn, lock_found
 from backwave_django.store.upkeep.due import Sweep, find_due_sweep
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.store.sql.session import Session
 
 
 class _Lease(NamedTuple):

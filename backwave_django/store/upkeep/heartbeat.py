@@ -6,20 +6,16 @@ row, which an operator may hold, is written by the next beat.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Collection, Iterator, Mapping
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+from uuid import UUID
 
-from backwave_django.core.lifecycle.leases import BeatAnswer, LeaseHealth, Renewal
+from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, LeaseHealth, Progress, Renewal
 from backwave_django.core.texts import make_storable
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import in_turn
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.leases import Beat, Progress
-    from backwave_django.store.sql.session import Session
 
 
 class _Owned(NamedTuple):

@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from backwave_django.core.bounds import PURGE_BATCH, PURGE_INTERVAL
 from backwave_django.core.contract import SweepAnswer
+from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.models.choices import TERMINAL_STATES
 from backwave_django.store.report.attempt_counts import forget_attempts
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.pauses import give_way
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import SkipScan, delete_found, delete_where, in_turn
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-    from uuid import UUID
-
-    from backwave_django.core.lifecycle.retention import Retention
-    from backwave_django.store.sql.executor import Executor
-    from backwave_django.store.sql.session import Session
 
 
 class _Oldest(NamedTuple):

@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import math
 import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from datetime import timedelta
+from typing import Any, Final, TypeVar
 from zlib import crc32
 
 from django.db import transaction
@@ -14,7 +16,7 @@ from django.db import transaction
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.signals import GiveUp
 from backwave_django.store.sql.connecting import connect_as_django
-from backwave_django.store.sql.executor import OwnConnection
+from backwave_django.store.sql.executor import OwnConnection, Query
 from backwave_django.store.sql.faults import (
     MYSQL_NO_SAVEPOINT,
     database_errors,
@@ -22,16 +24,9 @@ from backwave_django.store.sql.faults import (
     is_outage,
     is_transient,
 )
+from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.transactions import atomic_keeping_error
-from backwave_django.store.sql.values import TextValues
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
-    from datetime import timedelta
-
-    from backwave_django.store.sql.executor import Query
-    from backwave_django.store.sql.statements import Dialect, Statement
-    from backwave_django.store.sql.values import Values
+from backwave_django.store.sql.values import TextValues, Values
 
 R = TypeVar("R", bound=tuple[Any, ...])
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from datetime import timedelta, tzinfo
+from typing import Any, Final
+
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.limits.keys import queue_key
@@ -16,15 +19,9 @@ from backwave_django.store.backends.mysql.connection import (
 )
 from backwave_django.store.claim import mysql as claim_mysql
 from backwave_django.store.sql import time_limits
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Delete, Word
-
-if TYPE_CHECKING:
-    from datetime import timedelta, tzinfo
-
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
-    from backwave_django.store.sql.executor import Executor
-    from backwave_django.store.sql.values import Values
+from backwave_django.store.sql.values import Values
 
 
 def _json_table(parameter: str, columns: str) -> str:

@@ -10,10 +10,13 @@ Whoever has locked the job that holds a key may pass the key on, without the loc
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import nullcontext
+from datetime import datetime, timedelta
 from functools import cache
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
+from uuid import UUID
 
 from django.db import connections
 
@@ -25,16 +28,10 @@ from backwave_django.store.backends.mysql.connection import (
     whole_seconds,
 )
 from backwave_django.store.report import portable
+from backwave_django.store.sql.executor import Executor
+from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import in_turn, lock_found
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
-    from datetime import datetime, timedelta
-    from uuid import UUID
-
-    from backwave_django.store.sql.executor import Executor
-    from backwave_django.store.sql.session import Session
 
 #: The distance between the fixed rows, as in ``migrations._mysql``.
 _SLOT: Final = 2**53

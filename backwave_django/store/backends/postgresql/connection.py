@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from secrets import randbits
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from uuid import UUID
@@ -15,17 +17,13 @@ from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
 from backwave_django.store.sql.connecting import connect_as_django, log_fallback
-from backwave_django.store.sql.executor import OwnConnection
+from backwave_django.store.sql.executor import OwnConnection, Query
+from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.values import Values
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from datetime import timedelta
-
     from psycopg.abc import PQGen
 
-    from backwave_django.store.sql.executor import Query
-    from backwave_django.store.sql.statements import Dialect, Statement
 
 R = TypeVar("R", bound=tuple[Any, ...])
 

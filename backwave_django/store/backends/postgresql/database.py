@@ -4,21 +4,17 @@ from __future__ import annotations
 
 import socket
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from datetime import timedelta, tzinfo
+from typing import Any, Final
 
 from backwave_django.store import insert
 from backwave_django.store.backends.base import COMMON_WORDS, Database
 from backwave_django.store.claim import postgresql as claim_postgresql
 from backwave_django.store.report import postgresql as report_postgresql
 from backwave_django.store.sql import time_limits
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Delete, Statement, Word, table
-from backwave_django.store.sql.values import DjangosValues
-
-if TYPE_CHECKING:
-    from datetime import timedelta, tzinfo
-
-    from backwave_django.store.sql.executor import Executor
-    from backwave_django.store.sql.values import Values
+from backwave_django.store.sql.values import DjangosValues, Values
 
 #: libpq's states of a transaction: active, open, failed.
 _BEGUN: Final = range(1, 4)

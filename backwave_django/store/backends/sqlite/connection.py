@@ -4,22 +4,18 @@ from __future__ import annotations
 
 import math
 import sqlite3
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from django.db import connections
 
 from backwave_django.store.sql.connecting import connect_as_django
-from backwave_django.store.sql.executor import OwnConnection
+from backwave_django.store.sql.executor import OwnConnection, Query
+from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.values import TextValues, Values
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from datetime import timedelta
-
-    from backwave_django.store.sql.executor import Query
-    from backwave_django.store.sql.statements import Dialect, Statement
 
 R = TypeVar("R", bound=tuple[Any, ...])
 

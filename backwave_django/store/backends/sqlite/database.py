@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from datetime import timedelta, tzinfo
 
 from backwave_django.store.backends.base import COMMON_WORDS, Database
 from backwave_django.store.backends.sqlite.connection import SqlitePump, sqlite_values
 from backwave_django.store.sql import time_limits
+from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Delete, Statement, Word
-
-if TYPE_CHECKING:
-    from datetime import timedelta, tzinfo
-
-    from backwave_django.store.sql.executor import Executor
-    from backwave_django.store.sql.values import Values
+from backwave_django.store.sql.values import Values
 
 
 class SQLite(Database):
