@@ -61,7 +61,7 @@ def check(*, late: timedelta = timedelta(0)) -> None:
 
 def _deliver(alerts: list[ports.Alert]) -> None:
     """Tell the recipient. Mail bypasses the queue, which may be the problem."""
-    from backwave_django.mail.backend import directly  # noqa: PLC0415 - Few checks report anything.
+    from backwave_django.mail.backend import directly  # noqa: PLC0415
 
     recipient = get_config().alerts
     assert recipient is not None, "only projects with the setting check"
@@ -75,7 +75,7 @@ def _deliver(alerts: list[ports.Alert]) -> None:
 
 def _mail_admins(alerts: list[ports.Alert]) -> None:
     """Do as Django's ``mail_admins``, but with a timeout: a silent server would end all checks."""
-    from backwave_django.mail import smtp  # noqa: PLC0415 - Few checks report anything.
+    from backwave_django.mail import smtp  # noqa: PLC0415
 
     if not settings.ADMINS:
         raise ConfigurationError('BACKWAVE["ALERTS"] is "admins", but ADMINS is empty.')

@@ -60,7 +60,7 @@ def send(
     tracer = get_tracer()
     if tracer is None:
         return insert(jobs)
-    from opentelemetry.trace import SpanKind  # noqa: PLC0415 - see above
+    from opentelemetry.trace import SpanKind  # noqa: PLC0415
 
     given = attributes("send", jobs)
     queue = given.get(_QUEUE)
@@ -87,7 +87,7 @@ def add_creation_span(job: NewJob) -> NewJob:
     tracer = get_tracer()
     if tracer is None:
         return job
-    from opentelemetry.trace import SpanKind  # noqa: PLC0415 - see above
+    from opentelemetry.trace import SpanKind  # noqa: PLC0415
 
     given = attributes("create", [job])
     given |= {"messaging.message.id": str(job.id), "backwave.schedule": job.schedule or ""}
@@ -129,7 +129,7 @@ def _add_common(found: dict[str, str | int], name: str, values: Iterable[str]) -
 
 def mark_failed(span: Span, error: str) -> None:
     """Mark a span as failed. ``error`` names the kind of error, of which there are few."""
-    from opentelemetry.trace import StatusCode  # noqa: PLC0415 - see above
+    from opentelemetry.trace import StatusCode  # noqa: PLC0415
 
     span.set_attribute("error.type", error)
     span.set_status(StatusCode.ERROR)
@@ -137,7 +137,7 @@ def mark_failed(span: Span, error: str) -> None:
 
 def current() -> str | None:
     """Return the current span as jobs keep it."""
-    from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415 - see above
+    from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415
 
     carrier: dict[str, str] = {}
     tracecontext.TraceContextTextMapPropagator().inject(carrier)
@@ -146,8 +146,8 @@ def current() -> str | None:
 
 def context_of(span: str | None) -> Context:
     """Return the context of a span as ``current`` wrote it; an empty one for anything else."""
-    from opentelemetry.context import Context  # noqa: PLC0415 - see above
-    from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415 - see above
+    from opentelemetry.context import Context  # noqa: PLC0415
+    from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415
 
     carrier = {_HEADER: span or ""}
     return tracecontext.TraceContextTextMapPropagator().extract(carrier, Context())
@@ -156,7 +156,7 @@ def context_of(span: str | None) -> Context:
 def follow(span: str | None) -> None:
     """Make this thread's next spans children of one that another process has begun."""
     if span is not None:
-        from opentelemetry.context import attach  # noqa: PLC0415 - see above
+        from opentelemetry.context import attach  # noqa: PLC0415
 
         attach(context_of(span))
 

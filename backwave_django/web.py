@@ -55,7 +55,7 @@ def with_pumps(application: A, *, groups: tuple[str, ...] = ("default",)) -> A:
         pumps.start()
         return application(environ, start_response)
 
-    return serve  # type: ignore[return-value]  # as above
+    return serve  # type: ignore[return-value]  # It has the application's signature.
 
 
 def _asgi(application: Callable[..., Awaitable[None]], pumps: _Pumps) -> Callable[..., Any]:
@@ -158,8 +158,8 @@ class _Pumps:
             connections.close_all()
 
     def _run_node(self) -> int:
-        from backwave_django.pumps.node.node import Node  # noqa: PLC0415 - as above
-        from backwave_django.pumps.own_process.client import open_own_processes  # noqa: PLC0415 - as above
+        from backwave_django.pumps.node.node import Node  # noqa: PLC0415
+        from backwave_django.pumps.own_process.client import open_own_processes  # noqa: PLC0415
 
         if registry.source is not None and registry.source.prefork() is not None:
             raise ConfigurationError(
@@ -184,8 +184,8 @@ class _Pumps:
         return False
 
     def _find_problem(self) -> str:
-        from backwave_django.monitor.health.migrations import find_unapplied  # noqa: PLC0415 - as above
-        from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps  # noqa: PLC0415 - as above
+        from backwave_django.monitor.health.migrations import find_unapplied  # noqa: PLC0415
+        from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps  # noqa: PLC0415
 
         try:
             if find_unapplied(connections[self._config.database]):

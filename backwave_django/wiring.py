@@ -55,7 +55,7 @@ def wire(app: AppConfig) -> None:
     _wire_settings()
     setting_changed.connect(_wire_settings)
     if _may_serve_celery():
-        from backwave_django.celery_broker.source import install  # noqa: PLC0415 - It needs Celery.
+        from backwave_django.celery_broker.source import install  # noqa: PLC0415
 
         install()
 
@@ -71,17 +71,17 @@ def _find_mail_job(wire_name: str) -> AnyJobType | None:
 def _migrate_first(*, plan: Sequence[tuple[Migration, bool]] = (), **_: object) -> None:
     """Apply our migrations before the others of a plan, because a data migration may enqueue."""
     if any(each.app_label == "backwave" and not is_backwards for each, is_backwards in plan):
-        from backwave_django.migrations._order import put_first  # noqa: PLC0415 - Few need it.
+        from backwave_django.migrations._order import put_first  # noqa: PLC0415
 
         put_first()
 
 
 def _fit_tables(*, using: str, **_: object) -> None:
     """Do the work of migration 0031 for tables that were made without migrations, as in tests."""
-    from django.db.migrations.loader import MigrationLoader  # noqa: PLC0415 - Few need it.
+    from django.db.migrations.loader import MigrationLoader  # noqa: PLC0415
 
     if MigrationLoader.migrations_module("backwave")[0] is None:
-        from backwave_django.migrations._mysql import fit_unmigrated  # noqa: PLC0415 - as above
+        from backwave_django.migrations._mysql import fit_unmigrated  # noqa: PLC0415
 
         fit_unmigrated(connections[using])
 
@@ -137,7 +137,7 @@ def _sync_schedules(
     """
     if using != get_config().database or monitor.find_unapplied(connections[using]):
         return
-    from backwave_django.store.declared_schedules import sync_schedules  # noqa: PLC0415 - Only migrate needs it.
+    from backwave_django.store.declared_schedules import sync_schedules  # noqa: PLC0415
 
     store = default_store()
     for row in sync_schedules(store, now=store.clock()):

@@ -23,12 +23,13 @@ PACKAGE = str(Path(backwave.__file__).parent)
 #: Calls of Backwave's functions on a worker's thread, for one attempt at an empty job.
 CALLS = 57
 #: Backwave's modules after ``django.setup()``, with the admin.
-MODULES = 160
+MODULES = 152
 #: Only pumps, commands and pages load these.
 NOT_AT_SETUP = (
     "backwave_django.celery",
     "backwave_django.core.contract",
     "backwave_django.core.driver",
+    "backwave_django.jobs.runtime.durable",
     "backwave_django.mail",
     "backwave_django.monitor.queries",
     "backwave_django.pumps.attempts",

@@ -45,7 +45,7 @@ def check_databases(**_kwargs: object) -> list[checks.CheckMessage]:
     elif connection.vendor == "sqlite":
         found += _sqlite_warnings(config.database, connection.settings_dict)
     elif connection.vendor == "mysql":
-        from backwave_django.checks.mysql import settings_errors  # noqa: PLC0415 - Few need it.
+        from backwave_django.checks.mysql import settings_errors  # noqa: PLC0415
 
         found += settings_errors(connection)
     else:
@@ -71,7 +71,7 @@ def check_server(
     alias = conf.get_config().database
     connection = connections[alias]
     if alias in (databases or ()) and connection.vendor == "mysql":
-        from backwave_django.checks.mysql import server_errors  # noqa: PLC0415 - Few need it.
+        from backwave_django.checks.mysql import server_errors  # noqa: PLC0415
 
         return list(server_errors(connection))
     if alias not in (databases or ()) or connection.vendor != "sqlite":

@@ -38,7 +38,7 @@ def check_celery(**_kwargs: object) -> list[checks.CheckMessage]:
     """Report what a Celery app asks for, and cannot have from ``backwave://``."""
     if registry.source is None or conf.problems():
         return []
-    from backwave_django.celery_broker.checks import find_problems  # noqa: PLC0415 - It needs Celery.
+    from backwave_django.celery_broker.checks import find_problems  # noqa: PLC0415
 
     return find_problems()
 

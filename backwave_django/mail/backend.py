@@ -147,7 +147,7 @@ def sender(using: str | None) -> BaseEmailBackend:
 
 
 @job(MAIL_TYPE)
-def send_mail(using: str | None, message: dict[str, Any] | int, *, packed: bool = False) -> None:  # noqa: ARG001 - see below
+def send_mail(using: str | None, message: dict[str, Any] | int, *, packed: bool = False) -> None:  # noqa: ARG001 - The docstring says why.
     """Send one mail.
 
     ``message`` has its fields, or the number of the parts in which they are stored. ``packed``

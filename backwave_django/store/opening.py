@@ -139,7 +139,7 @@ class DjangoExecutor:
 @contextmanager
 def _watched_cursor(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
     """Tell Django if a fault may have ended the caller's transaction, so that no rest commits."""
-    from backwave_django.store.sql.faults import is_outage  # noqa: PLC0415 - see above
+    from backwave_django.store.sql.faults import is_outage  # noqa: PLC0415
 
     try:
         with wrapper.cursor() as cursor:
@@ -174,7 +174,7 @@ PumpStore: TypeAlias = "DatabaseStore"
 
 def load_database(using: str) -> Database:
     """Return the database behind an alias. Raises ``ConfigurationError`` if it is unsupported."""
-    from backwave_django.store.backends import database_of  # noqa: PLC0415 - see above
+    from backwave_django.store.backends import database_of  # noqa: PLC0415
 
     return database_of(using)
 
@@ -196,7 +196,7 @@ def override_clock(using: str, clock: Callable[[], datetime]) -> Iterator[None]:
 
 
 def _open(executor: Executor, settings: StoreSettings, **options: Any) -> DatabaseStore:
-    from backwave_django.store.store import DatabaseStore  # noqa: PLC0415 - see above
+    from backwave_django.store.store import DatabaseStore  # noqa: PLC0415
 
     return DatabaseStore(executor, settings, **options)
 

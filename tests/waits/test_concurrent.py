@@ -8,7 +8,7 @@ import pytest
 from asgiref.sync import async_to_sync
 
 import backwave_django as backwave
-from backwave_django.jobs.runtime import concurrency
+from backwave_django.jobs.runtime.durable import concurrency
 from backwave_django.models import Lease
 from tests.waits.conftest import DAY, ctx, last_error
 from tests.waits.jobs import part

@@ -19,7 +19,7 @@ def is_in_tenant() -> bool:
     """
     if not apps.is_installed("django_tenants"):
         return False
-    from backwave_django.tenants import private_schema  # noqa: PLC0415 - It imports that package.
+    from backwave_django.tenants import private_schema  # noqa: PLC0415
 
     return private_schema() is not None
 

@@ -112,7 +112,7 @@ class UnreadableRate(Struct, frozen=True):
     text: str
     problem: str
 
-    def tokens(self, _full_at: datetime | None, *, now: datetime) -> int:  # noqa: ARG002 - as above
+    def tokens(self, _full_at: datetime | None, *, now: datetime) -> int:  # noqa: ARG002 - Other rates need it.
         """Return 0."""
         return 0
 

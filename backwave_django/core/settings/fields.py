@@ -80,7 +80,7 @@ def setting(
     value = None if isinstance(default, Derived) else default
     if isinstance(value, Mapping):
         return field(default_factory=lambda: value, metadata=metadata)  # type: ignore[return-value]  # as dataclasses want it
-    return field(default=value, metadata=metadata)  # type: ignore[return-value]  # as above
+    return field(default=value, metadata=metadata)  # type: ignore[return-value]  # A field stands for its value.
 
 
 class Section:

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, TypeAlias, TypedDict
+from pkgutil import resolve_name
+from typing import Any, Final, NamedTuple, TypeAlias, TypedDict
 
 from backwave_django.core.durations import Duration
 from backwave_django.core.errors import InvalidOption, InvalidOptionType
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.retries import Retry
+from backwave_django.core.settings.fields import settings_of
+from backwave_django.core.settings.validators import flag, optional, whole
+from backwave_django.core.texts import trim
 from backwave_django.jobs.declare.job_type import Declaration, RetryDelay, TimeoutMode
 from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.limits import Limit
@@ -62,6 +66,13 @@ class JobOptions(TaskOptions, total=False):
     priority: int
 
 
+class Option(NamedTuple):
+    """The check of an option. ``in_settings`` reads it from ``JOB_OPTIONS``, if it may be there."""
+
+    check: Check
+    in_settings: Check | None = None
+
+
 def _optional(check: Callable[[Any], object]) -> Check:
     return lambda value, _name: None if value is None else check(value)
 
@@ -75,8 +86,8 @@ def _accepting(is_valid: Callable[[Any], bool], hint: str, *, or_none: bool = Tr
     return check
 
 
-def _checked_later(value: object, _name: str) -> object:
-    """Return a value whose check needs other options, or the job function."""
+def _as_given(value: object, _name: str) -> object:
+    """Return a value whose check comes later, because it needs other options or the function."""
     return value
 
 
@@ -101,41 +112,73 @@ def _secret(names: object, _name: str) -> tuple[str, ...]:
     raise InvalidOption("secret", names, 'must be names of parameters, such as ["token"]')
 
 
+def _imported(value: object, name: str) -> object:
+    """Import dotted paths, because settings cannot import the exceptions of models."""
+    if isinstance(value, list | tuple):
+        return [_imported(each, name) for each in value]
+    try:
+        return resolve_name(trim(value)) if isinstance(value, str) else value
+    except (ImportError, AttributeError, ValueError) as error:
+        hint = f'must be a dotted path such as "builtins.OSError" ({error})'
+        raise InvalidOption(name, value, hint) from None
+
+
+def _retry_of_dict(value: object, name: str) -> object:
+    if not isinstance(value, dict):
+        return value
+    given = {str(key).lower(): each for key, each in value.items()}
+    valid = [each.attribute for each in settings_of(Retry)]
+    if not given.keys() <= set(valid):
+        raise InvalidOption(name, value, f"must be a dict of {', '.join(valid)}")
+    return Retry(**given)
+
+
 _FLAG: Final = _accepting(lambda value: isinstance(value, bool), "True or False", or_none=False)
 
-OPTIONS: Final[Mapping[str, Check]] = {
-    "queue": lambda value, _name: check_queue(value),
-    "priority": lambda value, _name: check_priority(value),
-    "retry": _optional(check_retry),
-    "retry_on": _optional(lambda value: check_exceptions("retry_on", value)),
-    "give_up_on": lambda value, name: check_exceptions(name, value),
-    "retry_delay": _accepting(callable, "a function(attempt, error)"),
-    "timeout": _optional(check_timeout),
-    "timeout_mode": _timeout_mode,
-    "limit": _accepting(lambda value: isinstance(value, Limit), "a backwave.Limit(key, number)"),
-    "share": _checked_later,
-    "aliases": _aliases,
-    "tags": lambda value, _name: validate_tags(value or {}),
-    "version": _accepting(
-        lambda value: type(value) is int and 1 <= value < 2**31, "a whole number, 1 or more"
+OPTIONS: Final[Mapping[str, Option]] = {
+    "queue": Option(lambda value, _name: check_queue(value), _as_given),
+    "priority": Option(
+        lambda value, _name: check_priority(value), whole(minimum=-100, maximum=100)
     ),
-    "schedulable": _FLAG,
-    "atomic": _FLAG,
-    "at_most_once": _FLAG,
-    "own_process": _FLAG,
-    "memory_limit": _accepting(
-        lambda value: type(value) is int and 1 <= value < 2**63,
-        "a number of bytes, such as 512 * 2**20",
+    "retry": Option(_optional(check_retry), _retry_of_dict),
+    "retry_on": Option(_optional(lambda value: check_exceptions("retry_on", value)), _imported),
+    "give_up_on": Option(lambda value, name: check_exceptions(name, value), _imported),
+    "retry_delay": Option(_accepting(callable, "a function(attempt, error)")),
+    "timeout": Option(_optional(check_timeout), _as_given),
+    "timeout_mode": Option(_timeout_mode, _as_given),
+    "limit": Option(
+        _accepting(lambda value: isinstance(value, Limit), "a backwave.Limit(key, number)"),
+        _as_given,
     ),
-    "about": _accepting(
-        callable, "a function of the arguments: lambda order_id: Order(pk=order_id)"
+    "share": Option(_as_given),
+    "aliases": Option(_aliases),
+    "tags": Option(lambda value, _name: validate_tags(value or {})),
+    "version": Option(
+        _accepting(
+            lambda value: type(value) is int and 1 <= value < 2**31, "a whole number, 1 or more"
+        )
     ),
-    "unique": _checked_later,
-    "if_duplicate": _checked_later,
-    "debounce": _checked_later,
-    "max_wait": _checked_later,
-    "secret": _secret,
+    "schedulable": Option(_FLAG),
+    "atomic": Option(_FLAG),
+    "at_most_once": Option(_FLAG, flag),
+    "own_process": Option(_FLAG, flag),
+    "memory_limit": Option(
+        _accepting(
+            lambda value: type(value) is int and 1 <= value < 2**63,
+            "a number of bytes, such as 512 * 2**20",
+        ),
+        optional(whole()),
+    ),
+    "about": Option(
+        _accepting(callable, "a function of the arguments: lambda order_id: Order(pk=order_id)")
+    ),
+    "unique": Option(_as_given),
+    "if_duplicate": Option(_as_given),
+    "debounce": Option(_as_given),
+    "max_wait": Option(_as_given),
+    "secret": Option(_secret),
 }
+IN_SETTINGS: Final = {name: each.in_settings for name, each in OPTIONS.items() if each.in_settings}
 
 
 def build_declaration(wire_name: str | None, /, **options: object) -> Declaration:
@@ -144,7 +187,7 @@ def build_declaration(wire_name: str | None, /, **options: object) -> Declaratio
         near = difflib.get_close_matches(name, OPTIONS, n=1)
         hint = f"did you mean {near[0]}?" if near else f"valid options: {', '.join(OPTIONS)}"
         raise InvalidOptionType(name, options[name], f"is not an option; {hint}")
-    values = {name: OPTIONS[name](value, name) for name, value in options.items()}
+    values = {name: OPTIONS[name].check(value, name) for name, value in options.items()}
     named = None if wire_name is None else check_wire_name(wire_name)
     return Declaration(wire_name=named, **_combine(values))
 

@@ -4,59 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
-from pkgutil import resolve_name
-from typing import Any, Final
+from typing import Any
 
 from msgspec.structs import replace
 
 from backwave_django.core.errors import ConfigurationError, InvalidOption
-from backwave_django.core.lifecycle.retries import Retry
-from backwave_django.core.settings.fields import settings_of
-from backwave_django.core.settings.validators import Reader, flag, optional, whole
-from backwave_django.core.texts import trim
 from backwave_django.jobs.declare.job_type import Declaration
-from backwave_django.jobs.declare.options import build_declaration
+from backwave_django.jobs.declare.options import IN_SETTINGS, build_declaration
 from backwave_django.jobs.declare.registry import AnyJobType
-
-
-def _exceptions(value: object, name: str) -> object:
-    """Import dotted paths, because settings cannot import the exceptions of models."""
-    if isinstance(value, list | tuple):
-        return [_exceptions(each, name) for each in value]
-    try:
-        return resolve_name(trim(value)) if isinstance(value, str) else value
-    except (ImportError, AttributeError, ValueError) as error:
-        hint = f'must be a dotted path such as "builtins.OSError" ({error})'
-        raise InvalidOption(name, value, hint) from None
-
-
-def _retry(value: object, name: str) -> object:
-    if not isinstance(value, dict):
-        return value
-    given = {str(key).lower(): each for key, each in value.items()}
-    valid = [each.attribute for each in settings_of(Retry)]
-    if not given.keys() <= set(valid):
-        raise InvalidOption(name, value, f"must be a dict of {', '.join(valid)}")
-    return Retry(**given)
-
-
-def _as_given(value: object, _name: str) -> object:
-    return value
-
-
-_READERS: Final[Mapping[str, Reader[Any]]] = {
-    "queue": _as_given,
-    "priority": whole(minimum=-100, maximum=100),
-    "retry": _retry,
-    "retry_on": _exceptions,
-    "give_up_on": _exceptions,
-    "timeout": _as_given,
-    "timeout_mode": _as_given,
-    "limit": _as_given,
-    "at_most_once": flag,
-    "own_process": flag,
-    "memory_limit": optional(whole()),
-}
 
 
 def matches(pattern: str, names: Iterable[str]) -> bool:
@@ -92,9 +47,9 @@ class Overrides:
 
 def _read(key: str, entry: Mapping[str, object]) -> dict[str, Any]:
     try:
-        for option in entry.keys() - _READERS.keys():
-            raise InvalidOption(option, entry[option], f"use one of {', '.join(_READERS)}")  # noqa: TRY301
-        given = {option: _READERS[option](value, option) for option, value in entry.items()}
+        for option in entry.keys() - IN_SETTINGS.keys():
+            raise InvalidOption(option, entry[option], f"use one of {', '.join(IN_SETTINGS)}")  # noqa: TRY301
+        given = {option: IN_SETTINGS[option](value, option) for option, value in entry.items()}
         checked = build_declaration(None, **given)
     except InvalidOption as error:
         raise ConfigurationError(f'BACKWAVE["JOB_OPTIONS"]["{key}"] has {error}.') from None

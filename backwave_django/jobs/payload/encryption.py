@@ -32,7 +32,7 @@ def _cipher(keys: tuple[bytes, ...]) -> MultiFernet:
             "Set a list with one key from cryptography.fernet.Fernet.generate_key().",
         )
     try:
-        from cryptography.fernet import Fernet, MultiFernet  # noqa: PLC0415 - It is an extra.
+        from cryptography.fernet import Fernet, MultiFernet  # noqa: PLC0415
     except ImportError as error:
         raise ConfigurationError(
             "Secret arguments need the package cryptography.",
@@ -56,7 +56,7 @@ def decrypt(value: Any) -> Any:
         keys = cipher()
     except ConfigurationError as error:
         raise NoKey(str(error)) from None
-    from cryptography.fernet import InvalidToken  # noqa: PLC0415 - as above
+    from cryptography.fernet import InvalidToken  # noqa: PLC0415
 
     try:
         return decode(keys.decrypt(value.token.encode()).decode())

@@ -81,7 +81,7 @@ def load_tenants() -> ModuleType | None:
     """Return the module ``tenants``, if the project has django-tenants."""
     if not apps.is_installed("django_tenants"):
         return None
-    from backwave_django import tenants  # noqa: PLC0415 - It imports that package.
+    from backwave_django import tenants  # noqa: PLC0415
 
     return tenants
 

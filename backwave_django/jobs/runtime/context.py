@@ -26,15 +26,15 @@ from backwave_django.jobs.payload.codec import encode_output
 from backwave_django.jobs.runtime import ancestors
 from backwave_django.jobs.runtime.ancestors import Ancestor, NoAncestors, OfType, StoredAncestors
 from backwave_django.jobs.runtime.cancellation import Signals
-from backwave_django.jobs.runtime.checkpoints import Checkpoints
-from backwave_django.jobs.runtime.steps import Steps
-from backwave_django.jobs.runtime.waits import Begun, Call, Waits
 from backwave_django.jobs.tags import TagValue, encode_tags, validate_tags
 
 if TYPE_CHECKING:
     import svcs
 
     from backwave_django.jobs.framework import Task, TaskResult
+    from backwave_django.jobs.runtime.durable.checkpoints import Checkpoints
+    from backwave_django.jobs.runtime.durable.steps import Steps
+    from backwave_django.jobs.runtime.durable.waits import Begun, Call, Waits
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -331,6 +331,8 @@ class JobContext:
     @property
     def _steps(self) -> Steps:
         if self.begun_steps is None:
+            from backwave_django.jobs.runtime.durable.steps import Steps  # noqa: PLC0415
+
             checkpoints = self._open_checkpoints()
             self.begun_steps = Steps(checkpoints, self._signals, wire_name=self.wire_name)
         return self.begun_steps

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs.ids import instant_of, new_id
-from backwave_django.jobs.runtime import checkpoints, services
+from backwave_django.jobs.runtime import services
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.jobs.runtime.context import JobContext, current
 from backwave_django.jobs.tags import NO_TAGS
@@ -23,6 +23,8 @@ def local_attempt(wire_name: str, *, queue: str) -> Iterator[JobContext]:
 
     Inside another job, it shares that job's signals, so a stop request reaches both.
     """
+    from backwave_django.jobs.runtime.durable import checkpoints  # noqa: PLC0415
+
     opened: list[svcs.Container] = []
 
     def open_services() -> svcs.Container:

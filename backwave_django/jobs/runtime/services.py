@@ -57,7 +57,7 @@ class _RegistryCache:
 
 
 def _build() -> svcs.Registry:
-    import svcs  # noqa: PLC0415 - see above
+    import svcs  # noqa: PLC0415
 
     class Registry(svcs.Registry):
         """Accepts a job type in place of the class that it was made of."""
@@ -121,7 +121,7 @@ def registry() -> svcs.Registry:
 
 def new_container() -> svcs.Container:
     """Return an empty container over the registry. The caller must close it."""
-    import svcs  # noqa: PLC0415 - see above
+    import svcs  # noqa: PLC0415
 
     return svcs.Container(registry())
 

@@ -30,8 +30,9 @@ from backwave_django.core.groups import StopRule
 from backwave_django.core.settings.validators import whole
 from backwave_django.core.texts import same_word, trim
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.runtime.durable import steps  # noqa: F401 - A deploy may replace the files.
 from backwave_django.logs import SafeLogger
-from backwave_django.monitor import queries  # noqa: F401 - A deploy may replace its files later.
+from backwave_django.monitor import queries  # noqa: F401 - A deploy may replace the files.
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import memory_bytes
@@ -231,7 +232,7 @@ class Command(BaseCommand):
         runner = self._runner(plan, config, options)
         with memory_databases_in_files(plan.stop), ExitStack() as stack:
             if options["http_bind"] is not None:
-                from backwave_django.pumps.supervisor import probes  # noqa: PLC0415 - Few need it.
+                from backwave_django.pumps.supervisor import probes  # noqa: PLC0415
 
                 pumps = options["processes"] * sum(group.pumps for group in plan.groups)
                 answers = probes.Probes(pids=runner.pids, pumps=pumps)

@@ -15,7 +15,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import SavedByNewerVersion
 from backwave_django.jobs.declare.registry import CannotRun, declared_limits, route
 from backwave_django.jobs.payload.codec import decode
-from backwave_django.jobs.runtime.checkpoints import check_version
+from backwave_django.jobs.runtime.durable.checkpoints import check_version
 from backwave_django.models import Checkpoint, Job, Limit, Schedule
 from backwave_django.monitor.database import connection
 from backwave_django.monitor.health.migrations import find_unapplied
@@ -50,7 +50,7 @@ def find_stranded() -> tuple[Counter[Stranded], int]:
         return found, read  # the first deploy
     for calls in _iter_waiting():
         read += len(calls)
-        saved = _read_checkpoints(calls) if Checkpoint._meta.db_table in tables else {}  # noqa: SLF001 - as above
+        saved = _read_checkpoints(calls) if Checkpoint._meta.db_table in tables else {}  # noqa: SLF001 - _meta is public.
         for job in calls:
             problem = _problem(job, saved.get(job.pk, ()))
             if problem is None:
@@ -74,7 +74,7 @@ def limits_that_gain_a_rate() -> list[str]:
 
     Before migration 0011, such a limit also removed the declared rate.
     """
-    if Limit._meta.db_table not in connection().introspection.table_names():  # noqa: SLF001 - as above
+    if Limit._meta.db_table not in connection().introspection.table_names():  # noqa: SLF001 - _meta is public.
         return []
     if "0011_one_kind_of_limit" not in find_unapplied(connection()):
         return []

@@ -155,6 +155,6 @@ def _ancestors(job_id: UUID) -> QuerySet[Job]:
     if load_database(here.alias).is_stepwise:
         return _jobs().filter(pk__in=_ancestors_in_steps(job_id))
     edges = here.ops.quote_name(Dependency._meta.db_table)  # noqa: SLF001 - the documented way to a table's name
-    key = Job._meta.get_field("id").get_db_prep_value(job_id, here)  # noqa: SLF001 - as above
+    key = Job._meta.get_field("id").get_db_prep_value(job_id, here)  # noqa: SLF001 - _meta is public.
     upwards = RawSQL(_UPWARDS.format(edges=edges), [key])  # noqa: S611 - no text but a table's name
     return _jobs().filter(pk__in=upwards)

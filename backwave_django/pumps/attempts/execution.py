@@ -72,7 +72,7 @@ class Execution(Struct, kw_only=True, eq=False):
             if listener is not None:
                 await sync_to_async(listener.began)(self.context, at=self.started_at)
             self._keep(await self._acall())
-        except BaseException as error:  # as above
+        except BaseException as error:  # every exception is an outcome
             if listener is None and self.job_type.retry_delay is None:
                 return self.on_error(error)
             return await sync_to_async(self.on_error)(error)

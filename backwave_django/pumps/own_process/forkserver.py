@@ -137,7 +137,7 @@ class _ForkServer:
         if self._may_fork and not _threads():
             return os.fork() or self._continue_as_child(job_socket, control, trace=trace)
         for descriptor in (job_socket.fileno(), trace):
-            os.set_inheritable(descriptor, True)  # noqa: FBT003 - as above
+            os.set_inheritable(descriptor, True)  # noqa: FBT003 - the standard library's
         command = [*get_child_arguments(), ATTEMPT_OPTION, str(job_socket.fileno()), str(trace)]
         return os.posix_spawn(command[0], list(map(str, command)), os.environ, setpgroup=0)
 

@@ -171,7 +171,7 @@ class AttemptLogger:
 
         Without a ``decision``, there is no further attempt. A broken log handler does no harm.
         """
-        is_logged = type(error) is RetryAfter and error._is_logged  # noqa: SLF001 - see there
+        is_logged = type(error) is RetryAfter and error._is_logged  # noqa: SLF001 - not for the authors of jobs
         if is_logged or not self._problems.has_room():
             return
         job, printable = end.job, is_printable(error)

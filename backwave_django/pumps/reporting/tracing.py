@@ -69,14 +69,14 @@ class Tracing:
         tracer = get_tracer()
         if tracer is None:
             return
-        from opentelemetry import context, trace  # noqa: PLC0415 - optional
+        from opentelemetry import context, trace  # noqa: PLC0415
 
         # An attempt that could not get a process of its own begins again on a thread.
         span = self._spans[job.lease_id] = self._spans.get(job.lease_id) or self._begin(tracer, job)
         context.attach(trace.set_span_in_context(span))
 
     def _begin(self, tracer: Tracer, job: LeasedJob) -> Span:
-        from opentelemetry import trace  # noqa: PLC0415 - optional
+        from opentelemetry import trace  # noqa: PLC0415
 
         enqueued = context_of(job.trace)
         sent = trace.get_current_span(enqueued).get_span_context()

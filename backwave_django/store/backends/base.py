@@ -101,7 +101,7 @@ class Database(Operations):
         """Return the collation that a computed text needs to equal only itself, if it needs one."""
         return None
 
-    def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:  # noqa: ARG002 - as above
+    def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:  # noqa: ARG002 - MySQL needs it.
         """Return the error for settings under which the store would give wrong results."""
         return None
 

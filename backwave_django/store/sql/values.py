@@ -16,8 +16,6 @@ from backwave_django.store.sql.statements import Statement
 R = TypeVar("R", bound=tuple[Any, ...])
 Converter = Callable[[Any], Any]
 
-#: Types that rows use, but that their modules import only for the type checker.
-_NAMES: Final = {"UUID": UUID, "datetime": datetime}
 _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 
@@ -154,7 +152,7 @@ def _make_of(rows: type[R]) -> Callable[[Sequence[Any]], R]:
 
 def _kinds(rows: type[Any]) -> dict[str, Any]:
     """Return the types of a named tuple's fields, in their order."""
-    hints = get_type_hints(rows, localns=_NAMES)
+    hints = get_type_hints(rows)
     return {name: hints[name] for name in rows._fields}
 
 

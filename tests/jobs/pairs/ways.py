@@ -73,7 +73,7 @@ MAKERS = {
     "jobs/enqueue/enqueue.py": "enqueue bulk commit task admin",
     "jobs/enqueue/signatures.py": "step gather schedule decorator admin_schedule",
     "jobs/workflows.py": "step",
-    "jobs/runtime/parts.py": "gather",
+    "jobs/runtime/durable/parts.py": "gather",
     "jobs/observers.py": "observer",
     "core/schedules/schedule.py": "schedule decorator admin_schedule",
     "store/operators/requeue.py": "requeue",

@@ -37,9 +37,14 @@ from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.ports import JobRecord
-from backwave_django.jobs.runtime.calls import Calls, running_call
-from backwave_django.jobs.runtime.checkpoints import Checkpoints
-from backwave_django.jobs.runtime.parts import EndedParts, new_jobs, read_ended_parts, skip_batch
+from backwave_django.jobs.runtime.durable.calls import Calls, running_call
+from backwave_django.jobs.runtime.durable.checkpoints import Checkpoints
+from backwave_django.jobs.runtime.durable.parts import (
+    EndedParts,
+    new_jobs,
+    read_ended_parts,
+    skip_batch,
+)
 from backwave_django.jobs.tags import carrier
 from backwave_django.jobs.validators import check_wait_name, validate_instant
 

@@ -1,0 +1,1 @@
+"""What durable functions use: checkpoints, remembered calls, chunks and waits."""
