@@ -103,8 +103,9 @@ def assert_shows(shown, output):
     """
     assert shown.strip()
     rest = VARYING.sub("*", output)
-    for line in VARYING.sub("*", shown).splitlines():
-        _, found, rest = rest.partition(line.removesuffix("…"))
+    lines = [line.removesuffix("…") for line in VARYING.sub("*", shown).splitlines()]
+    for line in filter(None, lines):
+        _, found, rest = rest.partition(line)
         assert found, f"{line!r} is not in:\n{output}"
 
 
