@@ -7,14 +7,21 @@ that finds the mark has nothing left to do.
 
 The messages of ``retry`` and ``replace`` are held too. Celery publishes them and then raises, so a
 task's own ``transaction.atomic()`` would roll them back.
+
+``django-db`` only counts the ends of a chord's members, so here a requeued member is counted once.
 """
 
 from __future__ import annotations
 
 from contextvars import ContextVar
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from django.db.transaction import TransactionManagementError
+from celery import maybe_signature, states
+from celery.utils.imports import symbol_by_name
+from django.apps import apps
+from django.db import router
+from django.db.transaction import TransactionManagementError, atomic
 
 from backwave_django import telemetry
 from backwave_django.celery_broker.connections import (
@@ -22,6 +29,7 @@ from backwave_django.celery_broker.connections import (
     jobs_connection,
     reconnecting,
 )
+from backwave_django.celery_broker.messages import shorten
 from backwave_django.jobs import ports
 from backwave_django.store import celery as tables
 
@@ -32,6 +40,8 @@ if TYPE_CHECKING:
     from backwave_django.celery_broker.messages import Message
     from backwave_django.core.jobs.job import NewJob
     from backwave_django.jobs.runtime.context import JobContext
+
+_DJANGO_DB: Final = "django_celery_results"
 
 
 def insert_jobs(jobs: list[NewJob]) -> None:
@@ -69,6 +79,8 @@ class Step:
         self.is_ending = False
         #: The job of the last message that was written on the task's own connection.
         self.last_sent: UUID | None = None
+        if self.has_next_steps:
+            _count_members_once(request.task.backend)
 
     def without_open_transaction(self, call: Callable[[], object]) -> object:
         """Call the task. If it leaves autocommit off, close its connection, as a worker does.
@@ -134,3 +146,51 @@ def step_of(task_id: object) -> Step | None:
     """Return the attempt that this code runs in, if it is one of this task ID."""
     step = current_step.get()
     return step if step is not None and step.request.id == task_id else None
+
+
+def _count_members_once(backend: Any) -> None:
+    model = getattr(backend, "TaskModel", None)
+    is_django_db = model is not None and model.__module__.startswith(f"{_DJANGO_DB}.")
+    if is_django_db and "on_chord_part_return" not in vars(backend):
+        backend.on_chord_part_return = partial(_count, backend, backend.on_chord_part_return)
+
+
+def _count(
+    backend: Any, original: Callable[..., object], request: Any, state: str, *args: Any, **more: Any
+) -> None:
+    """Count a member's end for ``django-db``. From the first failure on, keep the chord's header.
+
+    The backend deletes the header with its counter, although a requeued member may still end.
+    """
+    name = shorten(f"header:{request.group}")
+    kept = tables.read([name]).get(name)
+    if kept is None and state == states.SUCCESS:
+        original(request, state, *args, **more)
+        return
+    model = apps.get_model(_DJANGO_DB, "ChordCounter")
+    using = router.db_for_write(model)
+    with tables.transaction(), atomic(using):
+        counters = model.objects.using(using).select_for_update()
+        counter = counters.filter(group_id=request.group).first()
+        # A chord that is sent again has the same IDs, but a new counter.
+        header = kept if counter is None else f"{counter.pk} {counter.sub_tasks}".encode()
+        if header is None:
+            return
+        if counter is None or header != kept:  # Without a counter, members take turns at this row.
+            tables.write(name, header, is_final=False, keep_for=tables.REMEMBERED_FOR)
+        number, _space, members = header.decode().partition(" ")
+        chord = f"{request.group}:{number}"
+        is_new = tables.mark(shorten(f"counted:{chord}:{request.id}"))
+        if counter is not None:
+            counter.count -= is_new
+            if counter.count:
+                counter.save(update_fields=["count"])
+                return
+            counter.delete()
+        results = model(group_id=request.group, sub_tasks=members).group_result(backend.app)
+        is_ready = results.ready()
+        end = "succeeded" if is_ready and results.successful() else "failed"
+        is_due = is_ready and tables.mark(shorten(f"{end}:{chord}"))
+    if is_due:
+        trigger = symbol_by_name(f"{_DJANGO_DB}.backends.database:trigger_callback")
+        trigger(backend.app, maybe_signature(request.chord, app=backend.app), results)

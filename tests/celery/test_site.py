@@ -47,6 +47,17 @@ def greet():
 def total(numbers):
     Path(f"total {sum(numbers)}").touch()
     return sum(numbers)
+
+@shared_task(name="part")
+def part(name):
+    if not Path(name).exists():
+        raise LookupError(name)
+    return 1
+
+@shared_task(name="note")
+def note(*_, text):
+    with Path("notes").open("a") as file:
+        print(text, file=file)
 """
 MIGRATION = """
 from django.db import migrations
@@ -93,6 +104,47 @@ assert chord([total.s([1, 2]), total.s([3, 4])], total.s()).delay().get(60) == 1
 later = total.apply_async([[6]], countdown=600)
 later.revoke()
 assert later.state == "REVOKED"
+"""
+REQUEUED = """
+from pathlib import Path
+from celery import chord
+import backwave_django as backwave
+from backwave_django import operations
+from backwave_django.models import Job
+from backwave_django.testing import Harness
+from accounts.tasks import note, part, total
+
+body = note.s(text="body").on_error(note.s(text="errback"))
+
+def start(canvas):
+    Path("notes").write_text("")
+    canvas.delay()
+    harness.run_until_idle()
+
+def requeue(*mended):
+    for name in mended:
+        Path(name).touch()
+    failed = Job.objects.filter(state="dead_lettered").values_list("id", flat=True)
+    operations.requeue(failed, actor=backwave.Actor(name="maria"), now=harness.now)
+    harness.run_until_idle()
+    return Path("notes").read_text().split()
+
+with Harness(raises=False) as harness:
+    start(chord([part.si("early"), total.si([1]).set(countdown=600)], body.clone()))
+    assert requeue() == requeue("early") == []
+    harness.advance(seconds=700)
+    assert requeue() == ["body"]
+
+    start(chord([part.si("one"), part.si("two") | total.si([1]), total.si([2])], body.clone()))
+    assert requeue() == requeue("one") == ["errback"]
+    assert requeue("two") == ["errback", "body"]
+
+    again = chord([part.si("again"), total.si([1])], body)
+    again.freeze()  # Both runs have the same IDs.
+    start(again)
+    Path("again").touch()
+    start(again)
+    assert requeue() == ["body"]
 """
 
 
@@ -202,3 +254,10 @@ def test_jobs_have_a_database_of_their_own(site, postgres_server, results_packag
     with site.running("django", "runpumps"):
         site.run("django", "shell", "-c", IN_TRANSACTION)
         site.wait_for("total 3", "greeted")
+
+
+@pytest.mark.vendor("sqlite")
+def test_a_requeued_member_counts_once_in_a_chord_of_django_db(site, results_package):
+    site.configure(results_package + DJANGO_DB)
+    site.run("django", "migrate")
+    site.run("django", "shell", "-c", REQUEUED)
