@@ -16,6 +16,7 @@ from backwave_django.celery_broker.job_type import routed_queue
 from backwave_django.celery_broker.steps import end_mark
 from backwave_django.core.errors import InvalidOption, UsageError
 from backwave_django.core.signals import GiveUp
+from backwave_django.jobs import ports
 from backwave_django.jobs.runtime.context import current
 from backwave_django.jobs.schedules import add_schedule
 from backwave_django.store import celery as tables
@@ -66,6 +67,12 @@ def publish_entry(name: str) -> None:
     fields = entries_of(app)[name]
     # Beat adds a header to the options.
     options = {key: copy.copy(each) for key, each in (fields.get("options") or {}).items()}
+    # Beat sends on time, but this job may have waited for a free slot.
+    waited = max((ports.get_ports().now() - ctx.leased.created_at).total_seconds(), 0)
+    expires = options.get("expires", getattr(app.tasks.get(fields["task"]), "expires", None))
+    for key, seconds in (("expires", expires), ("countdown", options.get("countdown"))):
+        if seconds and isinstance(seconds, int | float):
+            options[key] = seconds - waited
     entry = beat.ScheduleEntry(**{**fields, "name": name, "options": options, "app": app})
     # Celery needs both days to match and cron either, so the schedule has only one of them.
     zone = _zone(entry.schedule, app)

@@ -329,6 +329,18 @@ def test_beat_schedule_runs_when_both_days_match(db):
     assert job.due_at == datetime(2026, 11, 13, 5, 30, tzinfo=UTC)
 
 
+@pytest.mark.parametrize("options", [{"expires": 30}, {"expires": 50, "countdown": 40}], ids=str)
+@pytest.mark.parametrize(("waits", "runs"), [(10, 1), (100, 0)])
+def test_an_entry_expires_counted_from_its_time(conf, db, options, waits, runs):
+    entry = {"task": "mill.note", "schedule": 3600, "args": ["fresh"], "options": options}
+    conf.beat_schedule = {"hourly": entry}
+    with Harness(raises=False) as harness:
+        registry.load()
+        registry.find("backwave.celery_beat").options(delay=waits).enqueue("hourly")
+        harness.advance(seconds=200)
+    assert len(NOTES) == runs
+
+
 def test_a_second_beat_is_refused_unless_the_project_names_a_scheduler(app, conf):
     with pytest.raises(SystemExit, match="Pumps run beat_schedule"):
         refuse_second_beat(add)
