@@ -7,6 +7,7 @@ import os
 import sys
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
 from functools import cache
+from threading import current_thread, main_thread
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -127,8 +128,10 @@ def _surroundings(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[None
     with ExitStack() as stack:
         if is_main:
             stack.enter_context(broadcasts.listening(app))
-        elif prefork_of(app) is not None:
-            # With one slot, a task that waits for another may wait forever. Celery refuses.
+        # With one slot, a task that waits for another may wait forever. Celery refuses.
+        # The refusal is for all threads, so not where a program runs pumps on the side.
+        is_alone = not is_main or (runs_tasks and current_thread() is main_thread())
+        if is_alone and prefork_of(app) is not None:
             stack.enter_context(denied_join_result())
         if runs_tasks:
             _redirect_output(app, stack)

@@ -7,6 +7,7 @@ from uuid import UUID
 
 import pytest
 from celery import signals
+from celery.result import task_join_will_block
 from celery.worker.control import Panel, control_command
 from django.db import connection, transaction
 
@@ -118,6 +119,13 @@ def test_an_own_command_runs_once_in_each_worker_that_it_is_for(app, start, relo
         until(lambda: last in reloads)
     assert reloads == ["", "here", last]
     assert caplog.text.count("was not carried out") == 1
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_with_one_slot_a_task_may_not_wait_for_another_also_without_a_supervisor(start, pool):
+    with start(pool):
+        assert task_join_will_block() is (pool == "prefork")
+    assert not task_join_will_block()
 
 
 def test_an_own_command_has_no_replies(app, db, reloads):
