@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import copy
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterator
+from typing import Any, Final
 
 import celery
 from celery import beat
@@ -17,14 +18,10 @@ from backwave_django.celery_broker.steps import end_mark
 from backwave_django.core.errors import InvalidOption, UsageError
 from backwave_django.core.signals import GiveUp
 from backwave_django.jobs import ports
+from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.runtime.context import current
 from backwave_django.jobs.schedules import add_schedule
 from backwave_django.store import celery_results as tables
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from backwave_django.jobs.declare.job_type import JobType
 
 _DEFAULT_SCHEDULER: Final = "celery.beat:PersistentScheduler"
 #: The same scheduler under another name. A project that names any keeps its ``celery beat``.

@@ -13,9 +13,11 @@ task's own ``transaction.atomic()`` would roll them back.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+from uuid import UUID
 
 from celery import maybe_signature, states
 from celery.utils.imports import symbol_by_name
@@ -29,17 +31,11 @@ from backwave_django.celery_broker.connections import (
     jobs_connection,
     reconnecting,
 )
-from backwave_django.celery_broker.messages import shorten
+from backwave_django.celery_broker.messages import Message, shorten
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.jobs import ports
+from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.store import celery_results as tables
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from uuid import UUID
-
-    from backwave_django.celery_broker.messages import Message
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.jobs.runtime.context import JobContext
 
 _DJANGO_DB: Final = "django_celery_results"
 

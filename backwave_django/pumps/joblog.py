@@ -21,13 +21,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.core.texts import make_storable
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.pumps.reporting.attempt_log import FIELDS, fields_of
 from backwave_django.pumps.reporting.tracebacks import cut
 
 if TYPE_CHECKING:
-    from backwave_django.core.lifecycle.leases import PumpInfo
     from backwave_django.pumps.reporting.progress import ProgressBoard
 
 #: A log is read next to the outcome. Longer logs belong in a logging system.

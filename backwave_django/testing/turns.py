@@ -25,9 +25,9 @@ from backwave_django.pumps.plans import driver_config
 from backwave_django.pumps.pump.health import HealthTracker
 from backwave_django.pumps.pump.store_client import StoreClient, Turn, merge_turns
 from backwave_django.pumps.reporting.counts import AttemptCounter
+from backwave_django.pumps.reporting.progress import ProgressBoard
 
 if TYPE_CHECKING:
-    from backwave_django.pumps.reporting.progress import ProgressBoard
     from backwave_django.store.store import DatabaseStore
     from backwave_django.testing.clock import VirtualClock
 

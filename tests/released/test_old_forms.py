@@ -13,6 +13,7 @@ from django.db import connection
 from django.db.migrations.recorder import MigrationRecorder
 from django.urls import reverse
 from django.utils import timezone
+from django.utils.module_loading import import_string
 
 import backwave_django as backwave
 from backwave_django import conf, operations
@@ -24,6 +25,7 @@ from backwave_django.pumps.node import listeners
 from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.node.notifications import _listener
 from backwave_django.pumps.plans import plan_node
+from backwave_django.pumps.reporting.tracebacks import class_name
 from backwave_django.store.claim.limited import FIRST_TYPE
 from backwave_django.testing import Harness
 from tests.pumps.attempting import body_of
@@ -272,3 +274,19 @@ def test_wrong_direct_url_does_not_show_its_password(password):
         listeners._connect("default", url=url)
     (problem,) = conf.read({"DIRECT_URL": url.replace("://", "+psycopg://")})[1]
     assert "hunter" not in f"{caught.value} {problem}"
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "backwave_django.core.jobs.states.JobState",
+        "backwave_django.core.jobs.retries.Retry",
+        "backwave_django.jobs.runtime.calls.CallCancelled",
+        "backwave_django.jobs.runtime.checkpoints.NameUsedTwice",
+        "backwave_django.store.database.mysql.PartlyCommitted",
+    ],
+)
+def test_stored_paths_of_classes_still_import(path):
+    kind = import_string(path)
+    assert kind.__name__ == path.rpartition(".")[2]
+    assert not issubclass(kind, Exception) or class_name(kind) == path

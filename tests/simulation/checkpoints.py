@@ -16,8 +16,8 @@ from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.checkpoints import Checkpoint, Setbacks
 from backwave_django.core.signals import Cancelled, Released
 from backwave_django.jobs.payload.codec import decode
-from backwave_django.jobs.runtime.durable.calls import Calls
-from backwave_django.jobs.runtime.durable.checkpoints import Checkpoints
+from backwave_django.jobs.runtime.calls import Calls
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 
 if TYPE_CHECKING:
     from backwave_django.jobs.runtime.cancellation import Signals

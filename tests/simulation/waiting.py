@@ -18,8 +18,8 @@ from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.signals import Cancelled, Released, Suspended
 from backwave_django.jobs import ports
-from backwave_django.jobs.runtime.durable.calls import Calls
-from backwave_django.jobs.runtime.durable.checkpoints import Checkpoints
+from backwave_django.jobs.runtime.calls import Calls
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.durable.waits import Waits
 from tests.simulation.checkpoints import FAILS, UNHEARD, LostConnectionError
 from tests.simulation.operators import ACTOR

@@ -15,7 +15,7 @@ from django.test.utils import CaptureQueriesContext
 
 import backwave_django as backwave
 from backwave_django.core.signals import Released
-from backwave_django.jobs.runtime.durable import saved
+from backwave_django.jobs.runtime import saved
 from backwave_django.models import Job
 from tests.pumps.attempting import body_of
 from tests.waits.conftest import DAY, ctx, last_error

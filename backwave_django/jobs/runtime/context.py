@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     import svcs
 
     from backwave_django.jobs.framework import Task, TaskResult
-    from backwave_django.jobs.runtime.durable.checkpoints import Checkpoints
+    from backwave_django.jobs.runtime.checkpoints import Checkpoints
     from backwave_django.jobs.runtime.durable.steps import Steps
     from backwave_django.jobs.runtime.durable.waits import Begun, Call, Waits
 

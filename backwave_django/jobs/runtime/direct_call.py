@@ -23,7 +23,7 @@ def local_attempt(wire_name: str, *, queue: str) -> Iterator[JobContext]:
 
     Inside another job, it shares that job's signals, so a stop request reaches both.
     """
-    from backwave_django.jobs.runtime.durable import checkpoints  # noqa: PLC0415
+    from backwave_django.jobs.runtime import checkpoints  # noqa: PLC0415
 
     opened: list[svcs.Container] = []
 

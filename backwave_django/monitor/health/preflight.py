@@ -15,7 +15,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.signals import SavedByNewerVersion
 from backwave_django.jobs.declare.registry import CannotRun, declared_limits, route
 from backwave_django.jobs.payload.codec import decode
-from backwave_django.jobs.runtime.durable.checkpoints import check_version
+from backwave_django.jobs.runtime.checkpoints import check_version
 from backwave_django.models import Checkpoint, Job, Limit, Schedule
 from backwave_django.monitor.database import connection
 from backwave_django.monitor.health.migrations import find_unapplied

@@ -20,8 +20,8 @@ from backwave_django.core.lifecycle.outcomes import OutcomeKind, Unroutable
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.jobs.declare.registry import AnyJobType, CannotRun, registry, route
 from backwave_django.jobs.runtime.carried import NoEntry, aapplied, applied
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.context import JobContext
-from backwave_django.jobs.runtime.durable.checkpoints import Checkpoints
 from backwave_django.jobs.tags import CARRIED, OBSERVING, causes, causes_in
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment

@@ -22,6 +22,7 @@ from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.verdicts import judge
 from backwave_django.core.durations import in_words
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.signals import RetryAfter
@@ -32,7 +33,6 @@ from backwave_django.pumps.reporting.variables import hidden
 from backwave_django.telemetry import trace_id
 
 if TYPE_CHECKING:
-    from backwave_django.core.lifecycle.leases import PumpInfo
     from backwave_django.pumps.retries import RetryDecision
 
 logger = SafeLogger("backwave.job")

@@ -13,7 +13,7 @@ from backwave_django.store.claim.lanes import Cursors, LaneMemory, Survey
 from backwave_django.store.claim.limited import next_tokens, take_within_limits
 from backwave_django.store.claim.shares import take_turns
 from backwave_django.store.claim.survey import survey
-from backwave_django.store.edits import repair_and_retry
+from backwave_django.store.sql.edits import repair_and_retry
 from backwave_django.store.sql.faults import database_errors
 from backwave_django.store.sql.rows import Lane
 from backwave_django.store.sql.session import Session

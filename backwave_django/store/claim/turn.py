@@ -9,10 +9,10 @@ from backwave_django.core.contract import ClaimAnswer, ClaimRequest, ReportAnswe
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
 from backwave_django.store.claim.claim import claim, complete
-from backwave_django.store.edits import repair_and_retry
 from backwave_django.store.report.failing import remember_failures
 from backwave_django.store.report.observers import is_watched
 from backwave_django.store.report.report import report, settle_applied
+from backwave_django.store.sql.edits import repair_and_retry
 from backwave_django.store.sql.faults import database_errors, is_refused_data, translate_error
 from backwave_django.store.sql.session import Session
 

@@ -11,12 +11,12 @@ from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKin
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.texts import make_storable
 from backwave_django.logs import SafeLogger
-from backwave_django.store.edits import repair_and_retry
 from backwave_django.store.report.dependents import leave_queue, settle_dependents
 from backwave_django.store.report.failing import remember_failures
 from backwave_django.store.report.observers import is_watched, observe_applied
 from backwave_django.store.report.unroutable import notify_other_pumps, resolve_unroutable
 from backwave_django.store.report.waits import resume_or_await
+from backwave_django.store.sql.edits import repair_and_retry
 from backwave_django.store.sql.faults import database_errors, is_refused_data
 from backwave_django.store.sql.rows import ANY_LEASE, Applied, Fence
 from backwave_django.store.sql.session import Session

@@ -11,8 +11,8 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.signals import Cancelled
 from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.checkpoints import Checkpoints, NoCheckpointStore
 from backwave_django.jobs.runtime.context import JobContext
-from backwave_django.jobs.runtime.durable.checkpoints import Checkpoints, NoCheckpointStore
 from tests.builders import MINUTE, T0, uid
 
 

@@ -1,1 +1,5 @@
-"""What durable functions use: checkpoints, remembered calls, chunks and waits."""
+"""The steps of durable functions: chunks, waits, and their order in async jobs.
+
+``checkpoints`` and ``calls`` are loaded with this package. They are beside it, because outcomes and
+saved steps name their exceptions by these paths.
+"""

@@ -35,8 +35,8 @@ from backwave_django.core.lifecycle.checkpoints import (
 )
 from backwave_django.core.texts import is_storable
 from backwave_django.jobs.payload.codec import decode, encode
-from backwave_django.jobs.runtime.durable.calls import running_call
-from backwave_django.jobs.runtime.durable.checkpoints import DIGEST, Checkpoints
+from backwave_django.jobs.runtime.calls import running_call
+from backwave_django.jobs.runtime.checkpoints import DIGEST, Checkpoints
 
 #: Chunks, each with the position after it.
 _Pages: TypeAlias = "Iterator[tuple[list[Any], dict[str, Any]]]"

@@ -28,10 +28,10 @@ from msgspec import Struct
 
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.checkpoints import MARK_PREFIXES, WAITING, Checkpoint, Mark
+from backwave_django.jobs.runtime.calls import Call, CallCancelled, Calls, running_call
 from backwave_django.jobs.runtime.cancellation import Signals
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.durable import tasks
-from backwave_django.jobs.runtime.durable.calls import Call, CallCancelled, Calls, running_call
-from backwave_django.jobs.runtime.durable.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.durable.tasks import Task
 from backwave_django.jobs.runtime.durable.waits import Begun, Waits
 

@@ -19,7 +19,7 @@ from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.ports import JobProgress, JobRecord
-from backwave_django.jobs.runtime.durable.checkpoints import Checkpoints
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 
 #: A character has up to four bytes, so a piece is no larger than an answer may be.
 _PIECE_CHARS: Final = 256 * 1024

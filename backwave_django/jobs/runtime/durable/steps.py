@@ -10,9 +10,9 @@ from typing import Final
 from asgiref.sync import sync_to_async
 
 from backwave_django.core.signals import Cancelled, CannotReplay, GiveUp, Suspended
+from backwave_django.jobs.runtime.calls import Calls
 from backwave_django.jobs.runtime.cancellation import Signals
-from backwave_django.jobs.runtime.durable.calls import Calls
-from backwave_django.jobs.runtime.durable.checkpoints import Checkpoints
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.durable.chunks import ChunkLoops
 from backwave_django.jobs.runtime.durable.concurrency import Conductor
 from backwave_django.jobs.runtime.durable.waits import Waits

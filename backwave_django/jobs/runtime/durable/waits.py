@@ -37,8 +37,8 @@ from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.ports import JobRecord
-from backwave_django.jobs.runtime.durable.calls import Calls, running_call
-from backwave_django.jobs.runtime.durable.checkpoints import Checkpoints
+from backwave_django.jobs.runtime.calls import Calls, running_call
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.durable.parts import (
     EndedParts,
     new_jobs,

@@ -38,7 +38,7 @@ from backwave_django.core.lifecycle.checkpoints import (
 from backwave_django.core.signals import AttemptSignal, GiveUp
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.payload.exceptions import decode_exception, encode_exception
-from backwave_django.jobs.runtime.durable.checkpoints import Checkpoints
+from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.validators import check_key
 
 #: The name of the remembered call that the running code belongs to.
@@ -49,9 +49,6 @@ _MARK: Final = "_backwave_mark"
 
 class CallCancelled(Exception):
     """Stands for an async call that its job function has cancelled, after some seconds."""
-
-    # Saved steps name the class by this path.
-    __module__ = "backwave_django.jobs.runtime.calls"
 
 
 class Call(Struct, frozen=True):

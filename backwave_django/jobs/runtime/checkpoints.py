@@ -30,7 +30,7 @@ from backwave_django.core.lifecycle.checkpoints import (
 from backwave_django.core.signals import Cancelled, CannotReplay, Released, SavedByNewerVersion
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.runtime.cancellation import Signals
-from backwave_django.jobs.runtime.durable.saved import SavedValues, Source
+from backwave_django.jobs.runtime.saved import SavedValues, Source
 
 T = TypeVar("T")
 E = TypeVar("E", bound=BaseException)
