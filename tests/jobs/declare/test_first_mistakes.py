@@ -22,7 +22,7 @@ def without_payload():
 def test_enqueue_before_migrate_says_to_migrate(transactional_db, change):
     with (
         change(),
-        pytest.raises(backwave.StoreError, match=r"run `manage\.py migrate`"),
+        pytest.raises(backwave.StoreError, match=r"run `manage\.py migrate backwave`"),
         transaction.atomic(),
     ):
         greet.enqueue()
