@@ -87,7 +87,7 @@ def journey() -> Iterator[tuple[str, int]]:
 
     import backwave_django as backwave  # noqa: PLC0415 - as above
     from tests.pumps.running import RunningNode  # noqa: PLC0415 - as above
-    from tests.pumps.waiting import PATIENCE_SECONDS  # noqa: PLC0415 - as above
+    from tests.support.waiting import PATIENCE_SECONDS  # noqa: PLC0415 - as above
 
     call_command("migrate", verbosity=0)
     job = backwave.job("figures.nothing")(lambda: None)

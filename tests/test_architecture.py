@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.no_database
+
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = ROOT / "backwave_django"
 PAGES = ROOT / "docs" / "explanation"

@@ -12,7 +12,7 @@ from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.limits.keys import Cap
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.settings.fields import settings_of
-from tests.builders import DAY, HOUR, MINUTE, SECOND, T0
+from tests.support.builders import DAY, HOUR, MINUTE, SECOND, T0
 
 
 def read(values):

@@ -13,7 +13,15 @@ from django.utils import timezone
 
 from backwave_django.models import Bucket, Job, Limit, Queue
 from backwave_django.monitor import find_stranded, worst_failures
-from tests.factories import T0, DependencyFactory, JobFactory, OutcomeFactory, ScheduleFactory
+from tests.support.factories import (
+    T0,
+    DependencyFactory,
+    JobFactory,
+    OutcomeFactory,
+    ScheduleFactory,
+)
+
+pytestmark = [pytest.mark.not_quick, pytest.mark.each_database]
 
 BEFORE, AFTER = "0010_settings", "0011_one_kind_of_limit"
 

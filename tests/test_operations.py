@@ -10,7 +10,7 @@ from backwave_django.core import bounds
 from backwave_django.core.actions import ActionResult, Actor
 from backwave_django.core.errors import InvalidOption
 from backwave_django.models import Job, Lease, OperatorAction, Outcome, Pump, Queue
-from tests.factories import (
+from tests.support.factories import (
     MINUTE,
     T0,
     DependencyFactory,

@@ -9,6 +9,8 @@ import pytest
 
 import backwave_django as backwave
 
+pytestmark = pytest.mark.no_database
+
 PUBLIC = {
     # declaring
     *("job", "context", "service", "Limit", "Retry", "schedule", "add_schedule", "Signature"),

@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 from packaging.version import Version
 
+pytestmark = [pytest.mark.no_database, pytest.mark.long]
+
 ROOT = Path(__file__).resolve().parent.parent
 RELEASED = ("README.md", "LICENSE", ".ci/release.py", "hatch_version.py", ".gitattributes")
 URLS = '[project.urls]\nRepository = "https://example.org/backwave"\n'

@@ -4,7 +4,9 @@ import ast
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.__main__ import DATABASE_FREE, LONG
+import pytest
+
+pytestmark = [pytest.mark.no_database, pytest.mark.not_quick]
 
 ROOT = Path(__file__).resolve().parent.parent
 FOLDERS = ("backwave_django", "tests", "testproject")
@@ -97,5 +99,15 @@ def is_stub(function: Function) -> bool:
     return isinstance(statement, ast.Pass)
 
 
-def test_runs_leave_out_what_exists():
-    assert [path for path in (*LONG, *DATABASE_FREE) if not (ROOT / path).exists()] == []
+def test_folders_have_at_most_twenty_entries():
+    # Django needs migrations in one folder, and the top levels have one entry for each layer.
+    exempt = {ROOT / name for name in ("backwave_django", "backwave_django/migrations", "tests")}
+    tops = [ROOT / name for name in (*FOLDERS, "docs")]
+    folders = {path for top in tops for path in top.rglob("*") if path.is_dir()} | set(tops)
+    generated = {"__pycache__", "var", "_build"}
+    sizes = {
+        named(folder): sum(each.name not in generated for each in folder.iterdir())
+        for folder in folders - exempt
+        if not generated & set(folder.relative_to(ROOT).parts)
+    }
+    assert {name: size for name, size in sizes.items() if size > 20} == {}

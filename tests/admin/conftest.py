@@ -10,7 +10,7 @@ from django.contrib.auth.models import Permission, User
 from django.test import Client
 from django.utils import timezone
 
-from tests.factories import (
+from tests.support.factories import (
     T0,
     FailureGroupFactory,
     JobFactory,

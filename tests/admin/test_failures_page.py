@@ -12,10 +12,10 @@ from backwave_django import monitor
 from backwave_django.admin.failures import excerpt
 from backwave_django.models import FailureGroup, Job, OperatorAction
 from tests.admin.conftest import confirm, text_of, told
-from tests.browser import browser
-from tests.factories import FailureGroupFactory, JobFactory, OutcomeFactory, uuid7
+from tests.support.browser import browser
+from tests.support.factories import FailureGroupFactory, JobFactory, OutcomeFactory, uuid7
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 PAGE = reverse("admin:backwave_failuregroup_changelist")
 VIEW = ("view_failuregroup", "view_job")

@@ -12,7 +12,7 @@ from django.utils import timezone
 
 from backwave_django.models import FailureGroup, Job
 from tests.admin.conftest import VIEW, text_of
-from tests.factories import (
+from tests.support.factories import (
     FailureGroupFactory,
     JobFactory,
     LeaseFactory,
@@ -23,7 +23,7 @@ from tests.factories import (
     ScheduleFactory,
 )
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 PAGE = reverse("admin:app_list", args=["backwave"])
 EVERYTHING = (*VIEW, "view_schedule", "view_failuregroup")

@@ -11,10 +11,11 @@ from django.utils import timezone
 from backwave_django.models import Job, Lease, Queue
 from backwave_django.testing import Harness
 from tests.admin.jobs.test_waits import order
-from tests.browser import browser
 from tests.console import pages, visits
 from tests.console.incident import Incident
-from tests.factories import (
+from tests.pumps.attempting import body_of
+from tests.support.browser import browser
+from tests.support.factories import (
     AttemptCountFactory,
     DependencyFactory,
     FailureGroupFactory,
@@ -25,7 +26,8 @@ from tests.factories import (
     ScheduleFactory,
     WorkflowFactory,
 )
-from tests.pumps.attempting import body_of
+
+pytestmark = pytest.mark.long
 
 PAGE = reverse("admin:app_list", args=["backwave"])
 #: Somebody comes back to the tab, which refreshes it without a wait.

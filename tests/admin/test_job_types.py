@@ -18,9 +18,9 @@ from backwave_django.core.lifecycle.attempt_counts import ALL_TIME
 from backwave_django.models import Job, OperatorAction
 from testproject.shop.models import Order
 from tests.admin.conftest import confirm, text_of, told
-from tests.factories import AttemptCountFactory
+from tests.support.factories import AttemptCountFactory
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 VIEW = "view_jobtype"
 LIST = reverse("admin:backwave_jobtype_changelist")

@@ -14,10 +14,16 @@ from backwave_django.models import Job
 from backwave_django.monitor.jobs import about as subjects
 from testproject.shop.models import Customer, Order
 from tests.admin.conftest import text_of
-from tests.factories import JobFactory, LeaseFactory, OutcomeFactory, PumpFactory, QueueFactory
-from tests.tables import analyze
+from tests.support.factories import (
+    JobFactory,
+    LeaseFactory,
+    OutcomeFactory,
+    PumpFactory,
+    QueueFactory,
+)
+from tests.support.tables import analyze
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 JOBS = reverse("admin:backwave_job_changelist")
 HEADING = "Background jobs</h2>"

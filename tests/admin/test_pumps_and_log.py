@@ -13,9 +13,9 @@ from django.utils import timezone
 import backwave_django.admin as backwave_admin
 from backwave_django.models import OperatorAction, Pump
 from tests.admin.conftest import VIEW, confirm, text_of, told
-from tests.factories import JobFactory, OperatorActionFactory, PumpFactory
+from tests.support.factories import JobFactory, OperatorActionFactory, PumpFactory
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 PUMPS = reverse("admin:backwave_pump_changelist")
 LOG = reverse("admin:backwave_operatoraction_changelist")

@@ -14,16 +14,16 @@ from backwave_django import monitor
 from backwave_django.core.lifecycle.attempt_counts import PERIOD
 from backwave_django.models import OperatorAction, Queue
 from tests.admin.conftest import VIEW, confirm, text_of, told
-from tests.factories import (
+from tests.support.factories import (
     AttemptCountFactory,
     JobFactory,
     PumpFactory,
     QueueFactory,
     current_period,
 )
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 LIST = reverse("admin:backwave_queue_changelist")
 PAUSE = reverse("admin:backwave_queue_pause", args=["mail"])

@@ -1,1 +1,5 @@
 """Messages of a real broker become jobs."""
+
+import pytest
+
+pytestmark = pytest.mark.long

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from kombu import Connection
 
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 OPTIONS = {"confirm_publish": True, "visibility_timeout": 5}
 

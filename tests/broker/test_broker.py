@@ -20,7 +20,7 @@ from kombu import Producer, Queue
 
 from backwave_django.models import Job
 from tests.broker.brokers import Broker, RabbitMQ, Redis
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 ORDERS = Queue("orders")
 MESSAGES = int(os.environ.get("BROKER_MESSAGES", "300"))

@@ -15,7 +15,7 @@ from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.celery.club import tasks
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 MINUTE = timedelta(minutes=1)
 

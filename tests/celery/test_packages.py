@@ -69,7 +69,7 @@ from django_celery_results.models import TaskResult
 from post_office import mail
 from post_office.models import STATUS, Email
 from site_settings import report, total
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 mail.send("ada@example.com", "shop@example.com", subject="Your receipt", message="Thanks")
 every = IntervalSchedule.objects.create(every=1, period="seconds")

@@ -10,7 +10,7 @@ from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.celery.mill import work
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from backwave_django.core.errors import StoreUnavailable
 from backwave_django.models import Job
 from tests.celery.mill.work import NOTES, Jam, add, echo, task
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("app", "transactional_db")
 

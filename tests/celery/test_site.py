@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.projects.projects import ROOT, run
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

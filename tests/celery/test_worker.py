@@ -15,7 +15,7 @@ import backwave_django as backwave
 from backwave_django.celery_broker import checks, worker
 from backwave_django.celery_broker.messages import HOSTNAME
 from tests.celery.mill.work import add
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from backwave_django.monitor.database import database_clock
 from backwave_django.pumps.node import sqlite_guard
 from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps
 from backwave_django.pumps.plans import plan_node
-from tests.factories import PumpFactory
+from tests.support.factories import PumpFactory
 
 TWO = {"GROUPS": {"a": {"PUMPS": 2}, "b": {}}}
 

@@ -2,3 +2,7 @@
 
 To add a feature, add one entry to ``BODIES`` or ``KINDS`` in ``jobs.py``.
 """
+
+import pytest
+
+pytestmark = pytest.mark.long

@@ -15,7 +15,7 @@ from backwave_django.testing import Harness
 from backwave_django.web import with_pumps
 from tests.combinations.jobs import JOB_TYPES
 from tests.combinations.settings import MAIL_SETTINGS
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 #: Two jobs of each type, because the second one meets what the first one has left behind.
 ROUNDS = "12"

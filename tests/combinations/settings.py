@@ -2,8 +2,8 @@
 
 import django
 
-from tests.fieldapp.settings import *  # noqa: F403 - the field's settings, but for what follows
-from tests.fieldapp.settings import BACKWAVE, DATABASES, INSTALLED_APPS
+from tests.processes.app.settings import *  # noqa: F403 - the field's settings, but for what follows
+from tests.processes.app.settings import BACKWAVE, DATABASES, INSTALLED_APPS
 
 INSTALLED_APPS = [*INSTALLED_APPS, "tests.combinations"]
 ROOT_URLCONF = "tests.combinations.urls"

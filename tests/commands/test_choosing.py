@@ -6,7 +6,7 @@ from django.core.management.base import CommandError
 from backwave_django import monitor
 from backwave_django.models import Job, OperatorAction, Outcome
 from tests.commands.test_operator_commands import run
-from tests.factories import JobFactory, OutcomeFactory
+from tests.support.factories import JobFactory, OutcomeFactory
 
 pytestmark = pytest.mark.django_db
 

@@ -5,7 +5,7 @@ from django.contrib.auth.models import User
 from django.core.management import call_command
 
 from backwave_django.models import OperatorAction
-from tests.factories import OperatorActionFactory
+from tests.support.factories import OperatorActionFactory
 
 
 @pytest.mark.django_db

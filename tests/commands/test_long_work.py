@@ -8,7 +8,7 @@ from django.core.management import CommandError, call_command
 
 from backwave_django.core import bounds
 from backwave_django.models import Job
-from tests.factories import DependencyFactory, JobFactory
+from tests.support.factories import DependencyFactory, JobFactory
 
 pytestmark = pytest.mark.django_db
 

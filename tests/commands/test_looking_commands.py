@@ -13,7 +13,7 @@ from django.test.utils import override_settings
 
 from backwave_django import monitor
 from backwave_django.monitor.health.doctor import examine
-from tests.factories import (
+from tests.support.factories import (
     BucketFactory,
     DependencyFactory,
     FailureGroupFactory,

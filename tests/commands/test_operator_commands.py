@@ -13,7 +13,7 @@ from backwave_django import monitor
 from backwave_django.core.errors import UnknownJobType
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Limit, OperatorAction, Queue
-from tests.factories import JobFactory, LeaseFactory, uuid7
+from tests.support.factories import JobFactory, LeaseFactory, uuid7
 
 pytestmark = pytest.mark.django_db
 

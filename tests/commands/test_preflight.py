@@ -8,7 +8,7 @@ from django.core.management import call_command
 import backwave_django as backwave
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Checkpoint, Job
-from tests.factories import T0, JobFactory, ScheduleFactory
+from tests.support.factories import T0, JobFactory, ScheduleFactory
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

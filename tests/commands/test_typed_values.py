@@ -24,7 +24,7 @@ from backwave_django.logs import SafeLogger
 from backwave_django.models import Job, Limit, Queue
 from testproject.shop.models import Order
 from tests.core.test_typed_values import seeded, typed
-from tests.factories import T0, JobFactory, LimitFactory, QueueFactory
+from tests.support.factories import T0, JobFactory, LimitFactory, QueueFactory
 
 FORGED = "a\x1b[2J\n* Forged"
 SHOWN = r"a\x1b[2J\n* Forged"

@@ -5,7 +5,7 @@ from django.core.management import call_command
 from django.core.management.base import CommandError
 from django.db import transaction
 
-from tests.tables import without_jobs_table
+from tests.support.tables import without_jobs_table
 
 
 @pytest.mark.django_db

@@ -1,6 +1,5 @@
 """Which stores the clauses are checked against."""
 
-import os
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -9,12 +8,11 @@ from django.db import connection
 from backwave_django.core.contract import Store
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.store import DatabaseStore
-from tests.__main__ import QUICK
 from tests.conformance.subjects import Subject, django_subject, memory_subject, pump_subject
 from tests.memory import Snapshot
 
 # The comparison of rivals should say what differs, not only that something does.
-pytest.register_assert_rewrite("tests.conformance.rivals")
+pytest.register_assert_rewrite("tests.conformance.differential.rivals")
 
 MakeSubject = Callable[[StoreSettings], Subject]
 
@@ -38,7 +36,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     about_databases = metafunc.definition.get_closest_marker("on_databases") is not None
     names = [] if about_databases else ["memory"]
     if not (about_locks and connection.vendor == "sqlite"):
-        names += ["pump"] if QUICK in os.environ else ["django", "pump"]
+        names += ["pump"] if "not_quick" in metafunc.config.option.without else ["django", "pump"]
     kinds = [
         pytest.param(name, marks=[] if name == "memory" else [ON_A_DATABASE]) for name in names
     ]

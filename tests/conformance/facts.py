@@ -6,8 +6,8 @@ from uuid import UUID
 
 from backwave_django.core.lifecycle.job import Enqueued, LeasedJob
 from backwave_django.core.lifecycle.states import JobState
-from tests.builders import uid
 from tests.memory import Snapshot
+from tests.support.builders import uid
 
 
 class Facts(NamedTuple):

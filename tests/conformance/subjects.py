@@ -16,9 +16,9 @@ from backwave_django.core.contract import Store
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.opening import DjangoExecutor, open_pump_store
 from backwave_django.store.store import DatabaseStore
-from tests.builders import MINUTE, OTHER_PUMP, T0, claim_request, uid
 from tests.conformance.observing import observe_database
 from tests.memory import MemoryStore, Snapshot
+from tests.support.builders import MINUTE, OTHER_PUMP, T0, claim_request, uid
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from testproject.devmysql import LONG_RECURSION
 from tests.console.incident import TYPES
-from tests.factories import current_period
+from tests.support.factories import current_period
 
 WEEK_SECONDS = 7 * 24 * 3_600
 _PERIODS = WEEK_SECONDS // 300

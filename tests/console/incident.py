@@ -11,8 +11,8 @@ from django.utils import timezone
 from backwave_django.models import Job, Outcome, Pump
 from backwave_django.monitor.schedules import rule_of
 from testproject.shop.models import Customer, Order
-from tests import factories as f
-from tests.factories import MINUTE, SECOND
+from tests.support import factories as f
+from tests.support.factories import MINUTE, SECOND
 
 HOUR = timedelta(hours=1)
 #: Job types with their queues.

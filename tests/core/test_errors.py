@@ -4,7 +4,7 @@ import pytest
 
 from backwave_django.core import errors
 from backwave_django.core.contract import ReportAnswer, TurnFailed
-from tests.builders import T0, uid
+from tests.support.builders import T0, uid
 
 ONE, TWO = uid(1), uid(2)
 SAID = [

@@ -7,7 +7,9 @@ import pytest
 from backwave_django.core.errors import UnknownParent
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
-from tests.builders import (
+from tests.memory import MemoryStore
+from tests.memory.rows import EdgeRow
+from tests.support.builders import (
     ACTOR,
     PUMP,
     SECOND,
@@ -20,8 +22,6 @@ from tests.builders import (
     succeeded,
     uid,
 )
-from tests.memory import MemoryStore
-from tests.memory.rows import EdgeRow
 
 
 @pytest.fixture

@@ -15,9 +15,9 @@ import pytest
 import backwave_django as backwave
 from backwave_django.monitor.stats.counts import job_counts
 from backwave_django.pumps.supervisor.probes import Probes, serving
-from tests.e2e.test_web import free_port
+from tests.processes.features.test_web import free_port
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 FILES = Path(__file__).parents[2] / "docs" / "monitoring"
 

@@ -17,7 +17,7 @@ from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.models import Job, OperatorAction
 from backwave_django.monitor.database import database_clock
 from backwave_django.store import default_store
-from tests.builders import claim_request, succeeded, uid
+from tests.support.builders import claim_request, succeeded, uid
 
 
 @backwave.job("tests.handle.send", queue="tests.handle")

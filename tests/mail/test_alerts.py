@@ -23,9 +23,9 @@ from backwave_django.checks import check_admins, check_paths
 from backwave_django.models import FailureGroup, Job, Notice
 from backwave_django.store import notices
 from backwave_django.testing import Harness
-from tests.factories import PumpFactory
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.factories import PumpFactory
+from tests.support.waiting import until
 
 reports = []
 before_report = []

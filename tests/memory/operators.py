@@ -36,7 +36,7 @@ from tests.memory.waits import (
     forget_steps,
     send_event,
 )
-from tests.values import replace
+from tests.support.values import replace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence

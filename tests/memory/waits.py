@@ -21,7 +21,7 @@ from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import JobState
 from tests.memory.checkpoints import read_checkpoints
 from tests.memory.rows import CheckpointRow, EdgeRow
-from tests.values import replace
+from tests.support.values import replace
 
 
 def waits_of(tables, job):

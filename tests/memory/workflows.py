@@ -25,7 +25,7 @@ from tests.memory.endings import settle
 from tests.memory.intake import enqueue
 from tests.memory.rows import ActionRow, WorkflowRow
 from tests.memory.waits import edges_into, end_gathers, forget_steps
-from tests.values import replace
+from tests.support.values import replace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence

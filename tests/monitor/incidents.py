@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME
 from backwave_django.core.lifecycle.leases import DIED, FINISHING
-from tests import factories as f
+from tests.support import factories as f
 
 MINUTE, HOUR = timedelta(minutes=1), timedelta(hours=1)
 

@@ -7,7 +7,7 @@ from django.test.utils import override_settings
 
 import backwave_django as backwave
 from backwave_django import monitor
-from tests.factories import (
+from tests.support.factories import (
     MINUTE,
     SECOND,
     T0,

@@ -24,10 +24,10 @@ from backwave_django.monitor.health import alerts, doctor, standstill
 from backwave_django.monitor.health.metrics import metrics_text
 from backwave_django.monitor.health.standstill import Movement, Running
 from backwave_django.monitor.queues import QueueView
-from tests import factories as f
 from tests.monitor.incidents import FAULTS, build
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support import factories as f
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db
 

@@ -9,7 +9,7 @@ from backwave_django import monitor
 from backwave_django.core.limits.keys import Cap
 from backwave_django.models import Limit
 from backwave_django.monitor.next_due import next_instant
-from tests.factories import (
+from tests.support.factories import (
     MINUTE,
     SECOND,
     T0,

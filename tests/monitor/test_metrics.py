@@ -18,7 +18,13 @@ from backwave_django.core.lifecycle.attempt_counts import STEPS, Counts
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.models import Pump
 from backwave_django.store import default_store
-from tests.factories import JobFactory, LeaseFactory, LimitFactory, PumpFactory, QueueFactory
+from tests.support.factories import (
+    JobFactory,
+    LeaseFactory,
+    LimitFactory,
+    PumpFactory,
+    QueueFactory,
+)
 
 DOCS = Path(__file__).parent.parent.parent / "docs" / "monitoring"
 NAME = re.compile(r"\bbackwave_\w+")

@@ -13,7 +13,7 @@ from backwave_django.monitor.jobs.records import read_record
 from backwave_django.monitor.stats import counts
 from backwave_django.store import default_store
 from backwave_django.store.sql.time_limits import StatementTimeout
-from tests.factories import (
+from tests.support.factories import (
     MINUTE,
     SECOND,
     T0,

@@ -29,11 +29,11 @@ from backwave_django.monitor.health import doctor
 from backwave_django.pumps.identity import this_process
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
-from tests import factories as f
 from tests.admin.conftest import confirm, text_of, told
-from tests.pumps.waiting import PATIENCE_SECONDS
+from tests.support import factories as f
+from tests.support.waiting import PATIENCE_SECONDS
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.long, pytest.mark.django_db(transaction=True)]
 
 ONCE = backwave.Retry(max_attempts=1)
 HOUR = timedelta(hours=1)

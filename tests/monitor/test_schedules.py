@@ -7,7 +7,7 @@ from django.core.exceptions import ValidationError
 
 from backwave_django import monitor
 from backwave_django.models import Schedule
-from tests.factories import T0, ScheduleFactory
+from tests.support.factories import T0, ScheduleFactory
 
 HOUR = timedelta(hours=1)
 

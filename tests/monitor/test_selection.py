@@ -13,7 +13,7 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job, OperatorAction
 from backwave_django.monitor import JobConditions, Selection
-from tests.factories import (
+from tests.support.factories import (
     MINUTE,
     SECOND,
     T0,

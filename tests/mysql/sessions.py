@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from django.db import connection
 
 from backwave_django.store.sql.statements import Statement
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 
 def sql(text, *values):

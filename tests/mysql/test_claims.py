@@ -3,7 +3,7 @@
 import pytest
 
 from backwave_django.store.sql.statements import Statement
-from tests.builders import ACTOR, SECOND, T0, claim_request, new_job
+from tests.support.builders import ACTOR, SECOND, T0, claim_request, new_job
 
 pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
 

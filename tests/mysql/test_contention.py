@@ -11,9 +11,9 @@ from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import default_store
 from backwave_django.store.backends.mysql.connection import one_at_a_time
-from tests.builders import new_job
 from tests.mysql.sessions import sql
-from tests.torture.rivalry import at_once
+from tests.support.builders import new_job
+from tests.torture.races.rivalry import at_once
 
 pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
 

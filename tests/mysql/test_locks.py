@@ -19,7 +19,9 @@ from backwave_django.store import default_store
 from backwave_django.store.opening import project_transaction
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.time_limits import StatementTimeout
-from tests.builders import (
+from tests.conformance.subjects import held_row
+from tests.mysql.sessions import beside, sql, until_blocked
+from tests.support.builders import (
     ACTOR,
     DAY,
     HOUR,
@@ -35,10 +37,8 @@ from tests.builders import (
     succeeded,
     uid,
 )
-from tests.conformance.subjects import held_row
-from tests.factories import JobFactory
-from tests.mysql.sessions import beside, sql, until_blocked
-from tests.pumps.waiting import until
+from tests.support.factories import JobFactory
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
 

@@ -17,7 +17,8 @@ from backwave_django.monitor.schedules import last_runs
 from backwave_django.monitor.stats.shares import waiting_shares
 from backwave_django.store import default_store
 from backwave_django.store.schedules.runs import overlapping_schedules
-from tests.builders import (
+from tests.mysql.sessions import sql
+from tests.support.builders import (
     ACTOR,
     DAY,
     SECOND,
@@ -29,7 +30,6 @@ from tests.builders import (
     new_job,
     succeeded,
 )
-from tests.mysql.sessions import sql
 
 pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
 

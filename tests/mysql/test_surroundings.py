@@ -21,9 +21,9 @@ from backwave_django.store import default_store
 from backwave_django.store.opening import project_transaction
 from backwave_django.store.sql.faults import translate_error
 from backwave_django.store.sql.statements import Statement
-from tests.builders import T0, claim_request, new_job, succeeded
 from tests.mysql.sessions import beside, sql
 from tests.pumps.attempting import body_of
+from tests.support.builders import T0, claim_request, new_job, succeeded
 
 pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
 

@@ -13,8 +13,8 @@ from backwave_django.models import Job
 from backwave_django.monitor.jobs.records import _ancestors
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
-from tests.builders import ACTOR, T0, after, claim_request, new_job, succeeded, uid
 from tests.mysql.sessions import sql
+from tests.support.builders import ACTOR, T0, after, claim_request, new_job, succeeded, uid
 
 pytestmark = [pytest.mark.vendor("mysql"), pytest.mark.django_db(transaction=True)]
 

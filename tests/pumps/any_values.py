@@ -23,7 +23,7 @@ from backwave_django.jobs.declare.options import OPTIONS
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.options import OptionValues
 from backwave_django.models import Job, Schedule
-from tests import factories as f
+from tests.support import factories as f
 
 ME = backwave.Actor(name="ops", source="test", reason="to try it")
 FACTORIES = {

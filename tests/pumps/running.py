@@ -11,7 +11,7 @@ from backwave_django import conf
 from backwave_django.core.groups import StopRule
 from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.plans import plan_node
-from tests.pumps.waiting import PATIENCE_SECONDS
+from tests.support.waiting import PATIENCE_SECONDS
 
 QUICK = {"POLL_INTERVAL": 0.1, "MAINTENANCE_INTERVAL": 0.2}
 

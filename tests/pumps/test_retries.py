@@ -12,7 +12,7 @@ from backwave_django.models import Job, Outcome
 from backwave_django.testing import Harness
 from tests.pumps.attempting import Bench, body_of
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 T0 = datetime(2026, 11, 2, 9, 0, tzinfo=UTC)
 MINUTE = timedelta(minutes=1)

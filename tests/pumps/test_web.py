@@ -10,7 +10,7 @@ from django.db.migrations.recorder import MigrationRecorder
 
 from backwave_django.models import Pump
 from backwave_django.web import with_pumps
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.django_db(transaction=True)

@@ -30,7 +30,7 @@ from backwave_django.store.claim.limited import FIRST_TYPE
 from backwave_django.testing import Harness
 from tests.pumps.attempting import body_of
 from tests.store.conftest import open_store, store  # noqa: F401 - fixtures
-from tests.store.test_plans import sqlite_steps
+from tests.store.plans.test_plans import sqlite_steps
 
 pytestmark = pytest.mark.django_db
 

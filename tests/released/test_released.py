@@ -8,6 +8,8 @@ from django.db import connection
 from testproject.devmysql import GivenMySQL
 from tests.released.record import HERE, ROOT, SURFACE, run
 
+pytestmark = pytest.mark.not_quick
+
 RELEASES = sorted(path.stem for path in (HERE / "data").glob("*.json"))
 BEFORE_MYSQL = ("956c0f3", "ffc2410")
 #: Where two releases contradict each other. The upgrade notes give each edit.

@@ -1,1 +1,5 @@
 """The shop that the demo, these tests and the benchmark run on."""
+
+import pytest
+
+pytestmark = pytest.mark.long

@@ -14,10 +14,10 @@ from itertools import count
 from pathlib import Path
 
 from tests.simulation import plans, recordings
+from tests.simulation.cluster.world import Report, run
 from tests.simulation.scenarios import draw
 from tests.simulation.shrinking import shrink
 from tests.simulation.swarm import keep, search
-from tests.simulation.world import Report, run
 
 FOUND = Path("var/simulation")
 

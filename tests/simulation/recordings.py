@@ -24,7 +24,7 @@ from backwave_django.core.driver.commands import Command
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.driver.recorder import describe
 from backwave_django.core.schedules import schedule  # noqa: F401 - their classes are needed
-from tests.values import replace
+from tests.support.values import replace
 
 PLAIN: dict[str, Callable[[Any], object]] = {
     "datetime.datetime": datetime.fromisoformat,

@@ -4,7 +4,8 @@ from random import Random  # noqa: TID251 - seeded here, and nowhere else in a r
 
 from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.core.limits.keys import queue_key
-from tests.simulation.deaths import with_deaths
+from tests.simulation.oracles.deaths import with_deaths
+from tests.simulation.oracles.turns import with_shares
 from tests.simulation.plans import (
     Action,
     Behaviour,
@@ -15,8 +16,7 @@ from tests.simulation.plans import (
     Plan,
     SchedulePlan,
 )
-from tests.simulation.turns import with_shares
-from tests.values import replace
+from tests.support.values import replace
 
 WIRE_NAMES = ("once", "twice", "hasty", "rare", "unknown")
 QUEUES = ("a", "b", "c")

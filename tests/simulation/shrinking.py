@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import TypeVar
 
+from tests.simulation.cluster.world import run
 from tests.simulation.plans import Plan
-from tests.simulation.world import run
-from tests.values import replace
+from tests.support.values import replace
 
 T = TypeVar("T")
 

@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tests.simulation.cluster.world import Report, run
+from tests.simulation.oracles.situations import NAMED
 from tests.simulation.plans import Plan
 from tests.simulation.scenarios import draw
 from tests.simulation.shrinking import shrink
-from tests.simulation.situations import NAMED
-from tests.simulation.world import Report, run
 
 Move = tuple[str, str, str]
 

@@ -1,9 +1,9 @@
 from collections import Counter
 
-from tests.simulation.deaths import neighbours
+from tests.simulation.cluster.world import World
+from tests.simulation.oracles.deaths import neighbours
 from tests.simulation.plans import Group, NodePlan
-from tests.simulation.world import World
-from tests.values import replace
+from tests.support.values import replace
 
 
 def test_three_killers_end_after_four_starts_and_cost_twelve_neighbours_nothing():

@@ -6,9 +6,9 @@ import pytest
 
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.driver.recorder import Recorder
+from tests.simulation.cluster.world import run
 from tests.simulation.recordings import replay
 from tests.simulation.scenarios import draw
-from tests.simulation.world import run
 
 
 @pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 30), marks=pytest.mark.slow)])
@@ -24,7 +24,7 @@ def test_recordings_of_simulated_pumps_are_replayed(seeds, monkeypatch):
         def __getattr__(self, name):
             return getattr(self.driver, name)
 
-    monkeypatch.setattr("tests.simulation.nodes.Driver", Recorded)
+    monkeypatch.setattr("tests.simulation.cluster.nodes.Driver", Recorded)
     assert not any(run(draw(seed)).broke for seed in seeds)
     steps = [s for each in recorders for s in replay(json.loads(json.dumps(each.recording())))]
     assert len(steps) > 100

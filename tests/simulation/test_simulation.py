@@ -4,12 +4,12 @@ import pytest
 
 from tests.simulation import plans
 from tests.simulation.__main__ import main
-from tests.simulation.mutations import DRIVER, mutated
+from tests.simulation.cluster.world import run
+from tests.simulation.mutations.driver import DRIVER, mutated
 from tests.simulation.scenarios import draw
 from tests.simulation.shrinking import shrink
 from tests.simulation.swarm import search
-from tests.simulation.world import run
-from tests.values import replace
+from tests.support.values import replace
 
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 BLOCK = 20

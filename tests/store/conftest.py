@@ -7,7 +7,7 @@ import pytest
 
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store import PumpStore, open_pump_store
-from tests.builders import MINUTE
+from tests.support.builders import MINUTE
 
 OpenStore = Callable[..., PumpStore]
 

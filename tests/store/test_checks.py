@@ -9,7 +9,7 @@ from django.core.exceptions import ValidationError
 from django.db import IntegrityError, transaction
 
 from backwave_django.models.choices import STATES
-from tests.factories import T0, JobFactory
+from tests.support.factories import T0, JobFactory
 
 
 @pytest.mark.django_db

@@ -10,7 +10,8 @@ from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.models import FailureGroup
 from backwave_django.monitor import worst_failures
 from backwave_django.store import PumpStore, default_store
-from tests.builders import (
+from tests.store.conftest import OpenStore
+from tests.support.builders import (
     ACTOR,
     DAY,
     HOUR,
@@ -25,7 +26,6 @@ from tests.builders import (
     timed_out,
     uid,
 )
-from tests.store.conftest import OpenStore
 
 
 def start(store: PumpStore, *numbers: int, at: datetime = T0) -> list[LeasedJob]:

@@ -21,8 +21,8 @@ from backwave_django.store.sql.faults import (
     translate_error,
 )
 from backwave_django.store.sql.statements import Statement
-from tests.builders import ACTOR, MINUTE, T0, claim_request, new_job, uid
 from tests.store.conftest import OpenStore
+from tests.support.builders import ACTOR, MINUTE, T0, claim_request, new_job, uid
 
 TRANSIENT = (
     *("08000", "08003", "08006", "53100", "53200", "53300", "25006", "25P03", "40001", "40P01"),

@@ -6,7 +6,7 @@ from django.db import transaction
 from backwave_django.core.lifecycle.leases import LeaseHealth, Progress, PumpStatus
 from backwave_django.models import Job, Lease, Pump
 from backwave_django.store import PumpStore
-from tests.builders import ACTOR, MINUTE, PUMP, T0, beat, claim_request, new_job, pump_info
+from tests.support.builders import ACTOR, MINUTE, PUMP, T0, beat, claim_request, new_job, pump_info
 
 
 @pytest.mark.vendor("postgresql", "mysql")

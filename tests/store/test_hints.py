@@ -12,8 +12,18 @@ from backwave_django.models import Lease
 from backwave_django.store import default_store
 from backwave_django.store.hints import CHANNEL, Hint, Hub, decode, encode, hub
 from backwave_django.store.opening import DjangoExecutor
-from tests.builders import ACTOR, MINUTE, PUMP, T0, after, claim_request, new_job, succeeded, uid
 from tests.store.conftest import OpenStore
+from tests.support.builders import (
+    ACTOR,
+    MINUTE,
+    PUMP,
+    T0,
+    after,
+    claim_request,
+    new_job,
+    succeeded,
+    uid,
+)
 
 NOW = {"due_at": None}
 

@@ -11,8 +11,8 @@ from backwave_django import operations
 from backwave_django.core import bounds
 from backwave_django.store import PumpStore
 from backwave_django.store.sql import pauses
-from tests.builders import ACTOR
-from tests.factories import T0, JobFactory
+from tests.support.builders import ACTOR
+from tests.support.factories import T0, JobFactory
 
 pytestmark = pytest.mark.vendor("sqlite")
 

@@ -9,7 +9,7 @@ from backwave_django.core.lifecycle.outcomes import Failure, Verdict
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.store import PumpStore, default_store
-from tests.builders import MINUTE, T0, claim_request, failed, new_job, succeeded
+from tests.support.builders import MINUTE, T0, claim_request, failed, new_job, succeeded
 
 HALF = "\ud800"
 

@@ -12,7 +12,7 @@ from backwave_django.core.lifecycle.outcomes import (
 from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
 from backwave_django.models import Job, Lease
 from backwave_django.store import PumpStore
-from tests.builders import MINUTE, T0, claim_request, ended, new_job
+from tests.support.builders import MINUTE, T0, claim_request, ended, new_job
 
 BEFORE = T0 - MINUTE
 #: How an attempt may end: for each state that a lease leads to, with its cause.

@@ -13,8 +13,8 @@ from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Schedule
 from backwave_django.store import default_store
 from backwave_django.store.declared_schedules import sync_schedules
-from tests.builders import T0
-from tests.factories import ScheduleFactory
+from tests.support.builders import T0
+from tests.support.factories import ScheduleFactory
 
 pytestmark = pytest.mark.django_db
 

@@ -9,7 +9,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.store import PumpStore
 from backwave_django.store.sql.values import TextValues, Values
-from tests.builders import T0, claim_request, new_job, uid
+from tests.support.builders import T0, claim_request, new_job, uid
 
 BERN = ZoneInfo("Europe/Zurich")
 SUMMER = datetime(2030, 7, 1, 12, 30, 15, 250, tzinfo=UTC)

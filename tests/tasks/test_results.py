@@ -5,7 +5,15 @@ import pytest
 import backwave_django as backwave
 from backwave_django.core.lifecycle.states import Cause
 from backwave_django.jobs.framework import TaskResultStatus
-from tests.factories import MINUTE, SECOND, T0, JobFactory, LeaseFactory, OutcomeFactory, uuid7
+from tests.support.factories import (
+    MINUTE,
+    SECOND,
+    T0,
+    JobFactory,
+    LeaseFactory,
+    OutcomeFactory,
+    uuid7,
+)
 from tests.tasks import declared
 
 READY, RUNNING, FAILED, SUCCESSFUL = TaskResultStatus

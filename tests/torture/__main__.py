@@ -18,7 +18,7 @@ from typing import Any
 
 import django
 
-from tests.torture.children import die_with
+from tests.torture.actors.children import die_with
 
 DATABASES = ("sqlite", "postgresql", "mariadb", "mysql")
 LONGEST_RUN_SECONDS = 120.0
@@ -122,7 +122,7 @@ def _other_pumps(revision: str | None, directory: Path) -> Any:
 
 
 def _tell(report: Any, vendor: str, directory: Path) -> None:
-    audit = importlib.import_module("tests.torture.audit")
+    audit = importlib.import_module("tests.torture.audits.audit")
     plan = report.plan
     _say(f"{vendor}, seed {plan.seed}, {plan.seconds:g} s:")
     for title in ("figures", "states", "kinds", "faults"):

@@ -9,9 +9,9 @@ from typing import Any, Protocol
 
 from testproject.devmysql import WITHOUT_SYNC, PrivateMySQL
 from testproject.devpostgres import PrivatePostgres
-from tests.field.networks import Host, host_if_permitted, other_host
+from tests.processes.faults.networks import Host, host_if_permitted, other_host
 from tests.pumps.forgeries import FORGED
-from tests.torture.loops import Random, Stop
+from tests.torture.actors.loops import Random, Stop
 
 #: Deadlocks are to be found before anybody's patience ends, which would hide them.
 SETTINGS = {"fsync": "off", "deadlock_timeout": "50ms", "max_connections": "100"}

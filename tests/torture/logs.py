@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from tests.torture.evidence import Evidence
+from tests.torture.audits.evidence import Evidence
 
 Found = Iterator[tuple[str, str]]
 

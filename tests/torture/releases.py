@@ -8,7 +8,7 @@ from functools import partial
 from io import BytesIO
 from pathlib import Path
 
-from tests.torture.children import exec_runpumps
+from tests.torture.actors.children import exec_runpumps
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 PACKAGE = "backwave_django"

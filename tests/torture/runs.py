@@ -20,15 +20,16 @@ from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.models import Job, Lease, Outcome, SettleQueue
 from backwave_django.monitor import database_clock
 from backwave_django.pumps.clock import SystemClock
-from tests.torture import evidence, jobs, logs, reactions
-from tests.torture.audit import Violation, audit
-from tests.torture.children import runpumps, runpumps_on
-from tests.torture.crew import Crew
+from tests.torture import jobs, logs
+from tests.torture.actors.children import runpumps, runpumps_on
+from tests.torture.actors.crew import Crew
+from tests.torture.actors.faults import Tormentor, delete_doomed
+from tests.torture.actors.loops import Stop, stream, tried
+from tests.torture.actors.operators import PAUSABLE, TENANTS
+from tests.torture.audits import evidence, reactions
+from tests.torture.audits.audit import Violation, audit
 from tests.torture.databases import Database
-from tests.torture.faults import Tormentor, delete_doomed
 from tests.torture.journal import Journal
-from tests.torture.loops import Stop, stream, tried
-from tests.torture.operators import PAUSABLE, TENANTS
 
 SCHEDULE = "torture-tick"
 LONGEST_REST_SECONDS = 600.0

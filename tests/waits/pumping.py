@@ -12,7 +12,7 @@ from pathlib import Path
 from django.utils import timezone
 
 from backwave_django.models import Job, Outcome
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 from tests.waits import jobs
 from tests.waits.comparing import describe
 from tests.waits.programs import generate

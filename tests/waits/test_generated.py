@@ -7,6 +7,8 @@ import pytest
 from tests.waits.comparing import compare
 from tests.waits.programs import generate
 
+pytestmark = pytest.mark.not_quick
+
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("first", range(0, 40, 10))

@@ -13,6 +13,8 @@ import backwave_django as backwave
 from tests.pumps.attempting import body_of
 from tests.waits.conftest import ctx
 
+pytestmark = pytest.mark.long
+
 CUT = {
     "postgresql": "SELECT pg_terminate_backend(pg_backend_pid())",
     "mysql": "KILL CONNECTION_ID()",

@@ -15,7 +15,9 @@ from django.utils import timezone
 from backwave_django.admin.base.actions import ActingAdmin
 from backwave_django.models import Limit, OperatorAction, Queue, Schedule
 from tests.admin.conftest import a_row, confirm, text_of, told
-from tests.factories import ScheduleFactory
+from tests.support.factories import ScheduleFactory
+
+pytestmark = pytest.mark.not_quick
 
 ADMINS = [each for each in admin.site._registry.values() if isinstance(each, ActingAdmin)]
 ACTIONS = [

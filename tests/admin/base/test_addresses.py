@@ -7,9 +7,9 @@ from django.contrib import admin
 from django.urls import reverse
 
 from backwave_django.admin.base.pages import ReadOnlyAdmin
-from tests.factories import JobFactory, OperatorActionFactory, QueueFactory, ScheduleFactory
+from tests.support.factories import JobFactory, OperatorActionFactory, QueueFactory, ScheduleFactory
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.long, pytest.mark.django_db]
 
 ADMINS = [each for each in admin.site._registry.values() if isinstance(each, ReadOnlyAdmin)]
 EARLIEST, LATEST = (at.replace(tzinfo=UTC) for at in (datetime.min, datetime.max))  # noqa: DTZ901

@@ -13,11 +13,11 @@ from django.utils import timezone
 from backwave_django.core.errors import StoreError
 from backwave_django.store.sql.faults import translate_errors
 from testproject.shop.models import Customer, Order
-from tests import factories as f
 from tests.admin.conftest import text_of
 from tests.console.pages import lists, url
+from tests.support import factories as f
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 #: The markers that each permission protects.
 PROTECTED = {

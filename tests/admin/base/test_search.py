@@ -9,9 +9,17 @@ from backwave_django.models import FormerPump, Pump
 from backwave_django.monitor.jobs import selection
 from tests.admin.conftest import text_of
 from tests.console.pages import url
-from tests.factories import MINUTE, T0, JobFactory, LeaseFactory, OutcomeFactory, PumpFactory, uuid7
+from tests.support.factories import (
+    MINUTE,
+    T0,
+    JobFactory,
+    LeaseFactory,
+    OutcomeFactory,
+    PumpFactory,
+    uuid7,
+)
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 LIST = url("job_changelist")
 

@@ -9,7 +9,9 @@ from django.test import Client
 from django.urls import reverse
 
 from backwave_django.models import Job, OperatorAction
-from tests.factories import JobFactory, OutcomeFactory
+from tests.support.factories import JobFactory, OutcomeFactory
+
+pytestmark = pytest.mark.not_quick
 
 LIST = reverse("admin:backwave_job_changelist")
 

@@ -9,9 +9,9 @@ from backwave_django.jobs.payload.codec import decode_call
 from backwave_django.models import Job, Limit, Queue, Schedule
 from tests.admin.conftest import confirm, text_of
 from tests.console.pages import url
-from tests.factories import T0, JobFactory, ScheduleFactory
+from tests.support.factories import T0, JobFactory, ScheduleFactory
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 JOBS = url("job_changelist")
 NAME = "tests.admin.typed"

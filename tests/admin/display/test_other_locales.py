@@ -10,6 +10,8 @@ from backwave_django.models import Pump
 from tests.console import pages
 from tests.console.incident import Incident
 
+pytestmark = pytest.mark.not_quick
+
 MARK = "\N{CURRENCY SIGN}"
 FOR_PEOPLE = {"aria-label", "data-label", "title"}
 

@@ -13,7 +13,7 @@ from backwave_django.admin.display.graph import MAX_COLUMNS, MAX_ROWS, draw
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor.jobs.graph import GraphNode, WorkflowGraph
 from tests.admin.conftest import VIEW, text_of
-from tests.factories import (
+from tests.support.factories import (
     DependencyFactory,
     JobFactory,
     LeaseFactory,
@@ -21,6 +21,8 @@ from tests.factories import (
     ScheduleFactory,
     WorkflowFactory,
 )
+
+pytestmark = pytest.mark.not_quick
 
 SECOND = timedelta(seconds=1)
 MINUTE = timedelta(minutes=1)

@@ -8,9 +8,9 @@ from django.urls import reverse
 from backwave_django.admin.jobs.selection import MAX_LISTED
 from backwave_django.models import Job, OperatorAction
 from tests.admin.conftest import VIEW, confirm, text_of, told
-from tests.factories import JobFactory, LeaseFactory, OperatorActionFactory
+from tests.support.factories import JobFactory, LeaseFactory, OperatorActionFactory
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 LIST = reverse("admin:backwave_job_changelist")
 PERMISSIONS = {

@@ -16,9 +16,9 @@ from backwave_django.models import Job
 from backwave_django.monitor.jobs.selection import segments_of
 from backwave_django.store.sql.time_limits import StatementTimeout
 from tests.admin.conftest import VIEW, text_of
-from tests.factories import T0, DependencyFactory, JobFactory, LeaseFactory, PumpFactory
+from tests.support.factories import T0, DependencyFactory, JobFactory, LeaseFactory, PumpFactory
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 LIST = reverse("admin:backwave_job_changelist")
 OLD = UUID("01900000-0000-7000-8000-000000000001")

@@ -6,9 +6,9 @@ from django.urls import reverse
 
 from backwave_django.models import Checkpoint, OperatorAction
 from tests.admin.conftest import VIEW, text_of
-from tests.factories import CheckpointFactory, JobFactory
+from tests.support.factories import CheckpointFactory, JobFactory
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 CONTINUES = "If you requeue it, it continues from there."
 

@@ -10,7 +10,7 @@ from django.urls import reverse
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.models import Job
 from tests.admin.conftest import VIEW, text_of
-from tests.factories import (
+from tests.support.factories import (
     T0,
     DependencyFactory,
     JobFactory,
@@ -20,7 +20,7 @@ from tests.factories import (
     PumpFactory,
 )
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 SECRETS = '{"args": [], "kwargs": {"user": "u", "password": "hunter2", "cards": ["4111"]}}'
 

@@ -13,9 +13,15 @@ from backwave_django.core.errors import StoreUnavailable
 from backwave_django.models import Job, OperatorAction, Outcome
 from backwave_django.store.sql.time_limits import StatementTimeout
 from tests.admin.conftest import VIEW, text_of, told
-from tests.factories import DependencyFactory, JobFactory, OutcomeFactory, PumpFactory, QueueFactory
+from tests.support.factories import (
+    DependencyFactory,
+    JobFactory,
+    OutcomeFactory,
+    PumpFactory,
+    QueueFactory,
+)
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 LIST = reverse("admin:backwave_job_changelist")
 LOG = reverse("admin:backwave_operatoraction_changelist")

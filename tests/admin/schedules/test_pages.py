@@ -16,9 +16,9 @@ from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Job, OperatorAction, Schedule
 from tests.admin.conftest import VIEW as LOOK
 from tests.admin.conftest import confirm, text_of, told
-from tests.factories import JobFactory, ScheduleFactory
+from tests.support.factories import JobFactory, ScheduleFactory
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
 
 VIEW = (*LOOK, "view_schedule")
 LIST = reverse("admin:backwave_schedule_changelist")

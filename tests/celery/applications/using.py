@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from tests.pumps import waiting
+from tests.support import waiting
 
 until = partial(waiting.until, seconds=240)
 

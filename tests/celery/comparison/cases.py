@@ -15,7 +15,7 @@ from django.core.management import call_command
 
 from tests.celery.comparison import project
 from tests.celery.comparison.project import BOOK, LIMIT, app, kind, note, notes
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 IS_OURS = project.URL == "backwave://"
 PATIENCE = 600

@@ -9,7 +9,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.recorder import MAX_CHARS, MAX_STEPS, Recorder
 from tests.core.drivers import OOPS, T0, at, claimed, job, raised, rested, returned
 from tests.simulation.recordings import replay, restored
-from tests.values import replace
+from tests.support.values import replace
 
 CARD = '{"card": "4111"}'
 

@@ -13,8 +13,8 @@ from backwave_django.core.schedules.schedule import (
     SchedulesAnswer,
     decide,
 )
-from tests.builders import schedule_row
 from tests.core.drivers import SECOND, SETTLE, T0, at, beaten, claimed, due, fresh, settled
+from tests.support.builders import schedule_row
 
 KNOWN = {"shop.pack": 1}
 

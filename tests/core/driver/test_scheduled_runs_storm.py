@@ -20,6 +20,8 @@ from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import RunResult, ScheduleSpec
 from tests.memory import MemoryStore
 
+pytestmark = pytest.mark.long
+
 START = datetime(2027, 10, 31, 0, 30, tzinfo=UTC)  # clocks are set back in Berlin at one
 SECOND = timedelta(seconds=1)
 LEASE = timedelta(seconds=60)

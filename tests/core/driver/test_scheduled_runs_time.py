@@ -16,6 +16,8 @@ from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from tests.memory import MemoryStore
 
+pytestmark = pytest.mark.long
+
 PUMP = UUID(int=7)
 SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)

@@ -4,7 +4,7 @@ import pytest
 
 from backwave_django.core.lifecycle.attempt_counts import STEPS, Counts, percentile
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from tests.builders import MINUTE, SECOND, T0
+from tests.support.builders import MINUTE, SECOND, T0
 
 
 def count(*, waited=SECOND, ran=SECOND, at=T0):

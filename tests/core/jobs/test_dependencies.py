@@ -12,7 +12,7 @@ from backwave_django.core.lifecycle.dependencies import (
 )
 from backwave_django.core.lifecycle.job import EdgeMode, NewJob
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
-from tests.builders import HOUR, T0, uid
+from tests.support.builders import HOUR, T0, uid
 
 WANTED, ANY = EdgeMode.ON_SUCCESS, EdgeMode.ON_ANY
 LIVE, GOOD, BAD = JobState.LEASED, JobState.SUCCEEDED, JobState.DEAD_LETTERED

@@ -11,8 +11,18 @@ from backwave_django.core.lifecycle.failure_groups import (
     may_be_back,
 )
 from backwave_django.core.lifecycle.outcomes import Failure, Outcome
-from tests.builders import FAILURE, HOUR, MINUTE, SECOND, T0, failed, released, succeeded, timed_out
 from tests.core.drivers import job
+from tests.support.builders import (
+    FAILURE,
+    HOUR,
+    MINUTE,
+    SECOND,
+    T0,
+    failed,
+    released,
+    succeeded,
+    timed_out,
+)
 
 JOB = job(1)
 

@@ -1,7 +1,7 @@
 import pytest
 
 from backwave_django.core.lifecycle.leases import can_run, is_running
-from tests.builders import MINUTE, SECOND, T0
+from tests.support.builders import MINUTE, SECOND, T0
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import pytest
 from backwave_django.core.lifecycle.observers import NOBODY, Ended, may_concern
 from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind, Unroutable
 from backwave_django.core.lifecycle.states import Cause, JobState
-from tests.builders import T0, uid
+from tests.support.builders import T0, uid
 
 SUCCEEDED, CANCELLED = JobState.SUCCEEDED, JobState.CANCELLED
 DEAD, QUARANTINED = JobState.DEAD_LETTERED, JobState.QUARANTINED

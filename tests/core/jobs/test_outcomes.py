@@ -13,7 +13,7 @@ from backwave_django.core.lifecycle.outcomes import (
     unroutable_since,
 )
 from backwave_django.core.lifecycle.states import Cause, JobState
-from tests.builders import MINUTE, SECOND, T0, claim_request, new_job, succeeded, uid
+from tests.support.builders import MINUTE, SECOND, T0, claim_request, new_job, succeeded, uid
 
 UNSPENT = {"succeeded", "cancelled", "snoozed", "released", "lapsed"} | NOT_STARTED
 

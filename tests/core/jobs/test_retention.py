@@ -4,7 +4,7 @@ import pytest
 
 from backwave_django.core.lifecycle.retention import JobRetention, Retention
 from backwave_django.core.lifecycle.states import TERMINAL
-from tests.builders import DAY, HOUR, T0
+from tests.support.builders import DAY, HOUR, T0
 
 KEEP_ALL = Retention.standing_for(None) or Retention()
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS, Retry, RetryTable, due_after
-from tests.builders import HOUR, MINUTE, SECOND, T0, uid
+from tests.support.builders import HOUR, MINUTE, SECOND, T0, uid
 
 JOB = uid(1)
 

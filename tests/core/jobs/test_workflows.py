@@ -12,7 +12,7 @@ from backwave_django.core.lifecycle.workflows import (
     tally,
     to_retry,
 )
-from tests.builders import uid
+from tests.support.builders import uid
 
 GOOD = Standing(JobState.SUCCEEDED, Cause.SUCCEEDED)
 DEAD = Standing(JobState.DEAD_LETTERED, Cause.FAILED)

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.rates import Rate, UnreadableRate, stored_rate
-from tests.builders import HOUR, MINUTE, SECOND, T0
+from tests.support.builders import HOUR, MINUTE, SECOND, T0
 
 TEN = Rate.parse("10/second")
 TICK = timedelta(microseconds=1)

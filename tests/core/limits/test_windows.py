@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from backwave_django.core.bounds import UNREADABLE_FOR
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.windows import UnreadableWindow, Window, stored_window
-from tests.builders import DAY, HOUR, MINUTE, T0
+from tests.support.builders import DAY, HOUR, MINUTE, T0
 
 NIGHT = Window.parse("20:00-06:00 Europe/Zurich")
 TICK = timedelta(microseconds=1)

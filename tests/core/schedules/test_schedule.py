@@ -8,8 +8,8 @@ from backwave_django.core.errors import InvalidOption
 from backwave_django.core.schedules.rules import Interval, Rule, first_plan, in_words
 from backwave_django.core.schedules.schedule import Decision, decide
 from backwave_django.core.schedules.transitions import differences
-from tests.builders import schedule_row, schedule_spec
-from tests.values import replace
+from tests.support.builders import schedule_row, schedule_spec
+from tests.support.values import replace
 
 SECOND = timedelta(seconds=1)
 MINUTE = timedelta(minutes=1)

@@ -8,10 +8,10 @@ import pytest
 
 from backwave_django.core.schedules.rules import Rule, first_plan
 from backwave_django.core.schedules.schedule import decide
-from tests.builders import schedule_row
-from tests.values import replace
+from tests.support.builders import schedule_row
+from tests.support.values import replace
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.long, pytest.mark.slow]
 
 T0 = datetime(2027, 1, 1, tzinfo=UTC)
 YEAR = timedelta(days=365)

@@ -7,10 +7,10 @@ from django.http import HttpResponse
 from django.urls import path
 
 import backwave_django as backwave
-from tests.browser import browser
 from tests.docs.pages import Guide
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import PATIENCE_SECONDS
+from tests.support.browser import browser
+from tests.support.waiting import PATIENCE_SECONDS
 
 GUIDE = Guide("write/follow-a-job.md")
 SCRIPT = GUIDE.block("setInterval", "js")

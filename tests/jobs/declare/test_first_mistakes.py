@@ -5,7 +5,7 @@ from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django.jobs.enqueue.enqueue import _warn_of_queue
-from tests.tables import changed, without_jobs_table
+from tests.support.tables import changed, without_jobs_table
 
 
 @backwave.job("first.greet")

@@ -15,7 +15,7 @@ from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.models import Job, Limit
 from backwave_django.monitor.database import database_clock
 from backwave_django.store import default_store
-from tests.builders import ACTOR, claim_request, gave_up, succeeded, uid
+from tests.support.builders import ACTOR, claim_request, gave_up, succeeded, uid
 
 pytestmark = pytest.mark.django_db
 

@@ -9,7 +9,7 @@ from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate
 from backwave_django.jobs.enqueue.options import NO_OPTIONS, Options, OptionValues
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.tags import encode_tags
-from tests.builders import DAY, HOUR, MINUTE, T0, uid
+from tests.support.builders import DAY, HOUR, MINUTE, T0, uid
 
 KATHMANDU = timezone(timedelta(hours=5, minutes=45))
 SOME_TIME = "must be a timedelta or a number of seconds, above 0 s, at most 3,660 days"

@@ -12,7 +12,7 @@ from django.contrib.auth.models import Group
 import backwave_django as backwave
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Dependency
-from tests.pumps.waiting import PATIENCE_SECONDS
+from tests.support.waiting import PATIENCE_SECONDS
 
 HOUR = timedelta(hours=1)
 LATER = datetime(2100, 1, 1, tzinfo=UTC)

@@ -7,7 +7,9 @@ import pytest
 from backwave_django.pumps.own_process.client import OwnProcesses
 from tests.jobs.pairs.ways import WAYS, marks_of
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.long
 
 
 def run(is_done):

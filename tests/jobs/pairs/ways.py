@@ -16,8 +16,8 @@ from backwave_django.monitor import database_clock
 from backwave_django.store import default_store
 from backwave_django.store.declared_schedules import sync_schedules
 from tests.admin.conftest import confirm
-from tests.builders import ACTOR
 from tests.jobs.pairs.options import HOUR, ROWS, interrupted, parent
+from tests.support.builders import ACTOR
 from tests.tasks.framework import task
 
 #: y: the option has its effect. R: the user gets an error. -: the docs say that the option starts

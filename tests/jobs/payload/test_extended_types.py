@@ -9,6 +9,8 @@ from hypothesis import strategies as st
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.jobs.payload.codec import decode
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(
     ("text", "problem"),

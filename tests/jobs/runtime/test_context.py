@@ -13,7 +13,7 @@ from backwave_django.core.signals import Cancelled
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.jobs.runtime.checkpoints import Checkpoints, NoCheckpointStore
 from backwave_django.jobs.runtime.context import JobContext
-from tests.builders import MINUTE, T0, uid
+from tests.support.builders import MINUTE, T0, uid
 
 
 def leased_job(**values):

@@ -28,7 +28,6 @@ from backwave_django.models import Job, Outcome
 from backwave_django.monitor import alerts, examine, overview
 from backwave_django.monitor.jobs.explain import explain
 from backwave_django.testing import Harness
-from tests import factories as f
 from tests.pumps.any_values import (
     ANYTHING,
     DEEDS,
@@ -41,7 +40,10 @@ from tests.pumps.any_values import (
     rows,
 )
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support import factories as f
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.long
 
 ADMINS = [each for each in admin.site._registry.values() if isinstance(each, ReadOnlyAdmin)]
 EXAMPLES = int(os.environ.get("BACKWAVE_ANY_VALUE_EXAMPLES", "0"))

@@ -14,7 +14,7 @@ from backwave_django.models import Job, Lease, Outcome
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED
 from tests.pumps.marks import BEGUN, GO, SEEN
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -15,7 +15,7 @@ from backwave_django.store import default_store
 from tests.pumps.attempts.test_atomic import ATOMIC, drained, kinds, names, wait
 from tests.pumps.marks import BEGUN, GO
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.vendor("postgresql", "mysql"), pytest.mark.django_db(transaction=True)]
 

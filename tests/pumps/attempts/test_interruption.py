@@ -20,7 +20,9 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from tests.pumps.attempting import Bench, leased, on_a_thread
 from tests.pumps.marks import BEGUN, GO, SEEN
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.long
 
 LIMIT = timedelta(seconds=0.3)
 ONCE = backwave.Retry(max_attempts=1)

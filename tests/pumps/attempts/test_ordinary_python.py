@@ -17,7 +17,7 @@ from backwave_django.models import Job, Outcome
 from tests.pumps.attempting import body_of
 from tests.pumps.marks import BEGUN, GO, SEEN
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -13,9 +13,9 @@ from backwave_django.core.groups import StopRule
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.testing import Harness
-from tests.builders import ACTOR
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import PATIENCE_SECONDS, until
+from tests.support.builders import ACTOR
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 VENDOR = backwave.Limit("refiled", 1)
 HOURLY = backwave.Limit("refiled", rate="1/hour")

@@ -16,9 +16,9 @@ from backwave_django.models import Job, Lease, Outcome
 from backwave_django.pumps.event_loop.loops import EventLoops
 from tests.pumps.marks import BEGUN, GO, SEEN
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.not_quick, pytest.mark.django_db(transaction=True)]
 
 DRAIN = StopRule(when_idle=True)
 AT_ONCE = backwave.Retry(max_attempts=3, initial=timedelta(0), maximum=timedelta(0), jitter=0)

@@ -6,10 +6,10 @@ import pytest
 from django.db.backends.signals import connection_created
 
 from backwave_django.pumps.node import listeners
-from tests.factories import JobFactory
 from tests.pumps.pump.test_pump import note
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.factories import JobFactory
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.vendor("postgresql", "sqlite"), pytest.mark.django_db(transaction=True)]
 

@@ -11,6 +11,7 @@ from itertools import count
 from typing import Any
 from uuid import UUID
 
+import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
@@ -26,8 +27,10 @@ from backwave_django.pumps.pump.store_client import StoreClient, Turn, merge_tur
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.testing.clock import VirtualClock
-from tests.builders import PUMP, T0, new_job, pump_info, uid
 from tests.memory import MemoryStore
+from tests.support.builders import PUMP, T0, new_job, pump_info, uid
+
+pytestmark = pytest.mark.long
 
 MILLISECOND = timedelta(milliseconds=1)
 ENDS = T0 + 600 * MILLISECOND

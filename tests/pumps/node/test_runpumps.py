@@ -9,7 +9,7 @@ import backwave_django as backwave
 from backwave_django.models import Job, Lease, Limit
 from tests.conformance.subjects import held_row
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 
 @backwave.job("command.note")

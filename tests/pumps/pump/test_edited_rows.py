@@ -7,10 +7,10 @@ from django.utils import timezone
 import backwave_django as backwave
 from backwave_django.models import Job, Lease, Outcome
 from backwave_django.store import default_store
-from tests.builders import claim_request
 from tests.pumps.any_values import any_job
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.builders import claim_request
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -8,9 +8,9 @@ from django.urls import reverse
 from backwave_django.models import Job
 from backwave_django.monitor import database_clock
 from backwave_django.testing import Harness
-from tests import factories as f
 from tests.pumps.any_values import INSTANTS, RUNNABLE
 from tests.pumps.attempts.test_any_value import look
+from tests.support import factories as f
 
 pytestmark = pytest.mark.django_db
 

@@ -19,7 +19,7 @@ from backwave_django.models import Job, Lease, Outcome, Pump
 from backwave_django.pumps.reporting.tracebacks import describe
 from tests.pumps.marks import GO
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 TWICE = backwave.Retry(max_attempts=2, initial=timedelta(seconds=0.01))

@@ -12,7 +12,7 @@ import pytest
 import backwave_django as backwave
 from backwave_django.models import Job
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -1,6 +1,6 @@
 """Published cases in which other job queues failed, over virtual time.
 
-``tests/field`` has those that need real processes.
+``tests/processes/faults`` has those that need real processes.
 """
 
 from collections import Counter
@@ -13,7 +13,7 @@ from backwave_django import operations
 from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.models import Job, Outcome
 from backwave_django.testing import Harness
-from tests import factories as f
+from tests.support import factories as f
 
 pytestmark = pytest.mark.django_db
 ME = backwave.Actor(name="ops", source="test", reason="to try it")

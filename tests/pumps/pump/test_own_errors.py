@@ -17,9 +17,9 @@ import backwave_django as backwave
 from backwave_django.models import Job, Lease
 from backwave_django.pumps.own_process.client import OwnProcesses
 from backwave_django.pumps.pump.workers import Workers
-from tests.fieldapp import jobs as field_jobs
+from tests.processes.app import jobs as field_jobs
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -99,7 +99,7 @@ def traced(injector):
 
 @pytest.fixture
 def processes(child_environ, monkeypatch):
-    environ = child_environ | {"DJANGO_SETTINGS_MODULE": "tests.fieldapp.settings"}
+    environ = child_environ | {"DJANGO_SETTINGS_MODULE": "tests.processes.app.settings"}
     for name in ("DATABASE_URL", "DJANGO_SETTINGS_MODULE", "SHOP_VAR_DIR"):
         monkeypatch.setenv(name, environ[name])
     shared = OwnProcesses(by_command_line=False)

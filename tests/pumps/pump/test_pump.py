@@ -15,8 +15,8 @@ from tests.pumps.attempting import body_of
 from tests.pumps.marks import BEGUN, GO
 from tests.pumps.marks import SEEN as RAN
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
 from tests.simulation.recordings import read, replay
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

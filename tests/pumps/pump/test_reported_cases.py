@@ -14,9 +14,9 @@ from backwave_django.models import Job
 from backwave_django.monitor import alerts
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
-from tests import factories as f
-from tests.builders import ACTOR, MINUTE, OTHER_PUMP, T0, claim_request, new_job, succeeded
 from tests.pumps.any_values import RUNNABLE, any_job
+from tests.support import factories as f
+from tests.support.builders import ACTOR, MINUTE, OTHER_PUMP, T0, claim_request, new_job, succeeded
 
 pytestmark = pytest.mark.django_db
 

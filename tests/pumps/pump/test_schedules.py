@@ -14,11 +14,11 @@ from backwave_django import operations
 from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Job, Schedule
 from backwave_django.monitor import database_clock
-from tests.builders import ACTOR
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.builders import ACTOR
+from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.long, pytest.mark.django_db(transaction=True)]
 
 SECOND = timedelta(seconds=1)
 NOMINAL: list[datetime | None] = []

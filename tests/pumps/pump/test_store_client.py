@@ -14,7 +14,7 @@ from backwave_django.pumps.pump.store_client import StoreClient, Turn, merge_tur
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.store import open_pump_store
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 HOURS = timedelta(hours=8)
 

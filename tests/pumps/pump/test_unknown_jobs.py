@@ -11,7 +11,7 @@ from tests.pumps.forgeries import FORGED
 from tests.pumps.marks import SEEN
 from tests.pumps.pump.test_pump import note
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.vendor("postgresql")]
 

@@ -8,7 +8,7 @@ import pytest
 
 from backwave_django.pumps.pump.load import LoadMeter
 from backwave_django.pumps.pump.work_queue import STALL_SECONDS, WorkQueue
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 
 def test_each_assignment_is_taken_once_whatever_the_threads_do():

@@ -21,10 +21,10 @@ from backwave_django.pumps.joblog import JobFilter
 from backwave_django.pumps.reporting.attempt_log import FIELDS, MAX_LINES, AttemptEnd, AttemptLogger
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.store import default_store
-from tests.builders import T0
 from tests.pumps.attempting import Bench, leased
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.builders import T0
+from tests.support.waiting import until
 
 
 @backwave.job("activity.pack", retry=backwave.Retry(max_attempts=1))

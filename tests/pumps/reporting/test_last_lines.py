@@ -7,9 +7,9 @@ import pytest
 import backwave_django as backwave
 from backwave_django.models import Lease
 from backwave_django.pumps.reporting.progress import MAX_LOGS, ProgressBoard
-from tests.factories import uuid7
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.factories import uuid7
+from tests.support.waiting import until
 
 LAST = Lease.objects.filter(log__endswith="row 599")
 

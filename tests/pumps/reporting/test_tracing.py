@@ -24,10 +24,10 @@ from backwave_django.models import Job
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.reporting.tracing import Tracing
 from backwave_django.store import default_store
-from tests.factories import ScheduleFactory
 from tests.pumps.attempting import Bench, body_of, leased
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import PATIENCE_SECONDS, until
+from tests.support.factories import ScheduleFactory
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 CARD = "4111-1111"
 

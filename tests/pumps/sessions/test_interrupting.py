@@ -8,7 +8,7 @@ import backwave_django as backwave
 from tests.pumps.marks import BEGUN
 from tests.pumps.pump.test_pump import note
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.vendor("sqlite"), pytest.mark.django_db(transaction=True)]
 ENDLESS = """

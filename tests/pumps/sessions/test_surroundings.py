@@ -17,7 +17,7 @@ from django.db.backends.signals import connection_created
 
 from backwave_django.core.driver import events as e
 from backwave_django.pumps.sessions import pool
-from tests.field.poolers import PgBouncer
+from tests.processes.faults.poolers import PgBouncer
 from tests.pumps.sessions.dirty_postgresql import pid, sql
 
 pytestmark = pytest.mark.vendor("postgresql")

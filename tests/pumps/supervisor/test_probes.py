@@ -17,7 +17,7 @@ from backwave_django.models import Pump
 from backwave_django.pumps.node.systemd import ServiceManager
 from backwave_django.pumps.supervisor.probes import Probes, serving
 from tests.pumps.running import RunningNode
-from tests.pumps.waiting import until
+from tests.support.waiting import until
 
 
 def answer(port, path):

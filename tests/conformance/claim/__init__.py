@@ -1,0 +1,1 @@
+"""The guarantees about which jobs a claim gets."""

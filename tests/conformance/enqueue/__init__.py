@@ -1,0 +1,1 @@
+"""The guarantees about new jobs, and about what they wait for."""

@@ -1,0 +1,1 @@
+"""The guarantees about the actions of operators."""

@@ -1,0 +1,1 @@
+"""The guarantees about what running jobs and their pumps write."""

@@ -1,0 +1,1 @@
+"""The guarantees about schedules and their runs."""

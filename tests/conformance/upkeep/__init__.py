@@ -1,0 +1,1 @@
+"""The guarantees about sweeps and purges."""

@@ -1,0 +1,1 @@
+"""The whole driver: events in, commands out."""

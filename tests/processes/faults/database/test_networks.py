@@ -1,0 +1,77 @@
+"""A network that swallows everything between a process and its server, at default settings."""
+
+import sys
+
+import pytest
+
+from tests.processes.faults import jobs
+from tests.processes.faults.networks import other_host
+from tests.processes.faults.passing import passes
+from tests.processes.faults.servers import BODIES, fetch, sessions
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.slow]
+
+#: How soon either side gives a silent connection up.
+NOTICED_SECONDS = 60
+LISTEN = """
+from backwave_django.pumps.node.listeners import PostgresListener
+from backwave_django.pumps.sessions.keepalives import limit_waits
+limit_waits()
+PostgresListener(using="default").run(lambda hint: print("heard", hint.queue, flush=True))
+"""
+
+
+@pytest.fixture
+def host(own_server, postgres_server):
+    with other_host(postgres_server) as host:
+        if host is None:
+            pytest.skip("needs the right to create network namespaces")
+        yield host
+
+
+def test_notifications_arrive_soon_after_the_link_is_back(host, field, own_server):
+    listener = field.start(
+        *host.prefix,
+        sys.executable,
+        "-m",
+        "django",
+        "shell",
+        "-c",
+        LISTEN,
+        environ={"DATABASE_URL": host.seen_from_there(own_server.url)},
+    )
+
+    def hears(queue: str) -> bool:
+        fetch("SELECT pg_notify('backwave', %s)", f'{{"q":"{queue}","p":0}}')
+        return f"heard {queue}" in listener.log
+
+    until(lambda: hears("before"))
+    with host.cut_off():
+        hears("meanwhile")
+        passes(15)  # just after TCP has tried again
+    until(lambda: hears("after"), seconds=15)
+
+
+def test_job_on_a_cut_connection_fails_and_no_session_is_left(
+    host, field, ledger, closed, own_server
+):
+    environ = {"PGAPPNAME": BODIES, "DATABASE_URL": host.seen_from_there(own_server.url)}
+    process = field.ready(POOL_SIZE=1, prefix=host.prefix, environ=environ)
+    job = jobs.hold_lock.enqueue("cut", str(field.gate))
+    until(lambda: ledger.of("holds"))
+    with host.cut_off():
+        field.open_gate()
+        until(lambda: "failed on attempt 1" in process.log, seconds=NOTICED_SECONDS)
+    until(lambda: job.refresh().state == "succeeded")
+    until(
+        lambda: (
+            not fetch("SELECT 1 FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'")
+            and sorted(name.split(":")[1] for name in sessions()) == ["field", "hints"]
+            and set(sessions().values()) == {1}
+        ),
+        seconds=NOTICED_SECONDS,
+        what="the server has ended the sessions that were cut off",
+    )
+    closed()
+    assert field.stop(process) == [0]

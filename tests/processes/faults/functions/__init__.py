@@ -1,0 +1,1 @@
+"""Job functions that misbehave or are interrupted."""

@@ -1,0 +1,5 @@
+"""Each feature that needs real processes."""
+
+import pytest
+
+pytestmark = pytest.mark.long

@@ -1,0 +1,232 @@
+"""The real Celery with real pumps: signals, limits, remote control, and kills inside a canvas."""
+
+import re
+import socket
+from collections import Counter
+
+import pytest
+from celery import chord, exceptions
+
+import backwave_django as backwave
+from backwave_django import operations
+from backwave_django.models import Job
+from backwave_django.monitor.database import database_clock
+from tests.celery.conftest import app  # noqa: F401 - a fixture
+from tests.celery.mill import work
+from tests.celery.mill.work import early, grind, late, total
+
+pytestmark = pytest.mark.usefixtures("app")
+PATIENCE = 60
+
+
+class Mill:
+    """Starts pumps of the mill, and reads the notes of its tasks."""
+
+    def __init__(self, field, book):
+        self.field, self._book = field, book
+
+    def start(self, *, slots=1, processes=None, **more):
+        environ = {
+            "DJANGO_SETTINGS_MODULE": "tests.celery.mill.settings",
+            "MILL_BOOK": str(self._book),
+            "MILL_SLOTS": str(slots),
+        }
+        options = ["--processes", str(processes)] if processes else []
+        pump = self.field.manage("runpumps", *options, environ=environ | more)
+        pump.was_told = True  # Its tasks may kill it.
+        return pump
+
+    @property
+    def has_begun(self):
+        return self._book.exists()
+
+    @property
+    def notes(self):
+        return self._book.read_text().splitlines()
+
+
+@pytest.fixture
+def mill(field, tmp_path):
+    return Mill(field, tmp_path / "book")
+
+
+def test_a_pump_is_a_worker(mill, database_vendor):
+    pump, gate, until = mill.start(slots=8), str(mill.field.gate), mill.field.until
+    # On SQLite, an open transaction keeps the pump from writing.
+    running = grind.delay(gate, atomic=database_vendor != "sqlite")
+    handle = backwave.JobHandle(Job.objects.get(about=running.id).pk)
+    until(lambda: running.state == "PROGRESS" and handle.refresh().progress)
+    assert (running.info, handle.progress[:2]) == ({"current": 3, "total": 10}, (3, 10))
+
+    inspect, name = work.app.control.inspect(), f"celery@{socket.gethostname()}"
+    assert inspect.ping() == {name: {"ok": "pong"}}
+    assert [each["name"] for each in inspect.active_queues()[name]] == ["celery", "mail"]
+    assert [(each["id"], each["args"]) for each in inspect.active()[name]] == [(running.id, [gate])]
+    found = inspect.query_task(running.id, "unknown")[name]
+    assert [(key, state) for key, (state, _) in found.items()] == [(running.id, "active")]
+    assert inspect.query_task(["unknown"]) == {name: {}}
+    stats = inspect.stats()[name]
+    assert (stats["pid"], stats["pool"]["max-concurrency"]) == (pump.pid, 8)
+    assert stats["uptime"] >= 0
+    assert "mill.grind" in inspect.registered()[name]
+
+    soft, hard = (
+        grind.apply_async([gate], **{each: 3}) for each in ("soft_time_limit", "time_limit")
+    )
+    apart = work.apart.apply_async(soft_time_limit=2)
+    running.revoke(terminate=True)
+    assert (soft.get(PATIENCE), apart.get(PATIENCE) != pump.pid) == ("too slow", True)
+    with pytest.raises(exceptions.TimeLimitExceeded):
+        hard.get(PATIENCE)
+    with pytest.raises(exceptions.TaskRevokedError, match="terminated"):
+        running.get(PATIENCE)
+
+    pump.terminate()
+    assert pump.wait() == 0
+    assert mill.notes[:4] == ["worker_init", "boot step", "worker_process_init", "worker_ready"]
+    assert mill.notes[-3:] == ["worker_shutting_down", "worker_process_shutdown", "worker_shutdown"]
+    assert (mill.notes.count("worker_ready"), work.app.control.ping()) == (1, [])
+
+
+def test_results_that_a_pump_stores_together_stay_apart(mill):
+    results = [work.add.delay(number, 1) for number in range(100)]
+    results[50].backend.store_result(results[50].id, "first", "SUCCESS")
+    results[60].backend.store_result(results[60].id, None, "STARTED")
+    mill.start(slots=50)
+    mill.field.until(
+        lambda: Job.objects.filter(wire_name="celery:mill.add", state="succeeded").count() == 100
+    )
+    expected = ["first" if number == 50 else number + 1 for number in range(100)]
+    assert [each.result for each in results] == expected
+
+
+def test_prefork_runs_one_task_in_each_process_and_replaces_it_after_its_count(mill):
+    pump, gate = mill.start(slots=8, MILL_POOL="prefork"), str(mill.field.gate)
+    builds = [work.build.delay(name, gate) for name in "abcdefg"]
+    mill.field.until(lambda: Job.objects.filter(state="leased").count() == 2)
+    mill.field.open_gate()
+    names, pids = zip(*(each.get(PATIENCE) for each in builds), strict=True)
+    assert ("".join(names), max(Counter(pids).values()) <= 3) == ("abcdefg", True)
+    with pytest.raises(RuntimeError, match=r"Never call result\.get"):
+        work.impatient.delay().get(PATIENCE)
+    assert (pump.pid in pids, mill.notes.count("worker_ready")) == (False, 1)
+
+
+def test_in_prefork_a_task_gets_the_signal_that_terminates_it(mill):
+    mill.start(MILL_POOL="prefork")
+
+    def asleep(name, **options):
+        result = work.sleeper.delay(name, **options)
+        mill.field.until(lambda: any(each.startswith(f"sleeping {name}") for each in mill.notes))
+        return result
+
+    mill.field.until(lambda: mill.has_begun)
+    soft, handled = asleep("a"), asleep("b", handles="SIGUSR2")
+    soft.revoke(terminate=True, signal="SIGUSR1")
+    handled.revoke(terminate=True, signal="USR2")
+    assert (soft.get(PATIENCE), handled.get(PATIENCE)) == ("soft", "handled")
+    plain, stubborn = asleep("c"), asleep("d", stubborn=True)
+    with pytest.raises(backwave.InvalidOption, match="SIGNOTHING"):
+        plain.revoke(terminate=True, signal="SIGNOTHING")
+    work.app.control.revoke([plain.id, stubborn.id], terminate=True)
+    mill.field.until(lambda: "ignored d" in mill.notes)
+    stubborn.revoke(terminate=True, signal="SIGKILL")
+    for each in (plain, stubborn):
+        with pytest.raises(exceptions.TaskRevokedError):
+            each.get(PATIENCE)
+
+
+def test_in_prefork_a_hard_limit_ends_the_process_and_a_held_interpreter_does_not(mill):
+    pump = mill.start(MILL_POOL="prefork", MILL_LEASE="4")
+    frozen = work.freeze.delay(7)
+    stubborn = work.sleeper.apply_async(["a"], {"stubborn": True}, time_limit=1)
+    with pytest.raises(exceptions.TimeLimitExceeded):
+        stubborn.get(PATIENCE)
+    pid = next(each for each in mill.notes if each.startswith("sleeping a")).split()[-1]
+    mill.field.until(lambda: f"(pid {pid}) has stopped, replacing it" in pump.log)
+    with pytest.raises(exceptions.WorkerLostError):
+        work.freeze.apply_async([600], time_limit=1).get(PATIENCE)
+    assert frozen.get(PATIENCE) > 0
+
+
+def test_in_prefork_tasks_that_kill_their_processes_do_not_end_the_pool(mill):
+    pump = mill.start(MILL_POOL="prefork", processes=1)
+    for result in [work.crash.delay() for _ in range(5)]:
+        with pytest.raises(exceptions.WorkerLostError):
+            result.get(PATIENCE)
+    assert work.add.delay(1, 2).get(PATIENCE) == 3
+    pump.terminate()
+    assert pump.wait() == 0
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_a_shutdown_is_announced_while_it_waits_for_a_task(mill, pool):
+    pump, result = mill.start(MILL_POOL=pool), work.build.delay("a", str(mill.field.gate))
+    mill.field.until(
+        lambda: Job.objects.filter(state="leased").exists() and "building a" in mill.notes
+    )
+    pump.terminate()
+    mill.field.until(lambda: "worker_shutting_down" in mill.notes)
+    mill.field.until(lambda: "waiting up to" in pump.log)
+    seconds = int(re.search(r"waiting up to (\d+) s", pump.log)[1])
+    mill.field.open_gate()
+    assert (pump.wait(), result.get(PATIENCE)[0], seconds > 86_400) == (0, "a", pool == "prefork")
+    assert [mill.notes.count(f"worker_{each}") for each in ("shutting_down", "shutdown")] == [1, 1]
+
+
+def steps(mill):
+    return Counter(note for note in mill.notes if not note.startswith(("worker", "boot")))
+
+
+def test_with_acks_late_a_canvas_ends_and_only_a_killed_step_repeats(mill):
+    result = (
+        late.s(0, name="a", dies="after")
+        | late.s(name="b", dies="during")
+        | chord([late.s(name="c", dies="after")], total.s())
+    ).delay()
+    for _ in range(3):
+        assert mill.start().wait() < 0
+    mill.start()
+    assert result.get(PATIENCE) == 3
+    mill.field.until(lambda: not Job.objects.filter(terminal_at=None).exists())
+    assert [steps(mill)[name] for name in "abc"] == [1, 2, 1]
+    assert Job.objects.filter(wire_name__startswith="celery:").count() == 4
+
+
+def test_without_acks_late_a_killed_step_fails_its_canvas_until_it_is_requeued(mill):
+    members = [early.s(name="c", dies="during")]
+    result = (early.s(0, name="a") | chord(members, total.s())).delay()
+    assert mill.start().wait() < 0
+    mill.start()
+    with pytest.raises((exceptions.WorkerLostError, exceptions.ChordError)):
+        result.get(PATIENCE)
+    mill.field.until(result.failed)
+    lost = Job.objects.filter(cause="interrupted").values_list("id", flat=True)
+    operations.requeue(lost, actor=backwave.Actor(name="maria"), now=database_clock())
+    mill.field.until(lambda: result.backend.get_state(result.id) == "SUCCESS")
+    assert steps(mill) == {"a": 1, "c": 2, "total [2]": 1}
+
+
+def test_a_task_stores_its_result_after_a_restart_of_the_database(mill, postgres_server):
+    environ = {
+        "DATABASE_URL": postgres_server.create_database("celery_restart"),
+        "DJANGO_SETTINGS_MODULE": "tests.celery.mill.settings",
+    }
+
+    def shell(code):
+        code = f"from tests.celery.mill.work import grind; {code}"
+        process = mill.field.manage("shell", "-v0", "-c", code, environ=environ)
+        assert process.wait() == 0, process.log
+        return process.log
+
+    assert mill.field.manage("migrate", environ=environ).wait() == 0
+    mill.field.manage("runpumps", environ=environ)
+    shell(
+        "from tests.support.waiting import until;"
+        f"result = grind.apply_async([{str(mill.field.gate)!r}], task_id='t');"
+        "until(lambda: result.state == 'PROGRESS')"
+    )
+    postgres_server.stop()
+    mill.field.open_gate()
+    postgres_server.start()
+    assert "flour" in shell("print(grind.AsyncResult('t').get(50))")

@@ -1,0 +1,101 @@
+"""Jobs in another database than the project's data and its users."""
+
+import pytest
+
+from backwave_django.models import Job, OperatorAction, Outcome
+from tests.console import pages
+from tests.console.incident import Incident
+from tests.processes.app.jobs import noop
+from tests.support.factories import ScheduleFactory
+
+pytestmark = pytest.mark.slow
+
+ENQUEUE = """
+import backwave_django as backwave
+from django.db import transaction
+from tests.processes.app.jobs import noop
+for using, how in (("default", "enqueue"), ("default", "on_commit"), ("jobs", "enqueue")):
+    for rollback in (True, False):
+        with transaction.atomic(using=using):
+            getattr(noop.options(unique=f"{using} {how} {rollback}"), how)()
+            transaction.set_rollback(rollback, using=using)
+"""
+VISIT = """
+from django.contrib.auth.models import Permission, User
+from django.test import Client
+from backwave_django.admin.base.actions import SEEN
+user, client = User.objects.create_user("maria", is_staff=True), Client()
+user.user_permissions.set(Permission.objects.all())
+client.force_login(user)
+for url in {shown}:
+    assert client.get(url).status_code == 200, url
+for url in {asked}:
+    assert client.post(url, {{SEEN: "999999999", "reason": "a test"}}).status_code < 400, url
+user.delete()
+"""
+
+
+@pytest.fixture
+def manage(field, tmp_path):
+    environ = {
+        "DJANGO_SETTINGS_MODULE": "tests.processes.app.apart",
+        "FIELD_SHOP": str(tmp_path / "shop.sqlite3"),
+    }
+
+    def run(*arguments: str) -> None:
+        process = field.manage(*arguments, environ=environ)
+        assert process.wait() == 0, process.log
+
+    run("migrate")
+    run("migrate", "--database", "jobs")
+    return run
+
+
+def test_f128_only_the_transaction_of_the_jobs_database_takes_an_enqueue_back(manage):
+    manage("shell", "-c", ENQUEUE)
+    assert set(Job.objects.values_list("unique_key", flat=True)) == {
+        "default enqueue True",
+        "default enqueue False",
+        "default on_commit False",
+        "jobs enqueue False",
+    }
+
+
+def test_f127_pumps_and_commands_use_the_jobs_database(manage):
+    handle = noop.enqueue()
+    ScheduleFactory.create(wire_name=noop.wire_name, owner=None)
+    manage("backwave_why", str(handle.id))
+    manage("backwave_preflight")
+    manage("runpumps", "--group", "field", "--drain")
+    assert handle.refresh().state == "succeeded"
+    for command in ("metrics", "failures", "purge", "doctor", "status"):
+        manage(f"backwave_{command}")
+
+
+def test_f127_staff_use_every_page_of_the_admin(manage):
+    Incident()
+    shown = pages.lists() | pages.details() | pages.searches() | pages.questions()
+    del shown["order"]
+    asked = list(pages.questions().values())
+    before = OperatorAction.objects.count()
+    manage("shell", "-c", VISIT.format(shown=list(shown.values()), asked=asked))
+    assert OperatorAction.objects.count() > before + 5
+
+
+WAIT_IN_TRANSACTION = """
+import backwave_django as backwave
+from backwave_django.testing import Harness
+from django.db import transaction
+@backwave.job("apart.reserve")
+@transaction.atomic(using="default")
+def reserve():
+    backwave.current().remember("reserve", int)
+with Harness(raises=False) as harness:
+    reserve.enqueue()
+    harness.run_until_idle()
+"""
+
+
+def test_step_in_a_transaction_on_another_database_is_refused(manage):
+    manage("shell", "-c", WAIT_IN_TRANSACTION)
+    assert "a transaction is open on 'default'" in Outcome.objects.get().message

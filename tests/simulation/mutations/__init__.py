@@ -1,0 +1,1 @@
+"""Bugs made on purpose, which the simulation must find."""

@@ -1,0 +1,60 @@
+"""Bugs made on purpose in what becomes of atomic bodies."""
+
+from tests.simulation.mutations.driver import Mutation
+
+ATOMIC = (
+    Mutation(
+        "writes are kept though the fence refuses",
+        "driver.atomic:after_fence",
+        "row.verdict is Verdict.APPLIED",
+        "True",
+        first=6,
+    ),
+    Mutation(
+        "what a failed body wrote is committed",
+        "driver.atomic:after_function",
+        "not isinstance(ended, e.AttemptSucceeded)",
+        "False",
+    ),
+    Mutation(
+        "a success whose writes are rolled back is reported",
+        "driver.atomic:after_fault",
+        "e.AttemptReleased(lease_id=outcome.lease_id, started_at=outcome.started_at, ran=True)",
+        "e.AttemptSucceeded(outcome.lease_id, outcome.started_at, outcome.finished_at)",
+        first=6,
+    ),
+    Mutation(
+        "a commit without an answer is taken for done",
+        "driver.atomic:after_unanswered_commit",
+        "if recorded:",
+        "if True:",
+        first=7,
+    ),
+    Mutation(
+        "a commit without an answer is reported again",
+        "driver.atomic:after_unanswered_commit",
+        "if recorded:",
+        "if False:",
+        first=15,
+    ),
+    Mutation(
+        "who looks for a commit finds any",
+        "memory.reports:is_recorded",
+        "any(row.run == run and row.kind is OutcomeKind.SUCCEEDED for row in history)",
+        "True",
+        first=108,
+    ),
+    Mutation(
+        "a committed body keeps its slot",
+        "driver.slots:Slots.forget_committed",
+        "(holdings.running, holdings.buffered, holdings.busy)",
+        "(holdings.buffered, holdings.busy)",
+    ),
+    Mutation(
+        "what was decided without a committed body is reported",
+        "driver.slots:Slots.forget_committed",
+        "(holdings.running, holdings.buffered, holdings.busy)",
+        "(holdings.running,)",
+        first=1371,
+    ),
+)

@@ -1,0 +1,1 @@
+"""The connections that the store works on."""

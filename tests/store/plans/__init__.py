@@ -1,0 +1,1 @@
+"""The query plans of statements whose tables grow."""

@@ -1,0 +1,219 @@
+"""Limited work is found by its keys, however many limits there are and whatever was planned."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from django.db import connection
+
+from backwave_django import models
+from backwave_django.store import PumpStore, default_store
+from backwave_django.store.backends.base import _TRY_LOCKS
+from backwave_django.store.claim.limited import _CHOSEN, _USED
+from backwave_django.store.claim.survey import KEYS_AFTER, SHARES_AFTER
+from backwave_django.store.sql.statements import Statement
+from tests.store.plans.test_plans import kept_plan, nodes, sqlite_steps
+from tests.support.builders import ACTOR, T0, claim_request, new_job
+
+LIMITS = "backwave_limit"
+MANY = 10_000
+
+
+class Recorder:
+    """Passes statements on to a store's executor, and keeps them."""
+
+    def __init__(self, store: PumpStore) -> None:
+        self._executor = store.executor
+        self._fetch = store.executor.fetch
+        self.kept: list[tuple[Statement[Any], Any]] = []
+
+    def __enter__(self) -> "Recorder":
+        self._executor.fetch = self._record  # type: ignore[method-assign]  # it passes all on
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self._executor.fetch = self._fetch  # type: ignore[method-assign]  # as it was
+
+    def _record(self, statement: Statement[Any], parameters: Any) -> list[Any]:
+        self.kept.append((statement, dict(parameters)))
+        return self._fetch(statement, parameters)
+
+
+class _Undone(Exception):
+    """Raised to roll back what an EXPLAIN has carried out."""
+
+
+def visited(store: PumpStore, statement: Statement[Any], parameters: Any) -> int:
+    """Return how many rows the statement reads when it is carried out once more."""
+    explain = Statement("EXPLAIN (ANALYZE, FORMAT JSON) " + statement.text)
+    plans: list[Any] = []
+    with suppress(_Undone), store.executor.transaction():
+        plans += store.executor.fetch(explain, parameters)
+        raise _Undone
+    return sum(_read(node) for node in nodes(plans[0][0][0]["Plan"]))
+
+
+def _read(node: dict[str, Any]) -> int:
+    if "Relation Name" not in node or "Scan" not in node["Node Type"]:
+        return 0
+    rows = node["Actual Rows"] + node.get("Rows Removed by Filter", 0)
+    return int(rows * node["Actual Loops"])
+
+
+def pages(store: PumpStore, statement: Statement[Any], parameters: Any) -> int:
+    """Return how many pages the statement looks at when it is carried out once more."""
+    explain = Statement("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) " + statement.text)
+    ((found,),) = store.executor.fetch(explain, parameters)
+    plan = found[0]["Plan"]
+    return int(plan["Shared Hit Blocks"] + plan["Shared Read Blocks"])
+
+
+def limit(keys: Iterator[str]) -> None:
+    """Let operators have limited all of these, as a script would."""
+    models.Limit.objects.bulk_create(
+        models.Limit(key=key, limit=2, source="operator") for key in keys
+    )
+
+
+@pytest.mark.vendor("postgresql")
+@pytest.mark.parametrize("pattern", [False, True])
+def test_ten_thousand_limited_keys_cost_the_claim_of_another_nothing(
+    store: PumpStore,
+    pattern: bool,  # noqa: FBT001 - parametrized
+) -> None:
+    if pattern:
+        store.set_limit("own*", number=1, actor=ACTOR, now=T0)
+    reads = []
+    for number, keys in ((1, range(10)), (2, range(10, MANY))):
+        limit(f"key-{key}" for key in keys)
+        with connection.cursor() as cursor:
+            cursor.execute("VACUUM ANALYZE backwave_limit")
+        key = f"own-{number}"
+        limit(iter([key]))
+        default_store().enqueue([new_job(number, limit_key=key)])
+        with Recorder(store) as recorder:
+            answer = store.claim(claim_request(), now=T0)
+        assert [job.job_id.int for job in answer.jobs] == [number]
+        models.Lease.objects.all().delete()
+        reads.append([visited(store, *each) for each in recorder.kept])
+        models.Job.objects.all().delete()
+    few, many = reads
+    # The same statements, and the same rows in each.
+    assert few == many
+    assert max(many) < 10
+
+
+@pytest.mark.vendor("postgresql")
+def test_limits_are_read_by_keys_though_planned_over_empty_tables(store: PumpStore) -> None:
+    store.set_limit("queue:default", number=5, actor=ACTOR, now=T0)
+    store.set_limit("a", number=5, actor=ACTOR, now=T0)
+    with connection.cursor() as cursor:
+        models.Limit.objects.all().delete()
+        cursor.execute("VACUUM ANALYZE backwave_limit, backwave_queue, backwave_lease")
+    store.set_limit("a", number=5, actor=ACTOR, now=T0)
+    store.enqueue([new_job(1, limit_key="a")])
+    assert len(store.claim(claim_request(), now=T0).jobs) == 1
+    for statement in (_CHOSEN, _USED):
+        scans = [node for node in kept_plan(store, statement) if "Relation Name" in node]
+        bounded = [node for node in scans if "Index Cond" in node]
+        # Patterns have an index of their own, which holds nothing else.
+        rest = [node["Index Name"] for node in scans if "Index Cond" not in node]
+        assert bounded
+        assert set(rest) <= {"backwave_limit_pattern"}
+
+
+@pytest.mark.vendor("sqlite")
+@pytest.mark.parametrize("statement", [_CHOSEN, _USED])
+def test_sqlite_reads_limits_by_their_keys(store: PumpStore, statement: Statement[Any]) -> None:
+    steps = sqlite_steps(store, statement)
+    scans = [step for step in steps if step.startswith(("SCAN c", "SCAN b", "SCAN l"))]
+    assert [step for step in scans if "backwave_limit_pattern" not in step] == []
+
+
+def test_claim_takes_the_same_number_of_statements_for_any_number_of_limited_keys(
+    store: PumpStore,
+) -> None:
+    counts = []
+    for number, keys in ((1, range(5)), (2, range(5, 500))):
+        limit(f"key-{key}" for key in keys)
+        default_store().enqueue([new_job(number, limit_key="key-1")])
+        with Recorder(store) as recorder:
+            assert len(store.claim(claim_request(), now=T0).jobs) == 1
+        counts.append(len(recorder.kept))
+    assert counts[0] == counts[1]
+
+
+@pytest.mark.vendor("postgresql")
+def test_unlimited_work_asks_for_no_limits(store: PumpStore) -> None:
+    store.set_limit("tenant:*", number=1, actor=ACTOR, now=T0)
+    # Queues whose limits were lifted have nothing left of them.
+    for number in (1, None):
+        store.set_limit("queue:default", number=number, actor=ACTOR, now=T0)
+    default_store().enqueue([new_job(1), new_job(2, queue="mail")])
+    with Recorder(store) as recorder:
+        assert len(store.claim(claim_request("default", "mail"), now=T0).jobs) == 2
+    asked = {statement for statement, _parameters in recorder.kept}
+    assert asked.isdisjoint({_CHOSEN, _USED, _TRY_LOCKS})
+
+
+def test_claim_that_finds_all_limits_full_locks_nothing_and_begins_no_transaction(
+    store: PumpStore,
+) -> None:
+    store.set_limit("queue:default", number=1, actor=ACTOR, now=T0)
+    default_store().enqueue([new_job(1), new_job(2)])
+    assert len(store.claim(claim_request(), now=T0).jobs) == 1
+    with Recorder(store) as recorder, patch.object(store.executor, "transaction", None):
+        assert store.claim(claim_request(), now=T0).jobs == ()
+    assert _TRY_LOCKS not in {statement for statement, _parameters in recorder.kept}
+
+
+@pytest.mark.vendor("postgresql")
+def test_claim_locks_no_more_keys_than_it_takes_jobs(store: PumpStore) -> None:
+    """Each lock takes a place in a table that all sessions of the server share."""
+    store.set_limit("tenant:*", number=1, actor=ACTOR, now=T0)
+    default_store().enqueue([new_job(n, limit_key=f"tenant:{n:03}") for n in range(1, 201)])
+    with Recorder(store) as recorder:
+        assert len(store.claim(claim_request(limit=7), now=T0).jobs) == 7
+    locked = [given["keys"] for statement, given in recorder.kept if statement is _TRY_LOCKS]
+    assert [len(keys) for keys in locked] == [7]
+
+
+@pytest.mark.vendor("postgresql")
+@pytest.mark.parametrize("kind", ["limit_key", "share"])
+def test_a_backlog_of_one_key_or_share_is_stepped_over_in_one_step(
+    store: PumpStore, kind: str
+) -> None:
+    store.set_limit("a-long-one", number=1, actor=ACTOR, now=T0)
+    backlog = [new_job(number, **{kind: "a-long-one"}) for number in range(1, 20_001)]
+    others = [new_job(20_000 + number, **{kind: f"name-{number:03}"}) for number in range(1, 101)]
+    default_store().enqueue([*backlog, *others])
+    with connection.cursor() as cursor:
+        cursor.execute("VACUUM ANALYZE backwave_job")
+    with Recorder(store) as recorder:
+        store.claim(claim_request(), now=T0)
+    looks = [each for each in recorder.kept if "lane(share, limit_key, priority)" in each[0].text]
+    assert looks
+    # Three or four pages for each of a hundred keys; the backlog alone has more than a hundred.
+    assert max(pages(store, *look) for look in looks) < 1_500
+
+
+@pytest.mark.vendor("sqlite")
+@pytest.mark.parametrize(
+    ("kind", "statement"), [("limit_key", KEYS_AFTER), ("share", SHARES_AFTER)]
+)
+@pytest.mark.parametrize(("cursor", "lanes"), [("", 2), ("a", 1)])
+def test_sqlite_steps_over_it_too(
+    store: PumpStore, kind: str, statement: Statement[Any], cursor: str, lanes: int
+) -> None:
+    backlog = [new_job(number, **{kind: "a"}) for number in range(1, 5_001)]
+    default_store().enqueue([*backlog, new_job(5_001, **{kind: "b"})])
+    parameters = {"queue": "default", "cursor": cursor, "most": 257}
+    hundreds: list[None] = []
+    sqlite = store.executor._open()  # type: ignore[attr-defined]  # the only way to count
+    sqlite.set_progress_handler(lambda: hundreds.append(None), 100)
+    assert len(store.executor.fetch(statement, parameters)) == lanes
+    sqlite.set_progress_handler(None, 0)
+    # A walk takes at least one instruction for each of the 5,000 jobs.
+    assert len(hundreds) < 20

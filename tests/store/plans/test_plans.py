@@ -1,0 +1,285 @@
+"""The hot statements never walk over the backlog."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import pytest
+from django.db import connection
+
+from backwave_django.jobs.ids import new_id
+from backwave_django.monitor.failures import PARTS, SAMPLES
+from backwave_django.store import PumpStore, default_store
+from backwave_django.store.claim.lanes import LaneMemory
+from backwave_django.store.claim.lease import CANDIDATES, KEYED_CANDIDATES
+from backwave_django.store.claim.postgresql import claim_query
+from backwave_django.store.claim.survey import KEYS_AFTER, PLAIN, SHARES_AFTER
+from backwave_django.store.enqueue.unique_keys import LAST
+from backwave_django.store.report.postgresql import report_query
+from backwave_django.store.report.unroutable import RETRY_UNROUTABLE
+from backwave_django.store.sql.rows import ANY_LEASE, Lane
+from backwave_django.store.sql.statements import Statement
+from backwave_django.store.upkeep.deadlines import LATE
+from backwave_django.store.upkeep.expired import LAPSED, ORPHANS
+from backwave_django.store.upkeep.heartbeat import NEWS, OWNED, RENEW, SEEN
+from backwave_django.store.upkeep.purge import OLD, OLDEST
+from tests.support.builders import SECOND, T0, beat, claim_request, new_job, succeeded
+from tests.support.factories import JobFactory
+from tests.support.values import replace
+
+postgres = pytest.mark.vendor("postgresql")
+
+BACKLOG = 20_000
+JOBS = "backwave_job"
+GROWING = {JOBS, "backwave_lease", "backwave_dependency", "backwave_outcome"}
+
+
+@pytest.fixture
+def fresh_backlog(store: PumpStore) -> PumpStore:
+    """A store over 20,000 due jobs that no statistics know of."""
+    template = new_job(1)
+    for start in range(0, BACKLOG, 5_000):
+        default_store().enqueue(
+            [
+                replace(template, id=new_id(), due_at=T0 + number * SECOND / 1000)
+                for number in range(start, start + 5_000)
+            ]
+        )
+    return store
+
+
+@pytest.fixture
+def backlog(fresh_backlog: PumpStore) -> PumpStore:
+    """The same, with statistics."""
+    with connection.cursor() as cursor:
+        cursor.execute("ANALYZE")
+    return fresh_backlog
+
+
+def plan(
+    store: PumpStore, statement: Statement[Any], parameters: Mapping[str, object]
+) -> list[dict[str, Any]]:
+    """Run a statement; return the nodes of the plan that the pump's session keeps for it."""
+    store.executor.fetch(statement, parameters)
+    return kept_plan(store, statement)
+
+
+def kept_plan(store: PumpStore, statement: Statement[Any]) -> list[dict[str, Any]]:
+    """Return the nodes of the plan that this session made when it first ran the statement."""
+    prepared = Statement("SELECT name, statement FROM pg_prepared_statements")
+    reading = statement.on(store.database)
+    text = reading.numbered.decode()
+    ((name, _),) = [row for row in store.executor.fetch(prepared, {}) if row[1] == text]
+    nothing = f"({', '.join(['NULL'] * len(reading.names))})" if reading.names else ""
+    explain = Statement(f"EXPLAIN (FORMAT JSON) EXECUTE {name}{nothing}")
+    ((found,),) = store.executor.fetch(explain, {})
+    return list(nodes(found[0]["Plan"]))
+
+
+def sqlite_steps(store: PumpStore, statement: Statement[Any]) -> list[str]:
+    """Return the steps of SQLite's plan for a statement."""
+    reading = statement.on(store.database)
+    explain = Statement(f"EXPLAIN QUERY PLAN {reading.named}")
+    return [row[3] for row in store.executor.fetch(explain, dict.fromkeys(reading.names, "[]"))]
+
+
+def nodes(node: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    yield node
+    for child in node.get("Plans", ()):
+        yield from nodes(child)
+
+
+def walks(found: list[dict[str, Any]]) -> list[str]:
+    """Scans and sorts that touch the backlog: whole-table scans of jobs, and large sorts."""
+    return [
+        f"{node['Node Type']} {node.get('Relation Name', '')}"
+        for node in found
+        if (node["Node Type"] in {"Seq Scan", "Bitmap Heap Scan"} and node["Relation Name"] == JOBS)
+        or (node["Node Type"] in {"Sort", "Incremental Sort"} and node["Plan Rows"] > 1_000)
+    ]
+
+
+def unbounded(found: list[dict[str, Any]]) -> list[str]:
+    """Scans of a table that grows which no condition on an index bounds."""
+    return [
+        f"{node['Node Type']} {node['Relation Name']}"
+        for node in found
+        if node.get("Relation Name") in GROWING
+        and "Scan" in node["Node Type"]
+        and "Index Cond" not in node
+    ]
+
+
+def indexes(found: list[dict[str, Any]]) -> set[str]:
+    return {
+        node["Index Name"]
+        for node in found
+        if node.get("Relation Name") == JOBS and "Index Name" in node
+    }
+
+
+of_lanes = pytest.mark.parametrize(
+    "queues", [("default",), ("default", "mail")], ids=["one lane", "two lanes"]
+)
+
+
+def known_lanes(store: PumpStore, queues: tuple[str, ...]) -> list[Lane]:
+    """Return what the store knows of queues in which it has just looked: a lane in each."""
+    lanes = store.memory(LaneMemory).known(queues, now=T0 + 60 * SECOND)
+    assert [lane.queue for lane in lanes] == list(queues)
+    return lanes
+
+
+@postgres
+@of_lanes
+def test_claim_reads_one_index_range_per_lane(backlog: PumpStore, queues: tuple[str, ...]) -> None:
+    default_store().enqueue([new_job(1, queue="mail", due_at=T0 + 30 * SECOND)])
+    request = claim_request(*queues, limit=32)
+    backlog.claim(request, now=T0 + 60 * SECOND)
+    lanes = known_lanes(backlog, queues)
+    assert len(lanes) == len(queues)
+    found = plan(backlog, *claim_query(backlog, request, lanes, 32, now=T0 + 60 * SECOND))
+    assert walks(found) == []
+    assert indexes(found) == {"backwave_job_claim", "backwave_job_pkey"}
+
+
+@pytest.mark.vendor("postgresql", "sqlite")
+def test_last_job_of_a_unique_key_is_one_entry_of_an_index(store: PumpStore) -> None:
+    ended = {"state": "succeeded", "unique_key": "k", "unique_live": None}
+    JobFactory.create_batch(300, **ended)
+    last = JobFactory.create(**ended)
+    found = store.executor.fetch(LAST, {"keys": ["k", "none"]})
+    assert [row.id for row in found] == [last.pk]
+    if store.database.name == "sqlite":
+        assert any("backwave_job_unique_last" in step for step in sqlite_steps(store, LAST))
+        return
+    with connection.cursor() as cursor:
+        cursor.execute("ANALYZE backwave_job")
+    nodes_found = plan(store, LAST, {"keys": ["k", "none"]})
+    assert walks(nodes_found) == []
+    assert "Sort" not in {node["Node Type"] for node in nodes_found}
+    assert indexes(nodes_found) == {"backwave_job_unique_last", "backwave_job_pkey"}
+
+
+@postgres
+def test_report_touches_its_rows_alone(backlog: PumpStore) -> None:
+    jobs = backlog.claim(claim_request(limit=32), now=T0 + 60 * SECOND).jobs
+    outcomes = [succeeded(job) for job in jobs]
+    found = plan(backlog, *report_query(outcomes, fence=ANY_LEASE, now=T0))
+    assert walks(found) == []
+    assert indexes(found) == {"backwave_job_pkey"}
+
+
+def turn_plans(store: PumpStore, queues: tuple[str, ...]) -> list[dict[str, Any]]:
+    """Return the nodes of both plans of a turn that reports 32 jobs and claims as many."""
+    default_store().enqueue([new_job(2, queue="mail", due_at=T0 + 30 * SECOND)])
+    request = claim_request(*queues, limit=32)
+    now = T0 + 60 * SECOND
+    jobs = store.claim(request, now=now).jobs
+    lanes = known_lanes(store, queues)
+    queries = (
+        report_query(list(map(succeeded, jobs)), fence=ANY_LEASE, now=now),
+        claim_query(store, request, lanes, 32, now=now),
+    )
+    store.executor.fetch_all(*queries)
+    return [node for statement, _ in queries for node in kept_plan(store, statement)]
+
+
+@postgres
+@of_lanes
+def test_turn_does_neither(backlog: PumpStore, queues: tuple[str, ...]) -> None:
+    found = turn_plans(backlog, queues)
+    assert walks(found) == []
+    assert indexes(found) == {"backwave_job_claim", "backwave_job_pkey"}
+
+
+@postgres
+@of_lanes
+def test_turn_needs_no_statistics(fresh_backlog: PumpStore, queues: tuple[str, ...]) -> None:
+    found = turn_plans(fresh_backlog, queues)
+    assert walks(found) == []
+    assert indexes(found) == {"backwave_job_claim", "backwave_job_pkey"}
+
+
+@postgres
+@of_lanes
+def test_turn_that_was_planned_over_empty_tables_reads_by_keys(
+    store: PumpStore, queues: tuple[str, ...]
+) -> None:
+    with connection.cursor() as cursor:
+        # Not even the ten pages that the planner assumes of a table it knows nothing of.
+        cursor.execute("VACUUM ANALYZE backwave_job, backwave_lease, backwave_dependency")
+    default_store().enqueue([new_job(number) for number in range(10, 60)])
+    assert unbounded(turn_plans(store, queues)) == []
+
+
+@postgres
+def test_heartbeat_that_was_planned_over_empty_tables_reads_by_keys(store: PumpStore) -> None:
+    with connection.cursor() as cursor:
+        cursor.execute("VACUUM ANALYZE backwave_job, backwave_lease")
+    store.heartbeat(beat(), now=T0)
+    for statement in (RENEW, SEEN, OWNED, NEWS):
+        assert unbounded(kept_plan(store, statement)) == []
+
+
+@postgres
+def test_survey_steps_from_lane_to_lane(backlog: PumpStore) -> None:
+    found = plan(backlog, PLAIN, {"queues": ["default"], "now": T0})
+    assert walks(found) == []
+    assert indexes(found) <= {"backwave_job_claim", "backwave_job_claim_shares"}
+
+
+@postgres
+def test_purge_steps_from_queue_to_queue(store: PumpStore) -> None:
+    JobFactory.create_batch(300, state="succeeded")
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "INSERT INTO backwave_job SELECT (jsonb_populate_record(j, jsonb_build_object("
+            "'id', gen_random_uuid()))).* FROM backwave_job j, generate_series(1, 70)"
+        )
+        cursor.execute("ANALYZE")
+    found = plan(store, OLDEST, {})
+    assert walks(found) == []
+    assert indexes(found) == {"backwave_job_retention"}
+
+
+@pytest.mark.vendor("sqlite")
+@pytest.mark.parametrize(
+    ("statement", "index"),
+    [
+        (PLAIN, "backwave_job_claim"),
+        (KEYS_AFTER, "backwave_job_claim_shares"),
+        (SHARES_AFTER, "backwave_job_claim_shares"),
+        (CANDIDATES, "backwave_job_claim"),
+        (KEYED_CANDIDATES, "backwave_job_claim_shares"),
+        (LATE, "backwave_job_deadline"),
+        (RETRY_UNROUTABLE, "backwave_job_unroutable"),
+        (ORPHANS, "backwave_job_leased"),
+        (OLD, "backwave_job_retention"),
+        (OLDEST, "backwave_job_retention"),
+        (LAPSED, "backwave_lease_expires"),
+        (PARTS, "backwave_job_failing"),
+        (SAMPLES, "backwave_job_failing"),
+    ],
+)
+def test_sqlite_uses_the_partial_indexes(
+    store: PumpStore, statement: Statement[Any], index: str
+) -> None:
+    steps = sqlite_steps(store, statement)
+    assert [step for step in steps if step in {"SCAN j", "SCAN l", "SCAN backwave_job"}] == []
+    assert any(f"INDEX {index} " in f"{step} " for step in steps)
+
+
+@postgres
+def test_unroutable_jobs_are_found_without_the_others(backlog: PumpStore) -> None:
+    backlog.retry_unroutable(["default"], now=T0)
+    assert "backwave_job_unroutable" in indexes(kept_plan(backlog, RETRY_UNROUTABLE))
+
+
+@postgres
+def test_failures_are_counted_without_the_jobs_that_do_not_fail(backlog: PumpStore) -> None:
+    for found in (
+        plan(backlog, PARTS, {"now": T0}),
+        plan(backlog, SAMPLES, {"failures": [1, 2]}),
+    ):
+        assert [scan for scan in unbounded(found) if JOBS in scan] == []
+        assert "backwave_job_failing" in indexes(found)

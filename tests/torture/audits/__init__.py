@@ -1,0 +1,1 @@
+"""The invariants that are read off what a run leaves."""

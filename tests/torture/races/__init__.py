@@ -1,0 +1,1 @@
+"""Races that are made to happen at one exact moment."""
