@@ -1,5 +1,6 @@
 import pytest
 
+import backwave_django.mail.backend  # noqa: F401 - Imported in a project, its job type would be lost.
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import ObserverRegistry, observers
 from backwave_django.jobs.schedules import schedules

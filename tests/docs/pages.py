@@ -81,18 +81,24 @@ class Guide:
         return found[0]
 
 
-def manage(command, *more, replace=None):
+def manage(command, *more, replace=None, exits=0):
     """Run a command in this process, and return its output.
 
     ``more`` are further arguments. ``replace`` maps placeholders, such as ``JOB_ID``, to values.
+    ``exits`` is the exit code that the command must have.
     """
     line = command.line.partition(MANAGE)[2]
     for placeholder, value in (replace or {}).items():
         assert placeholder in line, f"{line!r} has no {placeholder!r}"
         line = line.replace(placeholder, str(value))
     output = io.StringIO()
-    with redirect_stdout(output):
-        call_command(*shlex.split(line, comments=True), *more, stdout=output, stderr=output)
+    code: object = 0
+    try:
+        with redirect_stdout(output):
+            call_command(*shlex.split(line, comments=True), *more, stdout=output, stderr=output)
+    except SystemExit as end:
+        code = end.code
+    assert code == exits, output.getvalue()
     return output.getvalue()
 
 

@@ -7,8 +7,8 @@ import pytest
 
 from tests.docs.pages import GUIDES, ROOT, Guide
 
-#: The folders of docs/how-to/ to which the rule applies.
-FOLDERS = ("write",)
+#: tests/celery/ reads this guide in its own way.
+LEFT_OUT = {"integrate/come-from-celery.md"}
 
 
 @cache
@@ -43,7 +43,7 @@ def unclaimed(page):
 
 
 def test_each_example_has_a_test():
-    pages = [f"{name}/{path.name}" for name in FOLDERS for path in (GUIDES / name).glob("*.md")]
+    pages = {f"{path.parent.name}/{path.name}" for path in GUIDES.glob("*/*.md")} - LEFT_OUT
     assert {page: left for page in pages if (left := unclaimed(page))} == {}
 
 

@@ -1,7 +1,6 @@
 """What Sentry receives from pumps whose settings are those of the guide."""
 
 import gzip
-import re
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
@@ -9,10 +8,11 @@ from typing import Any
 import pytest
 from sentry_sdk.envelope import Envelope
 
+from tests.docs.pages import Guide
 from tests.e2e import jobs
 from tests.e2e.processes import ROOT
 
-GUIDE = ROOT / "docs/how-to/operate/monitor.md"
+GUIDE = Guide("operate/monitor.md")
 
 
 @pytest.fixture
@@ -47,7 +47,7 @@ def cause(event):
 
 def test_sentry_gets_each_failure_once_with_its_job(field, ledger, sentry, tmp_path):
     address, events = sentry
-    (snippet,) = re.findall(r"```python\n([^`]*sentry_sdk\.init[^`]*)```", GUIDE.read_text())
+    snippet = GUIDE.block("sentry_sdk.init")
     settings = f"from tests.fieldapp.settings import *\n\n{snippet}"
     (tmp_path / "watched.py").write_text(settings)
     environ = {

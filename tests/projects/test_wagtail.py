@@ -2,10 +2,10 @@
 
 import re
 import shutil
-from pathlib import Path
 
 import pytest
 
+from tests.docs.pages import Guide
 from tests.projects.projects import Project, create_environment, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.vendor("sqlite")]
@@ -19,7 +19,7 @@ DATABASES["default"]["OPTIONS"] = {
     "init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;",
 }
 """
-GUIDE = Path(__file__).parents[2] / "docs/how-to/integrate/jobs-of-packages.md"
+GUIDE = Guide("integrate/jobs-of-packages.md")
 DELETE_AN_IMAGE = """
 from wagtail.images.models import Image
 Image.objects.create(title="Heron", file="heron.png", width=1, height=1).delete()
@@ -68,7 +68,7 @@ def test_published_page_is_found_once_the_pumps_have_run(python, tmp_path):
     run(python.with_name("wagtail"), "start", "site_", ".", cwd=tmp_path)
     site = Project(python, tmp_path)
     site.append("site_/settings/base.py", SETTINGS)
-    site.append("site_/settings/base.py", GUIDE.read_text().split("```")[1].removeprefix("python"))
+    site.append("site_/settings/base.py", GUIDE.block("JOB_OPTIONS"))
     assert "backwave.W020" not in site.manage("check", "--fail-level=WARNING", "--tag=backwave")
     site.manage("migrate")
     site.shell(PUBLISH)

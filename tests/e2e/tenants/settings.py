@@ -1,6 +1,12 @@
 import os
+from typing import Any
 
 import environ
+
+from tests.docs.pages import Guide
+
+_RECIPE: dict[str, Any] = {}
+exec(Guide("integrate/carry-context.md").block("current_schema"), _RECIPE)  # noqa: S102 - our own documentation
 
 SECRET_KEY = "for tests"  # noqa: S105
 DATABASES = {"default": environ.Env().db_url()}
@@ -47,9 +53,7 @@ BACKWAVE["CARRY"] = {
     "by hand": {
         "tenant": ("tests.e2e.tenants.jobs.current_schema", "django_tenants.utils.schema_context")
     },
-    "ours": {
-        "tenant": ("backwave_django.tenants.current_schema", "backwave_django.tenants.in_schema")
-    },
+    "ours": _RECIPE["BACKWAVE"]["CARRY"],
 }[os.environ.get("RECIPE", "ours")]
 if BACKWAVE["CARRY"]:
     BACKWAVE["CARRY"]["language"] = (

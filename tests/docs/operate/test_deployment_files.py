@@ -14,7 +14,7 @@ from backwave_django.core.groups import GroupSettings
 from backwave_django.management.commands.runpumps import Command
 from backwave_django.pumps.supervisor.probes import Probes
 
-FILES = Path(__file__).parents[2] / "docs" / "deployment"
+FILES = Path(__file__).parents[3] / "docs" / "deployment"
 DEFAULTS = GroupSettings()
 
 

@@ -1,8 +1,6 @@
 """The observers of the guide tell monitors outside how the jobs of a schedule end."""
 
-import re
 from io import BytesIO
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,32 +8,21 @@ import sentry_sdk
 from sentry_sdk.transport import Transport
 
 import backwave_django as backwave
-from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.observers import ObserverRegistry, observers
 from backwave_django.testing import Harness
+from tests.docs.pages import Guide
 
-GUIDE = Path(__file__).parents[2] / "docs/how-to/operate/monitor.md"
+GUIDE = Guide("operate/monitor.md")
 
 
 @pytest.fixture
-def nightly(monkeypatch, db):
-    """The scheduled job, which fails on request. What it and the guide declare is forgotten."""
-    monkeypatch.setattr(registry, "_by_name", dict(registry._by_name))
-    for name, value in vars(ObserverRegistry()).items():
-        monkeypatch.setattr(observers, name, value)
+def nightly(project, db):
+    """The scheduled job, which fails on request."""
 
     def run(fails: bool) -> None:  # noqa: FBT001 - a job takes its arguments by position
         if fails:
             raise backwave.GiveUp("no figures")
 
     return backwave.job("reports.nightly")(run)
-
-
-def observe(name):
-    """Run the code of the guide that declares an observer."""
-    blocks = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), flags=re.DOTALL)
-    (code,) = [block for block in blocks if f"def {name}(" in block]
-    exec(code, {"__name__": "testproject.shop.jobs"})  # noqa: S102 - our own documentation
 
 
 def end_both_ways(nightly):
@@ -45,7 +32,7 @@ def end_both_ways(nightly):
             harness.run_until_idle()
 
 
-def test_sentry_gets_a_check_in_for_each_end(nightly):
+def test_sentry_gets_a_check_in_for_each_end(project, nightly):
     found: list[Any] = []
 
     class Kept(Transport):
@@ -57,7 +44,7 @@ def test_sentry_gets_a_check_in_for_each_end(nightly):
             "http://key@sentry/1", transport=Kept, default_integrations=False
         )
         scope.set_client(client)
-        observe("check_in")
+        project.run(GUIDE.block("def check_in"))
         end_both_ways(nightly)
     assert [(each["monitor_slug"], each["status"]) for each in found] == [
         ("reports-nightly", "ok"),
@@ -66,7 +53,7 @@ def test_sentry_gets_a_check_in_for_each_end(nightly):
     assert found[0]["monitor_config"]["schedule"]["value"] == "0 2 * * *"
 
 
-def test_a_service_is_pinged_at_each_end(nightly, monkeypatch):
+def test_a_service_is_pinged_at_each_end(project, nightly, monkeypatch):
     pinged: list[str] = []
 
     def urlopen(address, *, timeout):
@@ -74,7 +61,7 @@ def test_a_service_is_pinged_at_each_end(nightly, monkeypatch):
         return BytesIO(b"OK")
 
     monkeypatch.setattr("urllib.request.urlopen", urlopen)
-    observe("ping")
+    project.run(GUIDE.block("def ping"))
     end_both_ways(nightly)
     address = "https://hc-ping.com/your-ping-key/reports-nightly"
     assert pinged == [address, f"{address}/fail"]

@@ -19,7 +19,7 @@ from tests.e2e.test_web import free_port
 from tests.pumps.running import RunningNode
 from tests.pumps.waiting import until
 
-FILES = Path(__file__).parents[2] / "docs" / "monitoring"
+FILES = Path(__file__).parents[3] / "docs" / "monitoring"
 
 pytestmark = pytest.mark.slow
 

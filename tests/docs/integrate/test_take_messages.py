@@ -1,0 +1,37 @@
+"""The guide with kombu's broker in memory. tests/broker/ runs the same code with real ones."""
+
+import sys
+
+import environ
+from kombu import Connection
+
+from backwave_django.models import Job
+from tests.docs.pages import Guide, manage
+
+GUIDE = Guide("integrate/take-messages.md")
+
+
+def test_message_becomes_one_job_and_its_outcome_a_message(project, settings, monkeypatch, harness):
+    monkeypatch.setenv("BROKER_URL", "memory://")
+    given = project.run(GUIDE.block("BROKER_URL = "), env=environ.Env())
+    settings.BROKER_URL, settings.BROKER_OPTIONS = given.BROKER_URL, given.BROKER_OPTIONS
+    jobs = project.run(GUIDE.block("def ship"))
+    monkeypatch.setitem(sys.modules, "testproject.broker.jobs", jobs)
+    consume = project.run(GUIDE.block("class Command"))
+    monkeypatch.setattr(
+        "django.core.management.get_commands", lambda: {"consume": consume.Command()}
+    )
+
+    with Connection("memory://") as broker:
+        for key, body in (("a", {"order_id": 42}), ("a", {"order_id": 42}), ("b", {})):
+            broker.Producer().publish(
+                body, routing_key="orders", declare=[consume.ORDERS], message_id=key
+            )
+        unreadable = broker.SimpleQueue(consume.UNREADABLE)
+        consume.OrderConsumer.should_stop = property(lambda _: unreadable.qsize() > 0)
+        manage(GUIDE.command("consume"))
+        assert Job.objects.get().wire_name == "broker.ship"
+        assert unreadable.get_nowait().payload == {}
+        harness.run_until_idle()
+        outcome = broker.SimpleQueue(jobs.OUTCOMES).get_nowait()
+        assert outcome.payload == {"message": "a", "state": "succeeded"}
