@@ -55,7 +55,7 @@ MAX_KEYS_PER_CLAIM = 256
 #: Rows that one maintenance command touches, so that ordinary claims alternate with it.
 SWEEP_BATCH = 500
 PURGE_BATCH = 1_000
-#: Schedules that are read at once, and those of them that one transaction decides about.
+#: How many schedules a pump reads in one call, and how many one transaction updates.
 SCHEDULE_BATCH = 500
 RUN_BATCH = 100
 #: Rows sent in one INSERT; more are sent as several statements of the same transaction.
@@ -78,7 +78,7 @@ NEWS_INTERVAL = timedelta(milliseconds=750)
 EXIT_GRACE = timedelta(seconds=1)
 #: Web processes send one hint, then none for this long; pumps look once more after it.
 HINT_WINDOW = timedelta(milliseconds=10)
-#: After hints caused an empty claim, further hints wait this many times as long as that claim took.
+#: When hints cause empty claims, the pump delays the next by this many times the claim's duration.
 VAIN_HINTS_REST = 5
 #: Jobs claimed after a hint start before their pump claims again, because both need the
 #: interpreter. A short job ends meanwhile, and is reported with the next claim.
@@ -92,11 +92,10 @@ MAX_CAP = 2**31 - 1
 #: A token takes a whole number of microseconds, so a higher rate would limit nothing.
 MAX_RATE = 1_000_000
 MAX_RATE_PERIOD = timedelta(days=366)
-#: Clocks of pumps agree within this. A bucket that takes longer to fill was written by another
-#: clock.
+#: The clocks of pumps may differ by this much, so a bucket may take this much longer to fill.
 MAX_RATE_SKEW = timedelta(seconds=1)
 MAX_RATE_CHARS = 40
-#: A week with a window of its own for each day, and as much again.
+#: Twice the length of a text with a different window for each day of the week.
 MAX_WINDOW_CHARS = 500
 #: A stored rate or window that this code cannot read stops its own queue or key, and is read again
 #: after this.

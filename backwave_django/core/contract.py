@@ -1,21 +1,25 @@
 """The storage contract: what every store does, clause by clause.
 
-The conformance suite holds each store to these docstrings, and the memory store is the
-reference. Common to all clauses:
+``tests/conformance`` checks each store against these docstrings, and the memory store is the
+reference. ``docs/glossary.md`` explains the words. These rules apply to all methods:
 
 - Every method is atomic: it applies whole, or raises and leaves no trace. A raised
   ``StoreUnavailable`` may also mean that only the answer was lost.
-- ``now`` decides; a store never reads a clock to decide anything. The one exception is a job
-  enqueued without a due time, which takes the database's clock, because nodes' clocks differ.
+- The caller passes the time as ``now``. A store never decides by a clock of its own. The one
+  exception is a job enqueued without a due time, which takes the database's clock, because nodes'
+  clocks differ.
 - Answers to a pump carry the database's clock as ``clock``.
-- Everything is keyed by lease id, never by job id: a lease row is the fence.
-- No method waits for a row that another transaction holds, operator actions excepted.
+- A pump names its attempts by lease ID, never by job ID. Once the lease row is deleted, the store
+  refuses the attempt's outcome. This is the *fence*.
+- Claims, reports, heartbeats and sweeps skip rows that another transaction has locked. Operator
+  actions, and writes in the caller's transaction, may wait for them.
 - Comparisons of instants are inclusive: due, expired, passed and over all mean "at or before
   ``now``".
-- The end of a job, by whatever method, inserts in the same transaction the jobs that
-  ``StoreSettings.observers`` gives for it.
+- Each method that ends a job also inserts the job's observers, in the same transaction.
+  ``StoreSettings.observers`` names them.
 - A pump is live while it was seen within its lease duration and has not retired.
 - A job's ``pending_parents`` is the number of its unsettled incoming edges, in every state.
+- "Audited" means that the method writes an entry in the operator log.
 """
 
 from __future__ import annotations
@@ -57,77 +61,117 @@ class Store(Protocol):
     def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Insert ``jobs`` in the caller's transaction, in a constant number of round trips.
 
-        Parents must exist, in the store or anywhere in the batch, otherwise ``UnknownParent``; jobs
-        that wait for each other are an ``InvalidOption``. Then nothing is inserted. A job with a
-        live parent is ``awaiting``; with an ``on_success`` parent that already failed,
-        ``cancelled`` (cause ``parent``, with an outcome row); otherwise ``scheduled``. Of a parent
-        that is named twice the first mention counts.
+        Parents:
 
-        A unique key with a holder answers that job with ``created`` false: never an integrity
-        error, never a poisoned transaction. A live holder answers, an earlier job of the batch
-        included; ``replace`` cancels it (cause ``superseded``) if it never ran and no edge leads
-        from it, in the store or in the batch. Of terminal holders the newest by id answers that the
-        policy honours: a success under ``allow_after_failure``, any under ``reject``. If B depends
-        on A, and A was skipped as a duplicate, B waits for the holder of A's key and for the
-        parents of A.
+        - Each parent must be in the store, or anywhere in the batch. Otherwise the store raises
+          ``UnknownParent``, and inserts nothing.
+        - If jobs wait for each other, the store raises ``InvalidOption``, and inserts nothing.
+        - A job begins as ``cancelled`` if an ``on_success`` parent has ended without success. Its
+          cause is ``parent``, and it gets an outcome row.
+        - Any other job begins as ``awaiting`` if a parent is unfinished, otherwise ``scheduled``.
+        - If a job names a parent twice, the first mention counts.
 
-        Under ``wait``, a job takes the key from its live holder, and awaits that job's end by an
-        edge of the kind ``line``. So a line has the order of the commits, and ``replace`` cancels
-        no job of it. A debounced job instead overwrites a holder of its type that never ran, which
-        then answers. ``Debounce.due_at`` gives the due time of both. A holder past its ``max_wait``
-        that another transaction holds is not overwritten. In a batch with ``wait``, all keys have
-        that policy and no job has parents.
+        Unique keys (a *holder* is an earlier job with the same key, in the store or the batch):
+
+        - For a duplicate, the store returns the holder with ``created`` false. It raises no
+          integrity error, and the caller's transaction stays usable.
+        - An unfinished holder makes the new job a duplicate, except as described below.
+        - ``replace`` cancels that holder (cause ``superseded``) if it never ran, and no job in the
+          store or the batch depends on it.
+        - Ended holders count by policy: any under ``reject``, and a success under
+          ``allow_after_failure``. The store returns the one with the highest ID.
+        - Under ``reject_after_failure``, only the newest ended holder counts, if it has failed.
+        - If B depends on A, and A was skipped as a duplicate, B waits for the existing job that has
+          A's unique key. B also waits for the parents of A.
+
+        Lines (the policy ``wait``):
+
+        - The new job takes the key from its unfinished holder, and waits for that job by an edge of
+          the kind ``line``. So the jobs of a line run in the order of their commits.
+        - ``replace`` cancels no job in a line.
+        - A debounced job instead overwrites a holder of its own type that never ran, and the store
+          returns that holder. Overwritten or new, the job is due at ``Debounce.due_at``.
+        - A holder past its ``max_wait`` is not overwritten while another transaction locks it.
+        - If one job of a batch has ``wait``, all jobs with keys must have it, and none has parents.
         """
 
     def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Enqueue ``jobs`` and, if any of them was created, the workflow that they belong to.
 
-        All or nothing, in the caller's transaction. A step whose unique key has a holder stands
-        for that job, which does not become a member.
+        The store writes all or nothing, in the caller's transaction. If a step is skipped as a
+        duplicate, its name refers to the existing job. That job does not join the workflow.
         """
 
     def claim(self, request: ClaimRequest, *, now: datetime) -> ClaimAnswer:
-        """Lease due jobs, each to one caller ever: ``run`` grows by one, a lease row appears.
+        """Lease due jobs to one pump. Each job gets a lease row, and its ``run`` grows by one.
 
-        Order: queues as listed, priority (high first), jobs without a limit key, then key by key
-        (those after ``key_cursor`` by code points, then the rest), due time, id. Where due jobs of
-        one queue and priority have shares, each share starts one job in turn, from the one after
-        ``share_cursor`` on; jobs without a share are one more. In a share, the limit key whose
-        first job is due longest goes first. Paused queues yield nothing until their
-        ``paused_until``, closed ones until they open. A limited queue or key has at most as many
-        leases as its limit says, expired ones included, and hides nothing else. Under a rate each
-        lease takes a token of the key's bucket; ``now`` decides how full it is, and a ``now`` that
-        goes back adds nothing. ``core.limits.keys`` resolves the limit of a key: operators' limits
-        go before those that ``request.declared`` has, and so do their windows. A limit that cannot
-        be read stops its own queue or key. Rows past their deadline are passed over. Rows that
-        another transaction holds are passed over and count as withheld, as do a key that another
-        claim works with, and job types that a pump leaves to others.
+        Order:
+
+        - Queues go in the order of the request, then higher priorities first.
+        - Jobs without a limit key go before jobs with one.
+        - Limit keys go by code points: first those after ``key_cursor``, then the rest.
+        - Last, the due time decides, and then the ID.
+        - If due jobs of one queue and priority have shares, the shares take turns, one job each.
+          The share after ``share_cursor`` begins. Jobs without a share count as one more share.
+        - Within a share, the limit key whose first job has been due longest goes first.
+
+        Limits:
+
+        - A paused queue gives no jobs until its ``paused_until``, a closed one until it opens.
+        - A queue or key gets no more leases than its limit. Expired leases count too.
+        - A queue or key at its limit does not hold back other queues and keys.
+        - Under a rate, each lease takes one token from the key's bucket. The bucket fills as
+          ``now`` advances, and gains nothing if ``now`` goes back.
+        - Operators' limits and windows override those in ``request.declared``. See
+          ``core.limits.keys``.
+        - A limit that the store cannot read stops only its own queue or key.
+
+        Skipped jobs:
+
+        - No two claims get the same run of a job.
+        - The store skips a job whose deadline has passed.
+        - The store skips locked jobs, keys that another claim is using, and job types that this
+          pump leaves to others. They count as *withheld*: see ``ClaimAnswer.next_due``.
         """
 
     def report(self, outcomes: Sequence[Outcome], *, now: datetime) -> ReportAnswer:
-        """Apply each outcome whose lease still exists; one transaction, constant round trips.
+        """Apply each outcome whose lease still exists, in one transaction and constant round trips.
 
-        ``applied``: the job takes the outcome's state (``cancelled`` with cause ``operator``
-        instead of anything but success when cancellation was requested; ``quarantined`` instead of
-        ``scheduled`` when the grace of an unroutable job is over: for ``arguments`` at once,
-        otherwise when no live pump that serves the queue lists the wire name and version), one
-        outcome row is appended, the lease is deleted and dependents are settled. The grace begins
-        with the first unroutable outcome, and starts again once a job function ran. Unless it is
-        for ``arguments``, an unroutable job keeps its due time if another live pump lists the type
-        and its own pump does not; that one leaves the type to others for ``MAX_UNROUTABLE_DELAY``.
-        ``stale``: the lease or its job is gone, or the lease was named before in this batch, and
-        nothing of the row is applied. ``busy``: another transaction holds the lease or the job;
-        nothing is applied and the outcome may be offered again.
+        Each outcome gets one verdict:
 
-        A job that is snoozed by a run that saved ``WAITING`` is due now if one of its events has
-        come. If its only wait is a gather, it is due now too, and ``awaiting`` while it has pending
-        parents. Beside other waits, a gather makes it due when the edge of its ``part`` settles.
+        - ``applied``: the job takes the outcome's state. The store appends one outcome row, deletes
+          the lease and settles the job's dependents.
+        - ``stale``: the lease or its job no longer exists, or an earlier outcome of the batch has
+          the same lease. The store applies nothing.
+        - ``busy``: another transaction has locked the lease or the job. The store applies nothing,
+          and the pump may report the outcome again.
 
-        The output of an outcome becomes the job's, however the attempt ended; a success without
-        one removes an earlier one. Its progress always replaces the job's.
+        When the store applies an outcome:
 
-        A row that the database refuses as data is isolated: a success becomes ``dead_lettered``
-        (cause ``output_refused``), anything else keeps its kind with cleaned detail.
+        - If an operator asked to cancel the job, any outcome but a success makes it ``cancelled``
+          (cause ``operator``).
+        - The outcome's output replaces the job's, however the attempt ended. A success without an
+          output removes an earlier one.
+        - The outcome's progress always replaces the job's.
+        - If the database refuses a value, a success becomes ``dead_lettered`` (cause
+          ``output_refused``). Other outcomes keep their kind, with cleaned details. The rest of the
+          batch is applied as reported.
+
+        Unroutable jobs (the pump could not run their type, version or arguments):
+
+        - The grace period begins with the first unroutable outcome. It is reset once the job
+          function has run.
+        - After the grace period, the job becomes ``quarantined`` if the reason is ``arguments``, or
+          if no live pump of its queue lists its wire name and version.
+        - For reasons other than ``arguments``, the job keeps its due time if another live pump
+          lists its type, and the reporting pump does not. The reporting pump then leaves that type
+          to others for ``MAX_UNROUTABLE_DELAY``.
+
+        Snoozed jobs whose run saved ``WAITING``:
+
+        - The job is due now if one of its events has arrived.
+        - If its only wait is a gather, it is due now, but ``awaiting`` while parents are pending.
+        - If it has a gather and other waits, it becomes due when the edge of ``Wait.part`` settles.
         """
 
     def report_inside(
@@ -135,9 +179,9 @@ class Store(Protocol):
     ) -> Reported:
         """Apply an atomic job's success in the open transaction that holds its writes.
 
-        This works like a report of one outcome, except that rows that another transaction holds are
-        waited for, no longer than ``max_wait``: ``StoreUnavailable`` then. Unless the answer is
-        ``applied``, and whenever this raises, the caller has to roll that transaction back.
+        This works like a report of one outcome, but waits for locked rows. After ``max_wait``, it
+        raises ``StoreUnavailable``. The caller must roll the transaction back if this raises, or if
+        the verdict is not ``applied``.
         """
 
     def is_recorded(self, *, job_id: UUID, run: int) -> bool:
@@ -162,20 +206,23 @@ class Store(Protocol):
     ) -> bool:
         """Save a value in the open transaction that holds the writes it describes.
 
-        False when the lease is gone, or the value was written since ``checkpoint.saves``, which is
-        how often the caller knows it to be written: the caller has to roll that transaction back
-        then. Unless they are ``None``, ``setbacks`` replace the job's used attempts, losses and
-        crashes, and its deadline is removed. A lease that another transaction holds is waited for,
-        no longer than ``max_wait``: ``StoreUnavailable`` then.
+        ``checkpoint.saves`` is how often the caller knows the value to have been written. If it was
+        written since, or the lease no longer exists, this returns false. The caller must then roll
+        the transaction back.
+
+        If ``setbacks`` are given, they replace the job's, and the job loses its deadline. The store
+        waits for a locked lease, and raises ``StoreUnavailable`` after ``max_wait``.
         """
 
     def await_jobs(self, job_id: UUID, gathered: Sequence[UUID]) -> None:
         """Make ``gathered`` jobs the parents of a running job, in the transaction that is open.
 
-        Each gets an ``on_any`` edge of the kind ``gather``, unless it has one. The edges of those
-        that have not ended are unsettled, and its other edges of that kind are settled. Raises
-        ``InvalidOption`` if one of them is that job, or waits for it. Of two calls that would close
-        a circle together, the second one raises.
+        Each gathered job gets an ``on_any`` edge of the kind ``gather`` to the running job, unless
+        it has an edge to it. The edges from unfinished gathered jobs become unsettled. The running
+        job's other ``gather`` edges are settled.
+
+        Raises ``InvalidOption`` if a gathered job is the running job, or waits for it. If two calls
+        would form a cycle together, the second one raises.
         """
 
     def send_event(
@@ -183,9 +230,9 @@ class Store(Protocol):
     ) -> ActionAnswer:
         """Save the value of an event for a job, in the caller's transaction. Waits for row locks.
 
-        A scheduled job whose last run waits for this event is due now. ``conflict`` if the event
-        or its timeout is saved already, or if the wait has ended by ``now``. ``refused`` after a
-        success. Audited if it has an actor.
+        A scheduled job whose last run waits for this event becomes due now. The answer is
+        ``conflict`` if the event or its timeout is saved already, or if the wait has ended by
+        ``now``. It is ``refused`` if the job has succeeded. Audited if ``actor`` is given.
         """
 
     def end_wait(
@@ -202,14 +249,14 @@ class Store(Protocol):
     ) -> tuple[ReportAnswer, ClaimAnswer]:
         """Report, then claim, in as few round trips as the store can.
 
-        The same as the two calls in that order; if the claim fails after the report was
-        applied, raises ``TurnFailed`` which carries the report's answer.
+        The result is that of ``report`` followed by ``claim``. If the claim fails after the report
+        was applied, this raises ``TurnFailed``, which carries the report's answer.
         """
 
     def register(self, pump: PumpInfo, *, now: datetime) -> datetime:
         """Write the pump's registry row again; return the database's clock.
 
-        A drain that was requested of a pump that is already there stays requested.
+        If an operator has asked the pump to drain, that request stays.
         """
 
     def retire(self, *, pump_id: UUID, problem: str, now: datetime) -> None:
@@ -222,17 +269,17 @@ class Store(Protocol):
         another transaction is ``busy``. Updates the registry row, and stores the progress and the
         last log lines of attempts whose leases it renewed.
 
-        Unless the beat ``renews``, it writes nothing but the progress and the lines of the listed
-        leases that the pump owns, and does not wait to do so. Every lease is ``busy`` then, and
-        none is ``unlisted``.
+        If ``beat.renews`` is false, the store writes only the progress and log lines of the listed
+        leases that the pump owns, and waits for no lock. It answers ``busy`` for every lease, and
+        leaves ``unlisted`` empty.
         """
 
     def recover(self, *, pump_id: UUID, held: Sequence[UUID], now: datetime) -> SweepAnswer:
         """Release this pump's leases that are not among ``held``: due now, no attempt used.
 
         A requested cancellation wins (``cancelled``, cause ``operator``). Leases acquired after
-        ``now`` stay: a recovery that reaches the store late, when its pump gave it up and claimed
-        again, does not list them.
+        ``now`` stay. This call may reach the store late, after the pump has claimed more jobs, and
+        ``held`` cannot list those.
         """
 
     def dispose(self, *, pumps: Sequence[UUID], now: datetime) -> SweepAnswer:
@@ -241,36 +288,36 @@ class Store(Protocol):
     def expire_leases(self, *, limit: int, now: datetime) -> SweepAnswer:
         """End each expired lease exactly once, using no attempt; reschedule jobs without a lease.
 
-        ``core.lifecycle.crashes`` decides what follows from an expired lease: the job keeps its due
-        time, waits after several losses in a row, and ends after many (cause ``lapsed``), or with
-        the first if it must not start twice (cause ``interrupted``). A requested cancellation wins
-        (``cancelled``, cause ``operator``). The leases that expired earliest go first. A lease
-        whose pump is live is spared for up to one further duration of the pump. A ``leased`` job
-        without a lease row is re-scheduled, without using an attempt, with an outcome row of no
-        run; one that must not start twice ends. A lease whose job somebody has deleted is deleted,
-        expired or not.
+        - The leases that expired earliest go first.
+        - If the lease's pump is live, it gets up to one more lease duration to renew the lease.
+        - The job keeps its due time at first, waits after several losses in a row, and ends after
+          many (cause ``lapsed``). See ``core.lifecycle.crashes``.
+        - An ``at_most_once`` job ends with its first loss (cause ``interrupted``).
+        - A requested cancellation wins (``cancelled``, cause ``operator``).
+        - A ``leased`` job without a lease row is scheduled again, or ends if it is
+          ``at_most_once``. It uses no attempt, and its outcome row has no run.
+        - If somebody has deleted a job, the store deletes its lease, expired or not.
         """
 
     def settle(self, *, limit: int, now: datetime) -> SweepAnswer:
-        """Drain the settle queue, and end scheduled jobs whose deadline has passed.
+        """Work through the settle queue, and end scheduled jobs whose deadline has passed.
 
-        An entry stays until its parent has ended. An unsettled edge of a parent that is over is
-        marked and counted once; a parent that is gone has not succeeded, and needs no entry. At
-        most a thousand edges settle in one transaction, here and in every other method that ends
-        jobs; what remains, or is held by another transaction, waits in the settle queue. The
-        earliest deadlines go first, at most ``limit`` entries and ``limit`` jobs.
-
-        A job with a passed deadline becomes ``expired`` if it never ran, otherwise
-        ``dead_lettered``; cause ``expired`` for both; an outcome row with no run is appended and
-        dependents settle.
+        - One call takes at most ``limit`` entries and ``limit`` jobs, earliest deadlines first.
+        - An entry of the settle queue names a parent, and stays until that parent has ended.
+        - Each edge from an ended parent is settled, and lowers ``pending_parents``, exactly once.
+        - A deleted parent counts as not succeeded. The store finds it without an entry.
+        - One transaction settles at most 1,000 edges, in this and every other method. The remaining
+          edges, and those whose child is locked, wait in the settle queue.
+        - A job past its deadline becomes ``expired`` if it never ran, otherwise ``dead_lettered``.
+          Its cause is ``expired``, its outcome row has no run, and its dependents are settled.
         """
 
     def purge(self, *, limit: int, now: datetime) -> SweepAnswer:
-        """Delete terminal jobs past their retention, with all their related rows.
+        """Delete ended jobs past their retention, oldest first, with all their related rows.
 
-        Never a job with a non-terminal dependent, nor one of a workflow that has not ended. The
-        oldest go first. Also old operator actions, pumps that were not seen for long and own no
-        lease, and buckets that have been full for ``PURGE_INTERVAL``; these are not counted.
+        A job stays while one of its dependents, or its workflow, is unfinished. The store also
+        deletes old operator actions, long unseen pumps without leases, and buckets that have been
+        full for ``PURGE_INTERVAL``. The answer counts only jobs.
         """
 
     def cancel(
@@ -278,9 +325,12 @@ class Store(Protocol):
     ) -> tuple[ActionAnswer, ...]:
         """Cancel waiting jobs; ask running ones to stop. Audited. Waits for row locks.
 
-        All of the named jobs first, then those that depend on them. Like the next two, it does each
-        job once, answers in the order of the request, and audits actions that changed nothing too.
-        A cancelled job leaves its line: the job before it gets its successor, or its key.
+        The store cancels the named jobs first, then their dependents. If a cancelled job was in a
+        line, the job behind it now waits for the job before it. If it was the last, the job before
+        it gets the unique key back.
+
+        ``cancel``, ``requeue`` and ``run_now`` handle each job once, and answer in the order of the
+        request. They also audit actions that changed nothing.
         """
 
     def requeue(
@@ -292,21 +342,20 @@ class Store(Protocol):
         actor: Actor,
         now: datetime,
     ) -> tuple[ActionAnswer, ...]:
-        """Requeue terminal jobs other than successes: ``spent`` 0, due now. Audited.
+        """Requeue ended jobs that did not succeed: ``spent`` 0, due now, no deadline. Audited.
 
-        They continue from their checkpoints, unless ``from_beginning``: only events stay then.
-        ``from_step`` deletes that step and all later checkpoints but events, and is ``refused`` for
-        a job without that step, or whose position has moved on since. The edges of ``ctx.gather()``
-        are settled.
-
-        Without a deadline, and waiting again for unfinished parents; parents that are named are
-        requeued before their children. ``refused`` with an ``on_success`` parent that has failed or
-        is gone, which ``detail`` names; ``conflict`` when a live job holds the unique key.
-
-        Jobs that were cancelled because of a requeued job (cause ``parent``) wait again, to any
-        depth, unless another parent that they need has failed, or they continue a trial. Each is
-        audited, and is among the ``dependents`` of one answer. A due time that is still to come
-        stays, here and in a workflow's retry.
+        - A job continues from its checkpoints. ``from_beginning`` deletes them, except for events.
+        - ``from_step`` deletes that step and all later checkpoints, except for events. The answer
+          is ``refused`` if the job has no such step, or its position has moved on since.
+        - A job waits again for its unfinished parents, but not for jobs that it has gathered.
+        - If ``job_ids`` has a parent and its child, the store requeues the parent first.
+        - The answer is ``refused`` if an ``on_success`` parent has failed or was deleted.
+          ``detail`` names that parent.
+        - The answer is ``conflict`` if an unfinished job holds the unique key.
+        - Jobs that were cancelled because of a requeued job (cause ``parent``) wait again, to any
+          depth. Each is audited, and appears in the ``dependents`` of one answer.
+        - Such a dependent stays cancelled if it needs another failed parent, or continues a trial.
+        - A dependent keeps a due time in the future, here and in ``retry_workflow``.
         """
 
     def run_now(
@@ -343,20 +392,21 @@ class Store(Protocol):
     def retry_workflow(
         self, workflow_id: UUID, *, scope: RetryScope, actor: Actor, now: datetime
     ) -> WorkflowAnswer:
-        """Retry the failed members in place, all together or none; see ``RetryScope``.
+        """Requeue the failed jobs of a workflow, all together or none; see ``RetryScope``. Audited.
 
-        Edges between them wait again; those to members that stay as they are stay settled.
-        ``refused`` when there is nothing to retry, ``conflict`` when a live job holds the unique
-        key of one. The members of ``to_start_over`` lose their checkpoints but events. Audited.
+        Requeued jobs wait for each other again. Edges from ended jobs that are not requeued stay
+        settled. The jobs that ``to_start_over`` returns lose their checkpoints, except for events.
+        The answer is ``refused`` if there is nothing to retry, and ``conflict`` if an unfinished
+        job holds the unique key of a job to retry.
         """
 
     def restart_workflow(
         self, workflow_id: UUID, *, new_id: Callable[[], UUID], actor: Actor, now: datetime
     ) -> WorkflowAnswer:
-        """Insert a workflow that is over once more, whole and due now, under new ids. Audited.
+        """Insert a copy of an ended workflow, with new IDs and all jobs due now. Audited.
 
-        ``refused`` while a member is unfinished, and when members were purged; ``conflict`` when a
-        live job holds the unique key of one.
+        The answer is ``refused`` if one of its jobs is unfinished or was purged. It is ``conflict``
+        if an unfinished job holds the unique key of one of them.
         """
 
     def pause(self, queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None:
@@ -376,8 +426,8 @@ class Store(Protocol):
         ``number`` is how many jobs run at the same time, ``rate`` how many start in a period,
         retries included. A value that is not passed stays as it is. ``None`` removes the operators'
         value: a pattern's or a declared limit applies again. The change applies to claims that
-        begin after this commits; a lowered number evicts nothing. Raises ``InvalidOption`` below
-        zero.
+        begin after this commits; running jobs continue under a lower limit. Raises
+        ``InvalidOption`` for a negative ``number``.
         """
 
     def set_window(self, queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:
@@ -397,13 +447,13 @@ class Store(Protocol):
         """
 
     def enqueue_runs(self, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
-        """Apply each decision whose schedule still is as it was seen; otherwise skip it whole.
+        """Apply each decision, unless its schedule has changed since the pump read it.
 
-        The store compares the cursor, the next scheduled time and the rule. A schedule that is
-        paused, retired, gone or held by another transaction is ``stale``. A run's job is due now
-        and records its scheduled time; no scheduled time gets a second job. With ``no_overlap``, a
-        run is skipped and counted instead while any job of the schedule is not terminal. Skipped
-        runs are counted on the schedule with the last such scheduled time and the reason.
+        The store compares the cursor, the next scheduled time and the rule. It answers ``stale`` if
+        they differ, or if the schedule is paused, retired, deleted or locked. A run's job is due
+        now and records its scheduled time. No scheduled time gets a second job. With
+        ``no_overlap``, the store skips a run while a job of the schedule is unfinished. The
+        schedule counts its skipped runs, and keeps the time and reason of the last one.
         """
 
     def declare_schedules(
@@ -419,11 +469,12 @@ class Store(Protocol):
 
         A schedule that the owner no longer declares is retired. With ``only_missing``, existing
         schedules stay as they are. A schedule whose rule has changed, or that was retired, starts
-        again from now. Whether a schedule is paused never changes. A schedule of another owner,
-        or one that a person created, is ``refused``.
+        again from now. Whether a schedule is paused never changes. A schedule of another owner, or
+        one that a person created, is ``refused``.
 
-        ``aliases`` has the earlier names of schedules. A missing one continues where the owner's
-        schedule of such a name stands. With ``only_missing``, it is not created beside that one.
+        ``aliases`` has the earlier names of schedules. If the owner has a schedule under an earlier
+        name only, the renamed schedule continues from there. With ``only_missing``, the store keeps
+        the old one and does not create the new one.
         """
 
     def save_schedule(self, spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:
@@ -453,12 +504,12 @@ class Store(Protocol):
 
 
 class ClaimRequest(Struct, frozen=True, kw_only=True):
-    """Lease at most ``limit`` due jobs of ``queues``, in that order, for ``pump_id``.
+    """A request to lease at most ``limit`` due jobs of ``queues``, in that order, to ``pump_id``.
 
-    ``hinted`` names (queue, priority) lanes that a wake-up hint named; ``key_cursor`` and
-    ``share_cursor`` are where the rotations over limit keys and over shares continue. They only
-    steer where a store looks first. ``declared`` has the limits and windows from the pump's code
-    and settings.
+    ``hinted`` has the (queue, priority) pairs from wake-up notifications. ``key_cursor`` and
+    ``share_cursor`` come from the last answer, so that limit keys and shares take turns. These
+    three affect only where the store looks first. ``declared`` has the limits and windows from the
+    pump's code and settings.
     """
 
     pump_id: UUID
@@ -480,11 +531,14 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
 class ClaimAnswer(Struct, frozen=True, kw_only=True):
     """The leased jobs in claim order.
 
-    ``short`` means that the store looked everywhere and found less than it was asked for.
-    ``next_due`` is advice: the earliest of ``now`` when due work was withheld (a cap, a lock, the
-    batch size, an unsettled deadline); the instant of the next token where a rate withholds it; the
-    opening of a closed queue in which jobs are scheduled; future due times in served, unpaused
-    queues; ``None`` when there is nothing to wait for.
+    ``short`` means that the store looked everywhere and found fewer jobs than requested.
+    ``next_due`` advises when to claim again. It is the earliest of these times, or ``None``:
+
+    - ``now``, if due jobs were withheld by a concurrency limit, a lock or the batch size, or have a
+      passed deadline that no sweep has handled.
+    - The time of the next token, if a rate withholds due jobs.
+    - The opening of a closed queue that has scheduled jobs.
+    - The next due time in a requested queue that is not paused.
     """
 
     jobs: tuple[LeasedJob, ...]

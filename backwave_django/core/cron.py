@@ -3,10 +3,10 @@
 The rules are Debian's. ``cronsim`` reads the expression and walks over wall clock times; what a
 wall clock time means where clocks are changed is decided here:
 
-- A rule whose minute or hour begins with ``*`` follows the clock as it really runs: it matches
-  twice what is shown twice, and not at all what is skipped.
-- Any other rule names fixed times of day. One that is shown twice counts the first time; one
-  that is skipped counts at the first instant after the gap.
+- A rule whose minute or hour begins with ``*`` follows the clock as it really runs: a repeated time
+  matches twice, and a skipped time never.
+- Any other rule names fixed times of day. A repeated time counts only the first time. A skipped
+  time counts at the first instant after the gap.
 
 Scheduled times are strictly increasing in UTC, whatever the zone does.
 """
@@ -187,8 +187,8 @@ class Cron(Struct, frozen=True, dict=True):
         last = instant
         for wall in CronSim(self.expression, _wall(instant, self._zone)):
             tick = first_shown(wall, self._zone)
-            # Several skipped times share the end of their gap; and a start between the two
-            # showings of an hour has had its times already.
+            # Several skipped times map to the same instant. And if ``instant`` is in the repetition
+            # of an hour, that hour's times have already passed.
             if tick > last:
                 last = tick
                 yield tick
@@ -217,7 +217,7 @@ class Cron(Struct, frozen=True, dict=True):
 
 
 def read_cron(text: str) -> str:
-    """Return an expression in the form that ``Cron`` takes; one in that form does not change.
+    """Return a typed expression in the plain form that ``Cron`` takes.
 
     People also write ``@daily``, ``monday``, ``22-2`` and ``1, 15``. Only the plain form is stored,
     because pumps of every release can read it. Raises ``InvalidOption``.

@@ -1,7 +1,7 @@
 """Atomic jobs: how the result of the job's transaction ends its attempt.
 
-The code that runs the transaction calls these functions after each answer. The fence alone decides
-whether an outcome counts. If the result of a commit is unknown, reporting "released" is always
+The worker calls these functions after each step of the transaction. An outcome counts only if its
+lease still exists (the fence). If the result of a commit is unknown, reporting "released" is always
 safe, because a release is refused once the lease is gone.
 """
 
@@ -21,8 +21,7 @@ def after_function(
 ) -> Outcome | e.AttemptReported:
     """Return the outcome to apply in the transaction, or the event to report after a rollback.
 
-    ``counts`` is false when the outcome was decided without the job function, or others have its
-    job.
+    ``counts`` is false if the pump has given up on the attempt, as after a timeout or a lost lease.
     """
     if not isinstance(ended, e.AttemptSucceeded):
         return ended

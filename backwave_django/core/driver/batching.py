@@ -1,8 +1,9 @@
 """Which jobs take turns on few threads, and how long outcomes wait for each other.
 
-Threads that all want the GIL pass it on at each call into a database driver. So small jobs that
-mostly compute are *held back* until one of a few threads is free. Meanwhile a claim would only add
-to those that wait, so outcomes are gathered, and each round trip carries a fuller batch.
+Threads that compute slow each other down, because they pass the GIL on at each database call. So
+short jobs that mostly compute share a few threads, and are *held back* until one is free. While
+jobs are held back, the pump has no use for new ones. It therefore delays its report and its next
+claim, and each round trip carries a fuller batch.
 """
 
 from __future__ import annotations
@@ -39,10 +40,10 @@ class Batching:
         self._at_most_once.update([job.lease_id for job in jobs if job.at_most_once])
 
     def hold_back(self, jobs: list[LeasedJob], *, now: datetime) -> dict[UUID, int]:
-        """Return the leases of those jobs that can wait, with the threads of each.
+        """Hold back the jobs that can wait. Return, by lease, how many threads each may share.
 
-        A crash must cost such a job nothing, so it is not ``at_most_once``, and was not lost
-        before. Nor does a wait suit a job with a deadline, or one under a limit.
+        The process may die while a job waits. So ``at_most_once`` jobs, and jobs that were lost
+        before, are never held back. Nor are jobs with a deadline or a limit key.
         """
         known = self.threads
         held = {
@@ -55,7 +56,7 @@ class Batching:
         if held:
             self._held_back.update(held)
             threads = max(held.values())
-            # One thread is done with its short jobs sooner than the database with a round trip.
+            # One thread finishes its short jobs faster than a round trip, so it gets no reserve.
             self._reserve = 0 if threads == 1 else self._reserve_for(threads)
             self.until = self.until or now + (GATHER_SHORT if threads == 1 else GATHER)
         return held
@@ -71,8 +72,8 @@ class Batching:
     def update(self, running: Mapping[UUID, object], *, now: datetime) -> None:
         """Forget the attempts that have ended, and end the wait if it is over.
 
-        No outcome waits beside an ``at_most_once`` job, because a crash would dead-letter that job
-        although it has finished.
+        While the pump has an ``at_most_once`` job, it delays no report. If the process died during
+        the delay, that job would be dead-lettered although it had finished.
         """
         if self._at_most_once:
             self.until = None

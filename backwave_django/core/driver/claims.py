@@ -1,7 +1,7 @@
 """How a pump splits its claims between queues, and when it stops claiming.
 
-Weighted dispatch is smooth weighted round robin: every slot given adds each queue's weight to its
-credit, the queue with the most credit takes the slot and pays the sum of all weights. Over any run
+Weighted dispatch is smooth weighted round robin: for each slot, every queue gains its weight as
+credit. The queue with the most credit takes the slot, and pays the sum of all weights. Over any run
 of slots the shares follow the weights, and no queue waits longer than one round.
 """
 
@@ -25,7 +25,7 @@ class QueueQuota(NamedTuple):
 
 
 class Dispatcher:
-    """Splits free slots into claims. Credit moves when a claim is issued, not when it is met."""
+    """Splits free slots into claims. A queue pays for its slots even if it has no due jobs."""
 
     def __init__(self, *, queues: tuple[str, ...], weights: Mapping[str, int] | None) -> None:
         self._queues = queues
@@ -80,7 +80,7 @@ class Claiming:
         return bool(served)
 
     def take_back(self, config: DriverConfig, *, reopen: bool) -> None:
-        """Claim by ``config`` from now on. The job that was claimed without it does not count."""
+        """Use ``config`` from now on, and do not count the job that was released for lack of it."""
         self._config = config
         self._begun -= 1
         self.open = reopen and not self._is_finished
@@ -119,9 +119,10 @@ class Claiming:
         )
 
     def move_cursors(self, asked: ClaimRequest, answer: ClaimAnswer) -> None:
-        """Follow the cursors that a claim has moved.
+        """Keep the cursors that a claim has moved.
 
-        Queues with weights get a claim each. One that served nothing must not undo another's turn.
+        Queues with weights get one claim each. An empty claim returns its cursors unchanged, and
+        must not overwrite those that another claim has moved.
         """
         if answer.key_cursor != asked.key_cursor:
             self._key_cursor = answer.key_cursor

@@ -1,9 +1,10 @@
 """The commands of a driver. Their names are imperative, and the pump runs them in order.
 
-Store commands are answered by one event each, ``StoreFaulted`` included; while one is in flight
-the driver issues no other. If one faults, the store commands after it in the same tuple are not
-tried, and one ``StoreFaulted`` names them all: after a fault leases are renewed first. The rest
-are local and have no answer of their own. After ``Exit`` or ``Halt`` nothing more is executed.
+The pump answers each store command with one event. Until all answers have arrived, the driver
+issues no further store command. If one fails, the pump skips those after it, so that leases can be
+renewed first. One ``StoreFaulted`` then names the failed and the skipped commands.
+
+The other commands are local and have no answer. Nothing runs after ``Exit`` or ``Halt``.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ class Claim(Struct, frozen=True, kw_only=True):
 class Report(Struct, frozen=True, kw_only=True):
     """Apply outcomes under their fences. Answered by ``ReportReturned``.
 
-    When a ``Claim`` follows in the same tuple the shell may merge the two.
+    When a ``Claim`` follows in the same tuple the pump may merge the two.
     """
 
     outcomes: tuple[Outcome, ...]
@@ -44,9 +45,9 @@ class Release(Struct, frozen=True, kw_only=True):
 
 
 class Heartbeat(Struct, frozen=True, kw_only=True):
-    """Renew these leases. Answered by ``HeartbeatReturned``. The shell adds status and progress.
+    """Renew these leases. Answered by ``HeartbeatReturned``. The pump adds status and progress.
 
-    Unless it ``renews``, the heartbeat only stores progress and asks for cancellations.
+    If ``renews`` is false, the heartbeat only stores progress and asks for cancellations.
     """
 
     leases: tuple[UUID, ...]
@@ -99,12 +100,11 @@ class EnqueueRuns(Struct, frozen=True, kw_only=True):
 class Execute(Struct, frozen=True, kw_only=True):
     """Give each job to a free worker. Each is answered by one event that ends the attempt.
 
-    The leases in ``own_process`` get a process each, whose start ``AttemptBegan`` reports. A shell
-    that has no processes to give runs them like the others.
-
-    The leases in ``held_back`` may wait until fewer threads run such jobs than it says for each.
-    Those in ``timed`` have a timeout, so ``AttemptBegan`` reports their start, at the latest before
-    the next ``Ticked``.
+    - ``own_process``: these leases get a process each, and ``AttemptBegan`` reports its start. A
+      pump that cannot start processes runs them like the others.
+    - ``held_back``: each of these may wait until fewer than its number of threads run such jobs.
+    - ``timed``: these held-back leases have a timeout. ``AttemptBegan`` must report their start
+      before the next ``Ticked``.
     """
 
     jobs: tuple[LeasedJob, ...]
@@ -150,7 +150,8 @@ class Halt(Struct, frozen=True, kw_only=True):
 class Exit(Struct, frozen=True, kw_only=True):
     """Stop this pump: it drained. Nothing follows.
 
-    ``abandoned`` counts job functions that still run, ``unrecorded`` outcomes that no store took.
+    ``abandoned`` counts job functions that are still running. ``unrecorded`` counts outcomes that
+    the store has not confirmed.
     """
 
     abandoned: int

@@ -18,14 +18,16 @@ from backwave_django.core.limits.keys import Declared
 class DriverConfig(GroupSettings):
     """The configuration of one driver: its group's settings, and values from its process.
 
-    ``declared`` has the limits and windows from code and settings. ``retries`` and ``timeouts`` are
-    those of the job types, by wire name; ``final_timeouts`` names the job types that are not tried
-    again after their timeout, ``own_process`` those whose attempts get a process each, and
-    ``on_loop`` those whose functions are async. ``job_versions`` maps the wire names of the job
-    types whose scheduled runs this pump enqueues to the newest payload version of each; ``None``:
-    it enqueues none. ``purges`` is false where everything is kept forever. ``news_interval`` is how
-    often the pump exchanges progress and cancellations of jobs that have been running for that
-    long; ``None``: only when it renews their leases.
+    - ``declared``: the limits and windows from code and settings.
+    - ``retries``, ``timeouts``: those of the job types, by wire name.
+    - ``final_timeouts``: the job types that are not retried after a timeout.
+    - ``own_process``, ``on_loop``: the job types that get a process for each attempt, and the async
+      ones.
+    - ``job_versions``: the newest payload version of each job type whose scheduled runs this pump
+      enqueues. With ``None``, it enqueues none.
+    - ``purges``: false if everything is kept forever.
+    - ``news_interval``: how often the pump stores progress and asks for cancellations, once a job
+      has run that long. With ``None``, it does so only when it renews leases.
     """
 
     pump_id: UUID

@@ -38,10 +38,14 @@ _SWEEPS: dict[type, type[c.StoreCommand]] = {
 class Driver:
     """The state machine of one pump.
 
-    True between steps: job functions in slots plus slots promised to a claim in flight never exceed
-    the pool; every lease that runs or whose outcome waits is renewed; no outcome is forgotten
-    before the store answered ``applied`` or ``stale``; no store command is issued while one is in
-    flight; ``wake_at`` lies at or before every deadline.
+    Between steps, all of this is true:
+
+    - Running jobs, plus the jobs that an unanswered claim may bring, fit into the pool.
+    - Heartbeats renew the lease of each running job, and of each unreported outcome.
+    - The driver keeps an outcome until the store answers ``applied`` or ``stale``, or a heartbeat
+      finds its lease lost.
+    - The driver issues no store command while another is unanswered.
+    - ``wake_at`` is at or before every deadline.
     """
 
     def __init__(self, config: DriverConfig, *, now: datetime) -> None:
@@ -427,7 +431,7 @@ class Driver:
         return (c.Report(outcomes=outcomes),) if outcomes else ()
 
     def _claims(self, report: tuple[c.Report, ...]) -> tuple[c.Claim, ...]:
-        # Slots of outcomes that leave in the same turn are as good as free; busy ones hold none.
+        # Outcomes in this report free their slots before the claim. Busy outcomes had no slot.
         leaving = sum(
             outcome.lease_id in self._held.buffered for one in report for outcome in one.outcomes
         )

@@ -144,8 +144,8 @@ class AttemptReleased(Struct, frozen=True, kw_only=True):
     ran: bool = False
     tags: str | None = None
     log: str | None = None
-    #: With the options of the job's type, if the worker has only just imported that. The job was
-    #: claimed without them, and has not begun.
+    #: A new configuration, if the worker has only just imported the job's type. The job was claimed
+    #: without the options of its type, and has not begun.
     config: DriverConfig | None = None
 
 
@@ -185,7 +185,7 @@ class AttemptCommitted(Struct, frozen=True, kw_only=True):
 
 
 class ProgressSaved(Struct, frozen=True, kw_only=True):
-    """A running job function saved progress: only ``setbacks`` count against its job by now."""
+    """A running job function saved progress, which changed its job's setbacks to ``setbacks``."""
 
     lease_id: UUID
     setbacks: Setbacks
@@ -260,13 +260,13 @@ class StoreFaulted(Struct, frozen=True, kw_only=True):
 
 
 class DeadPumpsFound(Struct, frozen=True, kw_only=True):
-    """The shell knows that these pumps are dead: their process is gone."""
+    """The pump has found that the processes of these other pumps no longer exist."""
 
     pumps: tuple[UUID, ...]
 
 
 class LostJobsFound(Struct, frozen=True, kw_only=True):
-    """The shell has seen leases that have expired, or leased jobs without one."""
+    """The pump has seen expired leases, or leased jobs without a lease."""
 
 
 class DrainRequested(Struct, frozen=True, kw_only=True):
@@ -344,11 +344,11 @@ Event: TypeAlias = (
 
 
 def merge_events(events: Iterable[Event]) -> list[Event]:
-    """Merge events for the driver: ends first, then the others once each, then hints.
+    """Merge events for the driver, in this order: progress, ends, other events, hints.
 
-    All ends are one event, and so are all hints, because the reaction to each depends on the
-    others, and an end must not wait while one hint after the other is followed. Progress comes
-    before the ends, because it decides what a failure means.
+    Progress comes first, because it decides whether a failure uses the last attempt. All ends
+    become one event, so that the driver decides about them together. All hints become one event
+    too, so that they cause one claim. Other events lose their duplicates.
     """
     progress: list[Event] = []
     ends: list[AttemptEnded] = []

@@ -9,15 +9,15 @@ from backwave_django.core.contract import ClaimAnswer
 
 
 class Pacing:
-    """The poll slot of one pump and its idle delay.
+    """The time of a pump's next poll, and its delay while it is idle.
 
-    With a ceiling above the interval, an idle pump that knows when the next job is due sleeps until
-    then, no shorter than the interval and no longer than the ceiling. While it does not know, each
-    empty poll doubles the delay up to the ceiling. Work restores the interval. A hint brings the
-    next poll forward without restoring the delay.
+    If ``ceiling`` is above ``interval``, an idle pump sleeps until the next job is due, but at
+    least ``interval`` and at most ``ceiling``. If it knows no due time, each empty poll doubles the
+    delay, up to ``ceiling``. Finding jobs resets the delay. A hint brings the next poll forward,
+    but does not reset the delay.
 
-    Hints may cause empty polls, because a limit holds back their jobs. They must not crowd out
-    other work: from the second such poll in a row on, they get only a part of the time.
+    A hint causes an empty poll if a limit holds back its job. After two such polls in a row, the
+    pump delays further hints, so that they do not crowd out other work.
     """
 
     def __init__(
@@ -68,8 +68,8 @@ class Pacing:
     def note_claim(self, answer: ClaimAnswer, *, limit: int, now: datetime) -> None:
         """Record the answer to a claim of ``limit``; the last one of a poll sets the next poll.
 
-        An answer that is neither short nor full came before everything was looked at, so that its
-        jobs can begin. They get a moment to do so.
+        If the answer is neither short nor full, the store returned early so that its jobs can
+        start. The next poll then waits for ``FUNCTIONS_FIRST``.
         """
         found, next_due = bool(answer.jobs), answer.next_due
         self._found = self._found or found
@@ -115,11 +115,11 @@ class Pacing:
 
 
 class BusyRetry:
-    """When busy outcomes are offered again: soon at first, then ever more rarely.
+    """The time at which the pump reports busy outcomes again: soon at first, then less often.
 
-    Mostly their rows are held for one statement: a claim that came too late for a job locks its row
-    nevertheless, until its commit. Those that are still busy then are held by a slow transaction;
-    the delay doubles up to the poll interval, until others get busy.
+    An outcome is busy if another transaction has locked its row. Mostly that is a claim which came
+    too late for the job, and commits in a moment. If the same outcomes are busy again, the delay
+    doubles, up to the poll interval. A newly busy outcome resets the delay.
     """
 
     def __init__(self, *, ceiling: timedelta) -> None:

@@ -32,7 +32,7 @@ _PRIVATE: Final = frozenset(
 
 
 class _Segment(NamedTuple):
-    """A copy of a driver, and its steps since then. A step that raised has the error's class."""
+    """A copy of a driver, and its steps since then. A step that raised keeps the error's name."""
 
     driver: Driver
     steps: list[tuple[datetime, e.Event, tuple[Command, ...] | str]]

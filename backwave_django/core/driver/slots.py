@@ -25,8 +25,9 @@ from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
 class RunningAttempt(Struct):
     """A job function that occupies a slot.
 
-    ``void`` means that its result will be discarded, because its lease is lost or its outcome was
-    decided without it. A void attempt keeps its slot until it ends or is replaced.
+    ``void`` means that its result will be discarded, because its lease is lost or the driver has
+    already decided its outcome, as after a timeout. A void attempt keeps its slot until it ends or
+    is replaced.
     """
 
     job: LeasedJob
@@ -42,8 +43,9 @@ class RunningAttempt(Struct):
 class HeldLeases:
     """The running attempts and unrecorded outcomes of one pump.
 
-    Between steps: a lease is in ``running`` (not void), or in ``buffered``, or in neither; never in
-    both except for a void attempt whose outcome was decided without it.
+    A lease moves from ``running`` to ``buffered`` when its attempt ends, and on to ``busy`` if the
+    store finds its row locked. After a timeout or a release, the job function may still be running.
+    Only then is a lease in ``running``, as a void attempt, while its outcome waits.
     """
 
     def __init__(self, *, pool_size: int) -> None:
@@ -62,10 +64,11 @@ class HeldLeases:
         return attempt
 
     def free(self, *, leaving: int = 0, reserved: int = 0) -> int:
-        """Return how many jobs fit in, once ``leaving`` buffered outcomes are gone.
+        """Return how many slots are free once ``leaving`` buffered outcomes have been reported.
 
-        Buffered outcomes hold their slots, so that a store that is down is not asked for more.
-        Those that are busy do not, as long as there are no more of them than slots.
+        A buffered outcome keeps its slot, so the pump claims nothing more while the store is down.
+        An outcome is busy if another transaction has locked its row. The first ``pool_size`` busy
+        outcomes take no slot, so a locked row does not stop the pump.
         """
         waiting = len(self.buffered) - leaving + max(0, len(self.busy) - self._pool_size)
         return max(0, self._pool_size - len(self.running) - waiting - reserved)

@@ -91,11 +91,11 @@ class StoreContact:
 
     def __init__(self, *, config: DriverConfig, now: datetime) -> None:
         self._interval = config.heartbeat_interval
-        # A healthy pump is silent for up to one interval; one that was silent for longer than a
-        # lease has left at the end of it cannot know whether the others could renew theirs.
+        # A healthy pump hears from the store once in each interval. After a silence longer than
+        # ``left``, it cannot know whether other pumps were able to renew their leases.
         left = config.lease_duration - config.heartbeat_interval
-        # An answer that is later than that by the database's clock, and was not waited for so long,
-        # means that the clock was set: leases renewed by the old clock may have expired already.
+        # If the database's time in an answer is further ahead than this, a clock may have been set.
+        # Leases that were renewed by the old clock may have expired, so the heartbeat is repeated.
         self._longest_trip = config.lease_duration / 4
         self._sent_at = now
         self._repeated = False
@@ -190,8 +190,8 @@ class OwedSweeps:
     def take(self) -> list[StoreCommand]:
         """Return the sweeps to send after an empty claim.
 
-        If the last one had work and no job came of it, they wait for the next poll. That work may
-        be a locked row, which each sweep would meet again.
+        If the last sweep found rows but made no job due, this returns none until the next poll.
+        Those rows may be locked, and the pump would otherwise sweep them in a busy loop.
         """
         waits, self._has_swept = self._has_swept, False
         return [] if waits else self._commands()

@@ -100,7 +100,7 @@ def judge_timeout(
 ) -> Outcome:
     """Return the outcome of a timeout: a failure, whatever the job function still does.
 
-    ``final``: its job type is not tried again after a timeout.
+    If ``final`` is true, the job is dead-lettered even if it has attempts left.
     """
     policy = Retry.decode(job.retry)
     due_at = None
@@ -145,7 +145,8 @@ def judge_death(
 def judge_release(job: LeasedJob, *, started_at: datetime, ran: bool, now: datetime) -> Outcome:
     """Return the outcome of a release: no attempt is used, and the job keeps its place.
 
-    ``ran``: its function may have begun. That is the end of a job that must not start twice.
+    ``ran`` means that the job function may have begun. An ``at_most_once`` job is then
+    dead-lettered.
     """
     over = ran and job.at_most_once
     return Outcome(

@@ -1,8 +1,8 @@
 """Counts of ended attempts, as pumps add them up and metrics read them.
 
-Each count belongs to a period and, once more, to all time: metrics want totals that never fall, and
-the periods are purged. How long attempts waited and ran is counted in steps, so that counts of
-different pumps can be added.
+Each attempt is counted twice: in its period of 5 minutes, and in a total for all time. Periods are
+purged, but metrics need totals that never fall. Waiting and running times are counted in fixed
+ranges (``STEPS``), so that the counts of different pumps can be added.
 """
 
 from __future__ import annotations
@@ -114,9 +114,9 @@ class Counts:
 def percentile(steps: Mapping[int, int], share: float) -> float | None:
     """Return how many seconds ``share`` of some attempts took at most; ``None`` without any.
 
-    ``steps`` has the number of attempts of each step. This is an estimate, and the same that
-    Prometheus makes of the metrics: within a step, attempts are taken to be spread evenly, and the
-    last step counts as its lower bound.
+    ``steps`` has the number of attempts of each step. The result is the estimate that Prometheus
+    makes. It assumes that attempts are spread evenly within a step. For the last step, which has no
+    upper bound, it uses the lower one.
     """
     # A row may hold anything, such as a step of a later release.
     steps = {step: n for step, n in steps.items() if n > 0 and 0 <= step <= len(STEPS)}

@@ -53,9 +53,9 @@ def event_key(name: str) -> str:
 
 
 class Mark(StrEnum):
-    """Something that a replay must find as it was, although it is not the answer of a step.
+    """A saved fact that a replay needs, besides the results of its steps.
 
-    A mark is saved together with the next step. Until then, a later attempt may find otherwise.
+    A mark is saved together with the next step. Until then, a later attempt may see other facts.
     """
 
     #: The exception of a remembered call, or ``FORGOTTEN`` if the call is to be made again.
@@ -139,9 +139,10 @@ def keys_of_step(name: str) -> list[str]:
 
 
 def forgotten_from(name: str, saved: Sequence[SavedValue]) -> tuple[int, list[str]]:
-    """Return the ID from which a requeue from a step forgets checkpoints, and further names.
+    """Return which checkpoints a requeue from a step deletes: all from an ID on, and some by name.
 
-    Calls, sleeps and gathers that began beside a wait do not depend on its timeout, so they stay.
+    If the step is a wait that timed out, the ID is that of the timeout. Calls, sleeps and gathers
+    that began during the wait stay, because they do not depend on that timeout.
     """
     own = {row.name: row.id for row in saved if row.run}
     first = min(own.get(key, maxsize) for key in keys_of_step(name))
@@ -217,8 +218,8 @@ class SavedValue(NamedTuple):
 class Checkpoint(NamedTuple):
     """One saved value.
 
-    ``value`` is a text of the payload codec, which ``version`` of the job type wrote. ``saves``
-    counts how often the value was written. Its text leaves the value out, as that of a job does.
+    ``value`` is encoded like a payload, by ``version`` of the job type. ``saves`` counts how often
+    the value was written. ``repr()`` omits the value, which may hold secrets.
     """
 
     name: str
@@ -245,16 +246,20 @@ class Setbacks(NamedTuple):
 class SetbackCount(Struct, frozen=True):
     """Counts the setbacks of a job from its last progress, during one attempt.
 
-    ``before`` are those of earlier attempts. An attempt has got further if a saved value differs
-    from the one that it began with. A job function that saves the same positions in each attempt,
-    because it does not read them, gets no further and runs out of attempts.
+    ``before`` has the setbacks of earlier attempts. Progress resets them. An attempt has made
+    progress if a saved value has changed since it began. So a job function that ignores its saved
+    position, and saves the same one in each attempt, still runs out of attempts.
     """
 
     before: Setbacks
     changed: frozenset[str] = frozenset()
 
     def after(self, name: str, *, differs: bool) -> SetbackCount:
-        """Return the count after a value was saved; ``differs``: from that of the beginning."""
+        """Return the count after ``name`` was saved.
+
+        ``differs`` is true if its value has changed since the attempt began. Only that counts as
+        progress.
+        """
         names = {name}
         return replace(self, changed=self.changed | names if differs else self.changed - names)
 

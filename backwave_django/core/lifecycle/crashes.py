@@ -6,8 +6,8 @@ if any: a loss uses no attempt, and makes the job a suspect. Suspects run in a p
 An attempt has *crashed* when that process died while its pump kept running: the job caused it, and
 only that uses an attempt.
 
-Async jobs become suspects only at their second loss in a row. A thousand of them may be lost with
-one process, mostly through no fault of theirs, and only a few can have a process at the same time.
+Async jobs become suspects only at their second loss in a row. One dead process may lose a thousand
+of them, and a pump cannot start a process for each.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ def initial_state_of(edges: Iterable[tuple[EdgeMode, JobState | None]]) -> Initi
 def resolve_edges(
     job: NewJob, *, holders: Mapping[UUID, UUID], batch: Mapping[UUID, NewJob]
 ) -> tuple[dict[UUID, EdgeMode], set[UUID]]:
-    """Return the parents of a new job with their modes, and those that it has only inherited.
+    """Return the parents of a new job with their modes, and the set of inherited parents.
 
     ``holders`` maps each duplicate of ``batch`` to the job that has its unique key. A child of a
     duplicate waits for that job, and inherits the duplicate's parents. An inherited parent must
@@ -93,9 +93,8 @@ def parents_first(
 ) -> tuple[UUID, ...]:
     """Return ``ids`` with every parent before its children.
 
-    Ties keep the order of ``ids``. Parents that are not among them are left out of account, and
-    repeated ids are named once.
-    Raises ``InvalidOption`` for jobs that wait for each other in a circle.
+    Ties keep the order of ``ids``. Parents that are not among them are ignored, and a repeated ID
+    appears once. Raises ``InvalidOption`` for jobs that wait for each other in a circle.
     """
     chosen = dict.fromkeys(ids)
     sorter: TopologicalSorter[UUID] = TopologicalSorter()

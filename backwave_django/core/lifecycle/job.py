@@ -19,10 +19,11 @@ from backwave_django.core.limits.keys import NO_LIMIT
 
 
 class IfDuplicate(StrEnum):
-    """The policy of an enqueue whose unique key a terminal job holds.
+    """What an enqueue does if another job, the *holder*, has the same unique key.
 
-    An unfinished holder is always returned instead, except that ``REPLACE`` cancels one that never
-    started. With ``WAIT``, the new job is always created, and starts after the holder has ended.
+    If the holder has ended, the policy decides whether a new job is created. If it is unfinished,
+    the enqueue returns it, with two exceptions. ``REPLACE`` cancels a holder that never started.
+    ``WAIT`` creates the new job, which starts after the holder has ended.
     """
 
     ALLOW_AFTER_FAILURE = "allow_after_failure"
@@ -53,15 +54,16 @@ class Debounce(Struct, frozen=True):
 
 
 class NewJob(Struct, frozen=True, kw_only=True):
-    """A job to be inserted.
+    """A job to be inserted. ``repr()`` omits the payload, which may hold secrets.
 
-    ``due_at`` of ``None`` means now, by the database's clock. ``priority`` is what a caller
-    writes: -100 to 100, high first. ``parents`` pairs the ids this job waits for with a mode.
-    ``own_retry`` (as ``Retry.encode`` writes it), ``own_attempts`` and ``own_timeout_seconds`` hold
-    for this job alone and go before those of its type and of the group; ``None``: not set.
-    ``share`` is the one that the job takes its turn in; those without have the empty one.
-    ``about`` names what the job is about, for people. ``debounce`` needs ``IfDuplicate.WAIT``.
-    Its text leaves the payload out, which may hold what no log or error report should.
+    - ``due_at``: ``None`` means now, by the database's clock.
+    - ``priority``: as a caller writes it, from -100 to 100, high first.
+    - ``parents``: the ID and edge mode of each job that this one waits for.
+    - ``own_retry`` (from ``Retry.encode``), ``own_attempts``, ``own_timeout_seconds``: unless
+      ``None``, these override the values of the job's type and group.
+    - ``share``: the share in which the job takes its turn, or empty.
+    - ``about``: what the job is about, for people.
+    - ``debounce``: needs ``IfDuplicate.WAIT``.
     """
 
     id: UUID
@@ -77,7 +79,7 @@ class NewJob(Struct, frozen=True, kw_only=True):
     unique_key: str | None = None
     if_duplicate: IfDuplicate = IfDuplicate.ALLOW_AFTER_FAILURE
     parents: tuple[tuple[UUID, EdgeMode], ...] = ()
-    #: Those of the parents that only keep an order, in the copy of a job that had inherited them.
+    #: For a job that a workflow's restart copies: the parents that the original had only inherited.
     inherited: frozenset[UUID] = frozenset()
     workflow: UUID | None = None
     schedule: str | None = None
@@ -101,8 +103,8 @@ class NewJob(Struct, frozen=True, kw_only=True):
 class Enqueued(NamedTuple):
     """The store's answer for one new job, in the order of the request.
 
-    ``id`` is the holder's when ``created`` is false: a unique key answered with another job.
-    ``created_at`` is when the job was inserted, by the database's clock; ``None`` for a holder.
+    If ``created`` is false, the job was a duplicate: ``id`` is the job that has its unique key, and
+    ``created_at`` is ``None``. Otherwise ``created_at`` is the database's time of the insert.
     """
 
     id: UUID
@@ -112,15 +114,16 @@ class Enqueued(NamedTuple):
 
 
 class LeasedJob(NamedTuple):
-    """One job with the lease under which this attempt runs.
+    """One job with the lease under which this attempt runs. ``repr()`` omits the payload.
 
-    A plain tuple in the order of the claim's columns: thousands of them are built each second.
-    ``run`` counts claims, ``spent`` the attempts used up before this one; ``retry`` holds the
-    numbers that govern this attempt, as ``Retry.encode`` writes them. ``own_timeout_seconds`` is
-    the timeout that was set for this job alone. ``priority`` is as stored: low first. ``lost`` and
-    ``crashed`` count how often in a row the job's process died, as defined in
-    ``core.lifecycle.crashes``. ``at_most_once``: its function must not start again by itself.
-    Its text leaves the payload out, as that of ``NewJob`` does.
+    This is a tuple in the order of the claim's columns, because a pump builds thousands a second.
+
+    - ``run`` counts claims. ``spent`` counts the attempts used before this one.
+    - ``retry`` is the policy of this attempt, from ``Retry.encode``.
+    - ``own_timeout_seconds`` is the timeout that was set for this job alone.
+    - ``priority`` is as stored: low first.
+    - ``lost`` and ``crashed`` count process deaths in a row; see ``core.lifecycle.crashes``.
+    - ``at_most_once`` means that only an operator may start the job function again.
     """
 
     lease_id: UUID

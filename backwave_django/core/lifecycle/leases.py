@@ -37,10 +37,10 @@ class Renewal(NamedTuple):
 class PumpInfo(Struct, frozen=True, kw_only=True):
     """One pump as the registry knows it from its start.
 
-    ``boot_id`` and ``pid_namespace`` say where ``pid`` means anything, so that a starting node
-    can tell which pumps of its own host are dead. ``wire_names`` pairs every wire name the pump
-    can run (aliases too) with the newest payload version it understands. ``settings`` are those of
-    its group that are not the defaults, as people write them.
+    ``boot_id`` and ``pid_namespace`` identify the system in which ``pid`` is valid, so that a
+    starting node can tell which pumps of its own host are dead. ``wire_names`` pairs every wire
+    name the pump can run (aliases too) with the newest payload version it understands. ``settings``
+    has the group's settings that differ from the defaults, as texts.
     """
 
     id: UUID

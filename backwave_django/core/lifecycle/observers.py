@@ -1,7 +1,7 @@
 """Observers: the event that they receive, and how a store finds the observers of an outcome.
 
 An observer is a job that the store inserts in the transaction that records the outcome. So it can
-never change the outcome, and it is there exactly if the outcome is.
+never change the outcome, and it exists if and only if the outcome was committed.
 """
 
 from __future__ import annotations
@@ -93,14 +93,14 @@ NOBODY = NoObservers()
 
 
 def may_concern(outcome: Outcome, states: frozenset[JobState]) -> bool:
-    """Return whether the store may end up in one of ``states`` when it applies ``outcome``.
+    """Return whether the job may end in one of ``states`` when the store applies ``outcome``.
 
-    It may be another state than the outcome's: see ``Store.report``.
+    The store may choose another state than the outcome's: see ``Store.report``.
     """
     if outcome.state in states:
         return True
     if outcome.state is JobState.SUCCEEDED:
-        # The database may refuse its output.
+        # If the database refuses the output, the store builds a new outcome and asks again.
         return False
     if JobState.CANCELLED in states:
         return True

@@ -1,8 +1,8 @@
 """The ways in which attempts end, and the store's answers to a report.
 
-A pump reports an ``Outcome``. The state in it is the driver's verdict, which the store changes in
-two cases only: a cancellation that was requested meanwhile, and an unroutable job whose grace is
-over. Both rules are defined here once, for every store.
+A pump reports an ``Outcome``. The driver has chosen the state in it, but the store may override
+that: see ``Store.report``. Two such rules are defined here for every store: a requested
+cancellation wins, and an unroutable job is quarantined after its grace period.
 """
 
 from __future__ import annotations
@@ -115,11 +115,11 @@ LOST: Final = Failure(
 
 
 class Outcome(NamedTuple):
-    """The end of one attempt, under the lease it was produced under.
+    """The end of one attempt, with the lease under which it ran.
 
     ``state`` is ``SCHEDULED`` with ``due_at``, or terminal with ``cause``. ``tags`` is a JSON
-    object to be merged into the job's. ``output`` replaces the job's, which a success without one
-    removes. Its text leaves out what may hold secrets: the output, the failure's words and the log.
+    object to be merged into the job's. ``output`` replaces the job's output, and a success without
+    one removes it. ``repr()`` omits the output, the failure and the log, which may hold secrets.
     """
 
     lease_id: UUID
@@ -174,10 +174,10 @@ def unroutable_since(
 def should_quarantine(
     why: Unroutable, *, since: datetime, grace: timedelta, is_known: bool, now: datetime
 ) -> bool:
-    """Return whether a job that no worker could begin ``since`` then is to be quarantined.
+    """Return whether to quarantine a job that has been unroutable from ``since`` on.
 
-    Not before the grace is over; and not while a running pump that serves its queue can run its
-    type (``is_known``), unless it is the arguments that do not fit.
+    The grace period must be over. Then a job whose arguments do not fit is always quarantined. Any
+    other job is quarantined unless a running pump of its queue knows its type (``is_known``).
     """
     return now - since >= grace and (why is Unroutable.ARGUMENTS or not is_known)
 

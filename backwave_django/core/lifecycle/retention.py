@@ -88,7 +88,8 @@ class Retention(JobRetention):
     def horizon(self, kind: str, *, queue: str = "", now: datetime) -> datetime | None:
         """Return the instant from before which things are deleted; ``None``: none are.
 
-        ``kind`` is the state in which jobs of ``queue`` ended, or another setting in here.
+        ``kind`` names a setting of this class: an ended state of the jobs in ``queue``, or a
+        record.
         """
         age: timedelta | None = getattr(dict(self.by_queue).get(queue, self), kind)
         return None if age is None else now - age

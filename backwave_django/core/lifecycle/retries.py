@@ -84,7 +84,7 @@ class Retry(Section):
 
     def delay(self, *, job_id: UUID, attempt: int) -> timedelta:
         """Return the wait after ``attempt`` (1 is the first) of this job."""
-        # Cut to the maximum after the jitter, half of all long waits would be equally long.
+        # The maximum leaves room for the jitter. Otherwise half of all long waits would be equal.
         seconds = self.maximum.total_seconds() / (1 + self.jitter)
         first = self.initial.total_seconds()
         steps = attempt - 1

@@ -1,7 +1,7 @@
 """Workflows: their stored values, their status, and the members that a retry requeues.
 
-A workflow is a name over jobs that dependencies tie together. Its members are inserted at once and
-never change; its status is always derived from theirs.
+A workflow is a named set of jobs, its *members*, which may depend on each other. All members are
+inserted together, and none is added later. The workflow's status follows from their states.
 """
 
 from __future__ import annotations
@@ -96,8 +96,8 @@ def to_retry(
 ) -> tuple[UUID, ...]:
     """Return the members that a retry requeues, parents before their children.
 
-    ``outside`` holds the states of parents that are not members. A cancelled member is requeued if
-    every failed parent that it needs is. Otherwise it stays cancelled.
+    ``outside`` holds the states of parents that are not members. A member that a parent cancelled
+    is requeued if all the failed parents that it needs are requeued. Otherwise it stays cancelled.
     """
     into: dict[UUID, list[Edge]] = {}
     for edge in edges:
@@ -129,7 +129,7 @@ def _is_retried(member: Standing, *, below: bool, scope: RetryScope) -> bool:
 def requeued_parent(
     edges: Sequence[Edge], states: Mapping[UUID, JobState | None], *, requeued: Container[UUID]
 ) -> UUID | None:
-    """Return the requeued parent that brings back a job which a parent had cancelled.
+    """Return the requeued parent that brings back a job which was cancelled because of a parent.
 
     ``edges`` lead to that job. Returns ``None`` while another parent that it needs has failed.
     """
@@ -186,9 +186,10 @@ def to_start_over(
     *,
     scope: RetryScope,
 ) -> list[UUID]:
-    """Return those retried jobs that run again, rather than continue with what they have saved.
+    """Return the retried jobs that lose their checkpoints, and so start from the beginning.
 
-    These are the jobs that had succeeded, and with ``failed_and_below`` all that are below another.
+    These are the jobs that had succeeded. With ``failed_and_below``, they also include each job
+    whose parent is retried.
     """
     retried = set(chosen)
     below = {e.child for e in edges if e.parent in retried and scope is not RetryScope.FAILED}

@@ -2,13 +2,13 @@
 
 Each limit belongs to a key. The key of a queue is ``queue:NAME``. Any other key is a limit key,
 which job types give to their jobs. A limit key that ends with ``*`` is a pattern: each limit key
-that starts this way has the pattern's limits for itself, so a hundred tenants under a limit of two
-run two hundred jobs.
+that starts this way has the pattern's limits for itself, so 100 tenants under a limit of 2 can run
+200 jobs.
 
-Operators choose limits, which the database keeps. Code and settings declare limits, which each
-pump has in memory. The number and the rate are looked up separately. Each comes from the first of
-these that gives one: the operators' limit for the key, their longest pattern, the declared limit
-for the key, the longest declared pattern.
+Operators choose limits, which the database keeps. Code and settings declare limits, which each pump
+has in memory. The number and the rate are looked up separately. Each comes from the first of these
+that gives one: the operators' limit for the key, their longest pattern, the declared limit for the
+key, the longest declared pattern.
 """
 
 from __future__ import annotations
@@ -129,9 +129,9 @@ def queue_of(key: str) -> str | None:
 
 
 def own_key(limit_key: str | None) -> str | None:
-    """Return a stored limit key, or ``None`` if it limits nothing.
+    """Return a job's limit key, or ``None`` if no limit can apply to that key.
 
-    One that looks like a queue's does not: only that queue's jobs count.
+    A key like ``queue:NAME`` is ignored, because a queue's limit counts only that queue's jobs.
     """
     return None if limit_key is None or queue_of(limit_key) is not None else limit_key
 

@@ -1,9 +1,10 @@
 """Rates: at most so many starts in a period, as a bucket of tokens that fills evenly.
 
 A bucket of ``10/second`` holds ten tokens at most and gets one each tenth of a second; a start
-takes one. So any span of time has at most ten starts and one more for each tenth of a second in it.
-A bucket is stored as the instant at which it is full again: one value is enough, whole microseconds
-never drift, and a clock that goes back finds fewer tokens, not more.
+takes one. So ten jobs can start together, and then one in each tenth of a second.
+
+The store keeps only the instant at which a bucket is full again. That value has no rounding drift,
+and a clock that goes back finds fewer tokens, not more.
 """
 
 from __future__ import annotations
@@ -38,10 +39,10 @@ _ZERO: Final = timedelta(0)
 
 
 class Rate(Struct, frozen=True):
-    """At most ``number`` starts at once, and so many again in each ``count`` of ``unit``.
+    """A rate of ``number`` starts in each period of ``count`` units. All may start together.
 
-    ``unit`` is ``second``, ``minute``, ``hour`` or ``day``. Raises ``InvalidOption`` outside of
-    1 to 1,000,000 starts in up to 366 days.
+    ``unit`` is ``second``, ``minute``, ``hour`` or ``day``. Raises ``InvalidOption`` outside of 1
+    to 1,000,000 starts in up to 366 days.
     """
 
     number: int
@@ -76,8 +77,8 @@ class Rate(Struct, frozen=True):
     def interval(self) -> timedelta:
         """How long the bucket takes for one token.
 
-        Rounded up to a whole microsecond, so that many starts at once take what they take one by
-        one, and no more of them fit into a period than should.
+        This is rounded up to a whole microsecond. So a batch of starts costs the same as single
+        starts, and rounding never allows an extra one.
         """
         period = self.count * _UNITS[self.unit]
         return -(-period // (self.number * _TICK)) * _TICK
@@ -96,10 +97,10 @@ class Rate(Struct, frozen=True):
         return now + self._missing(full_at, now) + count * self.interval
 
     def _missing(self, full_at: datetime | None, now: datetime) -> timedelta:
-        """Return how long the bucket still fills.
+        """Return how long the bucket takes to become full.
 
-        Never much longer than an empty one does: after a clock was set back, or under a rate that
-        was slower when its bucket was emptied, no job waits for longer than that.
+        The result is at most the time for an empty bucket, plus ``MAX_RATE_SKEW``. Otherwise jobs
+        would wait too long after a clock was set back, or after the rate was raised.
         """
         if full_at is None or full_at <= now:
             return _ZERO

@@ -1,13 +1,13 @@
 """Queue windows: the local times at which a queue is served.
 
 A window is written as people say it: ``20:00-06:00 Europe/Zurich``, on given days
-``Mon-Fri 20:00-06:00 Europe/Zurich``, several of them separated by semicolons with one time zone
-at the end, ``always`` for no window at all. One that ends at or before its beginning lasts past
+``Mon-Fri 20:00-06:00 Europe/Zurich``, several of them separated by semicolons with one time zone at
+the end, ``always`` for no window at all. One that ends at or before its beginning lasts past
 midnight, and belongs to the day on which it begins.
 
-Times are those of the wall clock. Where clocks are changed, one that is shown twice counts the
-first time and one that is skipped counts at the first instant after the gap, for both ends alike:
-windows that are adjacent on the clock are adjacent in time too.
+Times are those of the wall clock. When clocks change, a repeated time counts the first time, and a
+skipped time counts at the first instant after the gap. This applies to both ends of a window, so
+adjacent windows stay adjacent.
 """
 
 from __future__ import annotations

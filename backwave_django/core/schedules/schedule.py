@@ -1,9 +1,9 @@
 """Schedules: their stored values, and the decisions about runs that are due.
 
-A schedule's ``cursor`` is the instant up to which every scheduled time was decided about, its
-``next_at`` the scheduled time that comes after it. Deciding moves both, and it is the same for
-every pump: given the same row and instant, the answer is the same, so that one compare-and-set
-keeps runs unique.
+All scheduled times up to a schedule's ``cursor`` have been enqueued or skipped. ``next_at`` is the
+first scheduled time after the cursor. A decision moves both forward. Pumps that see the same row at
+the same instant make the same decision. The store applies it only if the row has not changed, so
+each run is enqueued once.
 """
 
 from __future__ import annotations
@@ -129,10 +129,11 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
 
 
 class Decision(Struct, frozen=True, kw_only=True):
-    """The change to one schedule, valid while its row is still as it was ``seen``.
+    """A change to one schedule. The store applies it only if the row still matches ``seen``.
 
-    ``tick``: enqueue the job of this scheduled time. ``skipped`` runs, the last of them at
-    ``skipped_at``, get no job. ``cursor`` and ``next_at`` replace those of the row.
+    ``tick`` is the scheduled time to enqueue a job for, if any. ``skipped`` counts the runs that
+    get no job, and ``skipped_at`` is the last of them. ``cursor`` and ``next_at`` replace those of
+    the row.
     """
 
     seen: ScheduleRow
@@ -154,9 +155,10 @@ def decide(
 ) -> Decision | None:
     """Return what to do about the schedule; ``None`` when there is nothing to do.
 
-    At most one job comes of it, whatever was missed. ``known`` maps the wire names that this
-    process can run to the newest payload version of each, ``None`` for any: other job types are
-    left to other pumps, and are an error only when no pump has enqueued the run.
+    A decision enqueues at most one job, however many runs were missed. ``known`` maps the wire
+    names that this process can run to the newest payload version of each. ``None`` allows all. This
+    pump leaves other job types to other pumps. It records a problem if none of them has enqueued
+    the run after ``UNKNOWN_FOR``.
     """
     try:
         schedule.spec.check()

@@ -26,8 +26,8 @@ def apply_decision(
 ) -> tuple[ScheduleRow | None, RunResult]:
     """Apply a decision to a locked row. Return the new row, or ``None`` to leave it alone.
 
-    ``overlaps``: a job of the schedule is not over. ``taken``: the scheduled time has its job
-    already.
+    ``overlaps`` is true if a job of the schedule is unfinished. ``taken`` is true if the scheduled
+    time already has a job.
     """
     if row is None or not row.is_active or not _as_seen(row, decision.seen):
         return None, RunResult.STALE
@@ -76,11 +76,12 @@ def declare(
     now: datetime,
     aliases: Mapping[str, Sequence[str]] | None = None,
 ) -> tuple[dict[str, ScheduleRow], list[DeclareRow]]:
-    """Bring all of an owner's schedules in line: the rows to write, and an answer for each.
+    """Compare an owner's schedules with ``specs``. Return the rows to write, and the answers.
 
     ``rows`` are those that the specs name and those of the owner. With ``only_missing``, rows that
     exist stay as they are, and one that differs is ``DRIFTED``. A schedule without a row takes over
-    that of one of its ``aliases``, so it stays paused, and no run is lost or repeated.
+    the row of an earlier name in ``aliases``. So a renamed schedule stays paused, and no run is
+    lost or repeated.
     """
     changed: dict[str, ScheduleRow] = {}
     answers: list[DeclareRow] = []

@@ -70,10 +70,10 @@ def setting(
     check: str = "",
     rule: Callable[[Any], str] = lambda _section: "",
 ) -> T:
-    """Declare a setting: the field of a section that is assigned this.
+    """Return a dataclass field that declares a setting of its section.
 
     Its key in the settings is the name of the field, in capitals. ``default`` is a value that
-    ``read`` takes, or ``Derived``: then ``None`` means the same as no value.
+    ``read`` takes, or a ``Derived``. With a ``Derived``, the value ``None`` selects the default.
     """
     declared = Setting(read=read, default=default, meaning=meaning, check=check, rule=rule)
     metadata = {_DECLARED: declared}

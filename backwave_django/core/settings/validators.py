@@ -1,8 +1,9 @@
 """The kinds of values that settings take.
 
-A reader takes a value and the name under which it was given. It returns the value as the code uses
-it, which it takes as well, or raises ``InvalidOption`` that says what is valid. Environment
-variables are texts, so a reader also takes a text that has one meaning: ``"20"``, ``"true"``.
+A reader takes a value and the name under which it was given. It returns the value in the form that
+the code uses, and accepts that form as input too. For a wrong value, it raises an ``InvalidOption``
+that says what is valid. Environment variables are texts, so a reader also takes a text that has one
+meaning: ``"20"``, ``"true"``.
 """
 
 from __future__ import annotations
