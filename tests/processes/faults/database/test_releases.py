@@ -29,11 +29,21 @@ def count(state: str) -> int:
     return int(fetch("SELECT count(*) FROM backwave_job WHERE state = %s", state)[0][0])
 
 
+def with_todays_names(tree):
+    """Let a release that keeps these cases in ``tests.field`` find them under today's names."""
+    folder = tree / "tests" / "processes" / "faults"
+    if not folder.exists():
+        folder.mkdir(parents=True)
+        for name in ("jobs", "settings"):
+            (folder / f"{name}.py").write_text(f"from tests.field.{name} import *")
+    return tree
+
+
 def test_old_pump_works_during_and_after_the_migrations(field, tmp_path, request):
     revision = os.environ.get("OTHER_RELEASE") or last_tag()
     if revision is None:
         pytest.skip("there is no earlier release")
-    there = ("env", "-C", str(unpacked(revision, directory=tmp_path)))
+    there = ("env", "-C", str(with_todays_names(unpacked(revision, directory=tmp_path))))
     request.addfinalizer(lambda: call_command("migrate", verbosity=0))
     call_command("migrate", "backwave", "zero", verbosity=0)
     assert field.manage("migrate", prefix=there).wait() == 0
