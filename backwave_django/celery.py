@@ -82,11 +82,27 @@ class _NotSupported:
 
 
 class MaxRetriesExceededError(backwave.BackwaveError):
-    """``self.retry()`` was called without ``exc``, and no retries are left."""
+    """``self.retry()`` was called without ``exc``, and no retries are left.
+
+    >>> from backwave_django.celery import MaxRetriesExceededError, shared_task
+    >>> @shared_task(name="poll", bind=True, max_retries=0)
+    ... def poll(self):
+    ...     try:
+    ...         self.retry()
+    ...     except MaxRetriesExceededError:
+    ...         return "gave up"
+    >>> poll.delay().get(5)
+    'gave up'
+    """
 
 
 class AsyncResult(_NotSupported):
-    """A job with the interface of Celery's results. Each access reads the database."""
+    """A job with the interface of Celery's results. Each access reads the database.
+
+    >>> from backwave_django.celery import AsyncResult
+    >>> AsyncResult(str(add.enqueue(1, 2).id)).get(5)
+    3
+    """
 
     def __init__(self, task_id: str | backwave.JobHandle, *, end: tuple[str, Any] | None = None):
         self.handle = backwave.JobHandle(task_id) if isinstance(task_id, str) else task_id
@@ -131,7 +147,15 @@ class AsyncResult(_NotSupported):
 
 @dataclass(frozen=True, kw_only=True)
 class Request(_NotSupported):
-    """The run that a task is in. ``retries`` counts the attempts before it."""
+    """The run that a task is in. ``retries`` counts the attempts before it.
+
+    >>> from backwave_django.celery import shared_task
+    >>> @shared_task(name="count", bind=True)
+    ... def count(self):
+    ...     return self.request.retries
+    >>> count.delay().get(5)
+    0
+    """
 
     id: str | None = None
     retries: int = 0
@@ -144,7 +168,12 @@ _request: Final[ContextVar[Request]] = ContextVar("backwave_celery_request", def
 
 
 class Task(_NotSupported):
-    """A Celery task. ``job`` is its job type, with everything that jobs can do."""
+    """A Celery task. ``job`` is its job type, with everything that jobs can do.
+
+    >>> from backwave_django.celery import shared_task
+    >>> shared_task(name="negate")(lambda x: -x).job.wire_name
+    'negate'
+    """
 
     #: The run that this code is in.
     request = property(lambda _: _request.get())
@@ -286,12 +315,25 @@ class Task(_NotSupported):
 
 
 def shared_task(function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
-    """Declare a task: ``@shared_task`` or ``@shared_task(bind=True, ...)``."""
+    """Declare a task: ``@shared_task`` or ``@shared_task(bind=True, ...)``.
+
+    >>> from backwave_django.celery import shared_task
+    >>> @shared_task(name="triple")
+    ... def triple(x):
+    ...     return 3 * x
+    >>> triple.delay(2).get(5)
+    6
+    """
     return Task(function, options) if function else lambda body: Task(body, options)
 
 
 class Celery(_NotSupported):
-    """A stand-in for ``app = Celery("project")``. Jobs need no app, so it keeps nothing."""
+    """A stand-in for ``app = Celery("project")``. Jobs need no app, so it keeps nothing.
+
+    >>> from backwave_django.celery import Celery
+    >>> Celery("shop").task(name="absolute")(lambda x: abs(x)).delay(-2).get(5)
+    2
+    """
 
     task = staticmethod(shared_task)
 

@@ -42,6 +42,10 @@ def health(request: HttpRequest) -> HttpResponse:  # noqa: ARG001 - a view has o
     """Respond with 200 while jobs are being run, and otherwise with 503 and the alerts' codes.
 
     This matches the exit code of ``backwave_status``. The response names no queue, job or pump.
+
+    >>> from django.urls import path
+    >>> from backwave_django import views
+    >>> urlpatterns = [path("jobs/health", views.health)]
     """
     try:
         with statement_timeout():
@@ -58,6 +62,10 @@ def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
 
     ``None`` asks for no token, for sites that only your monitoring can reach. Raises
     ``ConfigurationError`` for an empty token.
+
+    >>> from django.urls import path
+    >>> from backwave_django import views
+    >>> urlpatterns = [path("jobs/metrics", views.metrics(token="a long random text"))]
     """
     token = token and trim(token)
     if token == "":

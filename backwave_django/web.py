@@ -46,6 +46,10 @@ def with_pumps(application: A, *, groups: tuple[str, ...] = ("default",)) -> A:
     ``SHUTDOWN_TIMEOUT``.
 
     Raises ``ConfigurationError`` if a group does not exist.
+
+    >>> from django.core.handlers.wsgi import WSGIHandler
+    >>> from backwave_django.web import with_pumps
+    >>> application = with_pumps(WSGIHandler())
     """
     pumps = _Pumps(groups)
     if iscoroutinefunction(application) or iscoroutinefunction(type(application).__call__):

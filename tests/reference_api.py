@@ -45,7 +45,7 @@ def _sections() -> Iterator[str]:
     yield "## Exceptions"
     yield "Their base classes are in brackets."
     yield "\n".join(
-        f"- `{name}` ({_bases(kind)}): {_line(kind)}"
+        _item(name, kind).replace("`:", f"` ({_bases(kind)}):", 1)
         for name in errors
         for kind in [getattr(package, name)]
     )
@@ -64,6 +64,7 @@ def _module(path: str, listed: tuple[str, ...]) -> Iterator[str]:
         elif hasattr(value, "_meta"):
             fields = _names(field.name for field in value._meta.concrete_fields)
             yield f"**`{name}`**: {_summary(value)} Fields: {fields}."
+            yield from re.findall(r"(?s)```pycon.*", _doc(value))
         elif name.endswith("Admin"):
             yield f"**`{name}`**: {_summary(value)}"
         else:
@@ -144,11 +145,8 @@ def _doc(value: Any) -> str:
     text = inspect.cleandoc(value.__doc__ or "")
     if re.match(rf"{getattr(value, '__name__', '')}\(", text):  # A dataclass has made it up.
         return ""
-    return re.sub(r"(?m)::$", ":", text.replace("``", "`"))
-
-
-def _line(value: Any) -> str:
-    return " ".join(_doc(value).split())
+    text = re.sub(r"(?m)::$", ":", text.replace("``", "`"))
+    return re.sub(r"(?s)\n\n(>>> .*)", r"\n\n```pycon\n\1\n```", text)
 
 
 def _summary(value: Any) -> str:

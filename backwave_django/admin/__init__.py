@@ -46,7 +46,15 @@ __all__ = [
 
 
 def register(site: admin.AdminSite) -> None:
-    """Register the pages on ``site``."""
+    """Register the pages on ``site``.
+
+    >>> from django.contrib.admin import AdminSite
+    >>> from backwave_django import admin, models
+    >>> site = AdminSite(name="operations")
+    >>> admin.register(site)
+    >>> site.is_registered(models.Job)
+    True
+    """
     site.register(FailureGroup, FailureGroupAdmin)
     site.register(Job, JobAdmin)
     site.register(JobType, JobTypeAdmin)

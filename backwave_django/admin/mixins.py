@@ -42,6 +42,11 @@ class BackwaveJobsAdminMixin:
     Each job has its state, the reason why it is waiting or failed, and a link. Jobs are about a row
     if their job type or their enqueue names it in ``about``. Users need the permission to view
     jobs.
+
+    >>> from django.contrib import admin
+    >>> from backwave_django.admin import BackwaveJobsAdminMixin
+    >>> class OrderAdmin(BackwaveJobsAdminMixin, admin.ModelAdmin):
+    ...     list_display = ["id"]
     """
 
     admin_site: admin.AdminSite

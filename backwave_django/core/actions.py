@@ -18,6 +18,10 @@ class Actor:
     ``source`` is ``admin``, ``command``, ``api``, ``code`` or ``trial``; ``user_id`` is the key of
     a user as text, when there is one. ``part_of`` is the entry of the operator log that sums up
     an action on many jobs.
+
+    >>> from backwave_django import operations
+    >>> actor = backwave.Actor(name="billing", reason="the provider is down")
+    >>> operations.pause("default", actor=actor, now=harness.now)
     """
 
     name: str
@@ -28,7 +32,11 @@ class Actor:
 
 
 class ActionResult(StrEnum):
-    """The result of an operator action on one job."""
+    """The result of an operator action on one job.
+
+    >>> add.enqueue(1, 2).wait(5).cancel(actor="maria").result
+    <ActionResult.REFUSED: 'refused'>
+    """
 
     DONE = "done"
     #: The job is running. Its function was asked to stop, and decides when it does.
@@ -51,6 +59,10 @@ class ActionAnswer:
     """The result for one job, with its current state and a sentence for the operator.
 
     After a requeue, ``dependents`` has the results for the jobs that came back with this one.
+
+    >>> answer = add.enqueue(1, 2).cancel(actor="maria")
+    >>> answer.result, answer.state
+    (<ActionResult.DONE: 'done'>, <JobState.CANCELLED: 'cancelled'>)
     """
 
     job_id: UUID
@@ -74,6 +86,10 @@ class WorkflowAnswer:
     """The result of an operator action on one workflow, with a sentence for the operator.
 
     ``jobs`` are those that the action changed or created. ``restarted_as`` is a restart's new ID.
+
+    >>> flow = backwave.chain(add.s(1, 2), add.s(3, 4)).enqueue()
+    >>> len(flow.cancel(actor="maria").jobs)
+    2
     """
 
     workflow_id: UUID

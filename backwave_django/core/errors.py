@@ -43,15 +43,34 @@ from uuid import UUID
 
 
 class BackwaveError(Exception):
-    """The base class of the exceptions of Backwave."""
+    """The base class of the exceptions of Backwave.
+
+    >>> try:
+    ...     backwave.enqueue("subtract")
+    ... except backwave.BackwaveError as error:
+    ...     print(type(error).__name__)
+    UnknownJobType
+    """
 
 
 class UsageError(BackwaveError):
-    """Your code uses Backwave in a wrong way. The message says how to fix it."""
+    """Your code uses Backwave in a wrong way. The message says how to fix it.
+
+    >>> try:
+    ...     add.enqueue(1)
+    ... except backwave.UsageError as error:
+    ...     print(type(error).__name__)
+    WrongArguments
+    """
 
 
 class UnserializableValue(UsageError, TypeError):
-    """A value that cannot be stored. ``path`` says where it is in the arguments."""
+    """A value that cannot be stored. ``path`` says where it is in the arguments.
+
+    >>> add.enqueue(object(), 2)
+    Traceback (most recent call last):
+    UnserializableValue: argument 'x': a value of type object cannot be stored; ...
+    """
 
     def __init__(self, path: str, problem: str, hint: str = "") -> None:
         super().__init__(f"{path}: {problem}" + (f"; {hint}" if hint else ""))
@@ -64,6 +83,10 @@ class PayloadTooLarge(UsageError, ValueError):
     """Arguments, an output or tags are too large. ``size`` and ``cap`` are in bytes.
 
     Counting stops once the limit is passed, so the whole value may be larger than ``size``.
+
+    >>> add.enqueue("x" * 2**21, "y")
+    Traceback (most recent call last):
+    PayloadTooLarge: the payload is 2,097,152 bytes or more, over the limit of 1,048,576: ...
     """
 
     def __init__(self, what: str, size: int, cap: int) -> None:
@@ -77,7 +100,12 @@ class PayloadTooLarge(UsageError, ValueError):
 
 
 class WrongArguments(UsageError, TypeError):
-    """The job function does not take these arguments."""
+    """The job function does not take these arguments.
+
+    >>> add.enqueue(1)
+    Traceback (most recent call last):
+    WrongArguments: job 'add': missing a required argument: 'y'; it takes (x, y)
+    """
 
     def __init__(self, wire_name: str, problem: str) -> None:
         super().__init__(f"job {wire_name!r}: {problem}")
@@ -86,7 +114,12 @@ class WrongArguments(UsageError, TypeError):
 
 
 class InvalidOption(UsageError, ValueError):
-    """An option has a value that is not valid. ``hint`` says which values are."""
+    """An option has a value that is not valid. ``hint`` says which values are.
+
+    >>> add.options(priority=500)
+    Traceback (most recent call last):
+    InvalidOption: priority=500: must be a whole number from -100 to 100
+    """
 
     def __init__(self, option: str, value: object, hint: str) -> None:
         super().__init__(f"{option}={value!r}: {hint}")
@@ -100,11 +133,24 @@ class InvalidOptionType(InvalidOption, TypeError):
 
 
 class InvalidDeclaration(UsageError, TypeError):
-    """A decorator was used on something that cannot be a job type."""
+    """A decorator was used on something that cannot be a job type.
+
+    >>> @backwave.job("count")
+    ... def count():
+    ...     yield 1
+    Traceback (most recent call last):
+    InvalidDeclaration: count is a generator, and calling it runs nothing: ...
+    """
 
 
 class DuplicateWireName(UsageError, ValueError):
-    """Two job types have the same wire name."""
+    """Two job types have the same wire name.
+
+    >>> @backwave.job("add")
+    ... def add_again(): ...
+    Traceback (most recent call last):
+    DuplicateWireName: wire name 'add' is declared by ...
+    """
 
     def __init__(self, wire_name: str, first: str, second: str) -> None:
         super().__init__(
@@ -115,7 +161,12 @@ class DuplicateWireName(UsageError, ValueError):
 
 
 class UnknownJobType(UsageError, LookupError):
-    """No job type is registered under this wire name."""
+    """No job type is registered under this wire name.
+
+    >>> backwave.enqueue("ad", 1, 2)
+    Traceback (most recent call last):
+    UnknownJobType: no job type is registered as 'ad'; did you mean 'add'?
+    """
 
     def __init__(self, wire_name: str, known: Sequence[str] = ()) -> None:
         hint = (
@@ -129,7 +180,12 @@ class UnknownJobType(UsageError, LookupError):
 
 
 class UnknownParent(UsageError, LookupError):
-    """A job was to wait for a parent that does not exist."""
+    """A job was to wait for a parent that does not exist.
+
+    >>> add.options(after="01900000-0000-7000-8000-000000000000").enqueue(1, 2)
+    Traceback (most recent call last):
+    UnknownParent: parent jobs do not exist: ...
+    """
 
     def __init__(self, missing: Sequence[UUID]) -> None:
         super().__init__("parent jobs do not exist: " + ", ".join(map(str, missing)))
@@ -137,19 +193,47 @@ class UnknownParent(UsageError, LookupError):
 
 
 class InsideTransaction(UsageError):
-    """Something was used that cannot work inside ``transaction.atomic()``."""
+    """Something was used that cannot work inside ``transaction.atomic()``.
+
+    >>> from django.db import transaction
+    >>> @backwave.job("nap")
+    ... @transaction.atomic
+    ... def nap():
+    ...     backwave.current().snooze("night", 3600)
+    >>> handle = nap.options(max_attempts=1).enqueue().wait(5)
+    >>> handle.history().attempts[0].failure.error_class
+    'backwave_django.core.errors.InsideTransaction'
+    """
 
 
 class WorkflowClosed(UsageError):
-    """A step was added outside the workflow's ``with`` block, or the block was used twice."""
+    """A step was added outside the workflow's ``with`` block, or the block was used twice.
+
+    >>> backwave.workflow("sums").add(add, 1, 2)
+    Traceback (most recent call last):
+    WorkflowClosed: <workflow 'sums' ...> takes steps inside its `with` block only
+    """
 
 
 class NotAnAncestor(UsageError, LookupError):
-    """A job function asked for the output of a job that it did not wait for."""
+    """A job function asked for the output of a job that it did not wait for.
+
+    >>> @backwave.job("peek")
+    ... def peek():
+    ...     return backwave.current().output_of(add)
+    >>> peek()
+    Traceback (most recent call last):
+    NotAnAncestor: peek was called as plain Python and waited for nothing: ...
+    """
 
 
 class WorkflowGone(UsageError, LookupError):
-    """The workflow does not exist: purged, rolled back or never saved."""
+    """The workflow does not exist: purged, rolled back or never saved.
+
+    >>> backwave.WorkflowHandle("01900000-0000-7000-8000-000000000000").refresh()
+    Traceback (most recent call last):
+    WorkflowGone: workflow ... does not exist: purged, rolled back or never saved
+    """
 
     def __init__(self, workflow_id: UUID) -> None:
         super().__init__(
@@ -159,7 +243,12 @@ class WorkflowGone(UsageError, LookupError):
 
 
 class JobGone(UsageError, LookupError):
-    """The job does not exist: purged, rolled back or never saved."""
+    """The job does not exist: purged, rolled back or never saved.
+
+    >>> backwave.JobHandle("01900000-0000-7000-8000-000000000000").refresh()
+    Traceback (most recent call last):
+    JobGone: job ... does not exist: purged, rolled back or never saved
+    """
 
     def __init__(self, job_id: UUID) -> None:
         super().__init__(f"job {job_id} does not exist: purged, rolled back or never saved")
@@ -167,7 +256,13 @@ class JobGone(UsageError, LookupError):
 
 
 class ConfigurationError(BackwaveError):
-    """``settings.BACKWAVE`` is not valid. The message says what to set."""
+    """``settings.BACKWAVE`` is not valid. The message says what to set.
+
+    >>> from backwave_django.web import with_pumps
+    >>> with_pumps(lambda environ, start_response: [], groups=["night"])
+    Traceback (most recent call last):
+    ConfigurationError: There is no group 'night'. ...
+    """
 
     def __init__(self, problem: str, hint: str = "") -> None:
         super().__init__(f"{problem} {hint}".rstrip())
@@ -176,19 +271,44 @@ class ConfigurationError(BackwaveError):
 
 
 class WaitTimeout(BackwaveError, TimeoutError):
-    """The job did not end, or the event did not come, in the given time."""
+    """The job did not end, or the event did not come, in the given time.
+
+    >>> add.options(delay=60).enqueue(1, 2).wait(5)
+    Traceback (most recent call last):
+    WaitTimeout: job ... has not ended after 5 s: it is scheduled
+    """
 
 
 class JobExpired(BackwaveError):
-    """The deadline passed before the job started. Shown in results, and never raised."""
+    """The deadline passed before the job started. Shown in results, and never raised.
+
+    >>> handle = backwave.job_of(double).options(queue="default", deadline=60).enqueue(1)
+    >>> backwave.QueueHandle("default").pause(actor="maria")
+    >>> attempts = harness.advance(minutes=5)
+    >>> double.get_result(str(handle.id)).errors[0].exception_class.__name__
+    'JobExpired'
+    """
 
 
 class JobLost(BackwaveError):
-    """The attempt ended because its process died. Shown in results, and never raised."""
+    """The attempt ended because its process died. Shown in results, and never raised.
+
+    >>> result = double.enqueue(1)
+    >>> started, attempts = harness.crash_pump(), harness.advance(minutes=5)
+    >>> result.refresh()
+    >>> [each.exception_class.__name__ for each in result.errors]
+    ['JobLost']
+    """
 
 
 class JobCrashed(BackwaveError):
-    """The attempt killed its own process. Shown in results, and never raised."""
+    """The attempt killed its own process. Shown in results, and never raised.
+
+    >>> def has_crashed(result):  # a TaskResult of Django's tasks
+    ...     return any(each.exception_class is backwave.JobCrashed for each in result.errors)
+    >>> has_crashed(double.enqueue(1))
+    False
+    """
 
 
 class UndecodablePayload(BackwaveError, ValueError):
@@ -200,11 +320,23 @@ class UndecodablePayload(BackwaveError, ValueError):
 
 
 class StoreError(BackwaveError):
-    """The database did not complete an operation."""
+    """The database did not complete an operation.
+
+    >>> try:
+    ...     handle = add.enqueue(1, 2)
+    ... except backwave.StoreError as error:
+    ...     print(f"The database refused the job: {error}")
+    """
 
 
 class StoreUnavailable(StoreError):
-    """A database error that a retry may fix. Nothing changed, or the answer was lost."""
+    """A database error that a retry may fix. Nothing changed, or the answer was lost.
+
+    >>> try:
+    ...     handle = add.options(unique="sum 1").enqueue(1, 2)
+    ... except backwave.StoreUnavailable:
+    ...     print("Try again. The unique key prevents a second job.")
+    """
 
 
 class StoreBroken(StoreError):
@@ -216,6 +348,11 @@ class JobTimedOut(BaseException):
 
     You can catch it to clean up, but the attempt has failed anyway: raise it again. ``except
     Exception`` does not catch this exception.
+
+    >>> @backwave.job("render", timeout=60, timeout_mode="raise", give_up_on=backwave.JobTimedOut)
+    ... def render(): ...
+    >>> render.retries(backwave.JobTimedOut)
+    False
     """
 
     def __init__(self, message: str = "the attempt exceeded its timeout") -> None:

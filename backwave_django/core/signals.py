@@ -27,6 +27,13 @@ class RetryAfter(AttemptSignal):
     """Raise this to fail the attempt, and try again after ``delay``.
 
     ``delay`` replaces the wait of the retry policy. It is a ``timedelta`` or a number of seconds.
+
+    >>> @backwave.job("call")
+    ... def call():
+    ...     raise backwave.RetryAfter(60, "too many requests")
+    >>> handle = call.enqueue()
+    >>> harness.advance(seconds=150), handle.refresh().record.spent
+    (3, 3)
     """
 
     #: Celery logs the retries of its tasks itself, and they are no cause for a warning.
@@ -41,6 +48,13 @@ class Snooze(AttemptSignal):
     """Raise this to run the job again after ``delay``, without using an attempt.
 
     ``delay`` is a ``timedelta`` or a number of seconds. The job waits at least one second.
+
+    >>> @backwave.job("poll")
+    ... def poll():
+    ...     raise backwave.Snooze(60)
+    >>> handle = poll.enqueue()
+    >>> harness.advance(seconds=150), handle.refresh().record.spent
+    (3, 0)
     """
 
     def __init__(self, delay: Duration) -> None:
@@ -49,7 +63,14 @@ class Snooze(AttemptSignal):
 
 
 class GiveUp(AttemptSignal):
-    """Raise this to dead-letter the job immediately, even if it has attempts left."""
+    """Raise this to dead-letter the job immediately, even if it has attempts left.
+
+    >>> @backwave.job("charge")
+    ... def charge():
+    ...     raise backwave.GiveUp("the card has expired")
+    >>> charge.enqueue().wait(5).cause
+    <Cause.GAVE_UP: 'gave_up'>
+    """
 
     def __init__(self, reason: str = "") -> None:
         super().__init__(reason or "gave up")
@@ -68,6 +89,12 @@ class Cancelled(BaseException):
 
     If the pump is shutting down, the job is not cancelled. It keeps its place in the queue and runs
     again, without using an attempt. ``except Exception`` does not catch this exception.
+
+    >>> @backwave.job("remind")
+    ... def remind():
+    ...     raise backwave.Cancelled("the invoice was paid")
+    >>> remind.enqueue().wait(5).state
+    <JobState.CANCELLED: 'cancelled'>
     """
 
 

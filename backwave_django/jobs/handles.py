@@ -86,6 +86,10 @@ class JobHandle(Generic[R_co]):
     ``enqueue`` returns a handle. To follow a job later, make one from its ID. ``created`` is true
     if your call created the job. It is false if a job with the same unique key existed, and for
     handles that you make yourself.
+
+    >>> job_id = add.enqueue(1, 2).id
+    >>> backwave.JobHandle(job_id).wait(5).output
+    3
     """
 
     __slots__ = ("_created_at", "_record", "_state", "created", "id")
@@ -318,7 +322,12 @@ class JobHandle(Generic[R_co]):
 
 
 class WorkflowHandle:
-    """A reference to a workflow. Create one from the ID of any workflow."""
+    """A reference to a workflow. Create one from the ID of any workflow.
+
+    >>> workflow_id = backwave.chain(add.s(1, 2), add.s(3, 4)).enqueue().id
+    >>> backwave.WorkflowHandle(workflow_id).cancel(actor="maria").result
+    <ActionResult.DONE: 'done'>
+    """
 
     __slots__ = ("_record", "id")
 

@@ -141,7 +141,7 @@ def on_outcome(
 ) -> Declare:
     """Run a job each time that another job ends in one of ``states``.
 
-    Example: ``@on_outcome("dead_lettered", jobs="orders.*")``. ``jobs`` takes names, in which ``*``
+    ``jobs`` takes names, in which ``*``
     matches anything, job types and tasks. The function gets one argument, an ``OutcomeEvent``.
 
     The job is enqueued exactly once for each outcome, in the transaction that records it. Jobs that
@@ -149,6 +149,13 @@ def on_outcome(
     this decorator above ``@backwave.job`` or ``@task``.
 
     Raises ``InvalidOption`` or ``InvalidDeclaration``.
+
+    >>> @backwave.on_outcome("dead_lettered", jobs="divide")
+    ... @backwave.job("report")
+    ... def report(event):
+    ...     print(event.message)
+    >>> handle = divide.enqueue(1, 0).wait(5)
+    division by zero
     """
     wanted = _states(states)
     patterns = _patterns(jobs)

@@ -34,6 +34,10 @@ def find_jobs(**conditions: object) -> list[JobHandle]:
     A time without an offset is in UTC. In a tenant, only its own jobs are found.
 
     Raises ``InvalidOption`` without a condition, and for an unknown or empty one.
+
+    >>> failed = divide.enqueue(1, 0).wait(5)
+    >>> [each.id for each in backwave.find_jobs(state="dead_lettered")] == [failed.id]
+    True
     """
     if not conditions:
         raise InvalidOption("conditions", conditions, 'pass at least one, such as type="mail.*"')
@@ -57,7 +61,11 @@ def _as_text(name: str, value: object) -> str:
 
 
 def status() -> dict[str, Any]:
-    """Return the data of ``backwave_status --format json``: ``status()["healthy"]`` and more."""
+    """Return the data of ``backwave_status --format json``: ``status()["healthy"]`` and more.
+
+    >>> backwave.status()["healthy"]
+    True
+    """
     wired = ports.get_ports()
     plain: dict[str, Any] = json.loads(json.dumps(wired.monitor.status(clock=wired.now())))
     return plain
@@ -68,6 +76,11 @@ class QueueHandle:
 
     ``actor`` is your name for the operator log. The methods raise ``InvalidOption`` for a queue
     that no group, job type or waiting job has.
+
+    >>> backwave.QueueHandle("default").pause(until=3600, actor="maria")
+    >>> handle = add.enqueue(1, 2)
+    >>> harness.run_until_idle(), harness.advance(hours=2)
+    (0, 1)
     """
 
     __slots__ = ("name",)

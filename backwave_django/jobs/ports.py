@@ -56,7 +56,12 @@ class JobProgress(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobRecord:
-    """A job as it was last read, without its arguments, which may be sensitive."""
+    """A job as it was last read, without its arguments, which may be sensitive.
+
+    >>> record = add.enqueue(1, 2).record
+    >>> record.wire_name, record.queue
+    ('add', 'default')
+    """
 
     id: UUID
     wire_name: str
@@ -79,6 +84,9 @@ class Reason(NamedTuple):
     """A reason for the state of a job: a ``code`` that stays the same, and a ``text``.
 
     ``blocks`` is true if it keeps the job from running.
+
+    >>> add.options(delay=60).enqueue(1, 2).explain()[0].code
+    'not_due'
     """
 
     code: str
@@ -92,6 +100,11 @@ class Alert(NamedTuple):
     ``about`` is the kind and the key of one thing, as in the operator log: a queue, a pump or a
     schedule; of several queues without a key. For ``jobs``, the key has the conditions that select
     them, as in a URL.
+
+    >>> def notify(alerts):  # BACKWAVE["ALERTS"] names this function.
+    ...     return [alert.text for alert in alerts if alert.severe]
+    >>> notify([backwave.Alert("gone", "No pump is running.", "Start a pump.")])
+    ['No pump is running.']
     """
 
     code: str
@@ -102,7 +115,11 @@ class Alert(NamedTuple):
 
 
 class PastAttempt(NamedTuple):
-    """How one attempt ended. ``failure`` is the exception, if there was one."""
+    """How one attempt ended. ``failure`` is the exception, if there was one.
+
+    >>> divide.enqueue(1, 0).wait(5).history().attempts[0].failure.message
+    'division by zero'
+    """
 
     kind: OutcomeKind
     pump_id: UUID | None
@@ -116,6 +133,9 @@ class JobHistory:
     """One job with its arguments and attempts, oldest first.
 
     ``pump_id`` and ``leased_at`` are those of the attempt that is running, if one is.
+
+    >>> add.enqueue(1, y=2).history().arguments
+    {'x': 1, 'y': 2}
     """
 
     record: JobRecord

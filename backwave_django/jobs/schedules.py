@@ -115,6 +115,10 @@ def schedule(
     * ``no_overlap=True`` skips a run if an earlier job of the schedule has not ended.
 
     Raises ``InvalidOption``.
+
+    >>> @backwave.schedule("0 2 * * *", timezone="Europe/Zurich")
+    ... @backwave.job("reports.nightly")
+    ... def nightly(): ...
     """
     rule = _rule(cron, every, timezone)
     checked = _validate_schedule(name, catch_up)
@@ -155,9 +159,11 @@ def add_schedule(
 ) -> None:
     """Run a job with arguments on a schedule.
 
-    For example: ``add_schedule("cleanup", "0 2 * * *", job=cleanup.s(30))``. Of the options that
+    Of the options that
     the job was given, only ``queue``, ``priority``, ``tags`` and ``about`` apply. The other
     arguments are those of ``schedule``. Raises ``InvalidOption``.
+
+    >>> backwave.add_schedule("hourly sum", job=add.s(1, 2), every="1 hour")
     """
     checked = _validate_schedule(name, catch_up)
     call = job if isinstance(job, Signature) else _without_arguments(job)

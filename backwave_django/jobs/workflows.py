@@ -92,6 +92,12 @@ class Workflow:
 
     All steps are enqueued together at the end of the block, inside the current transaction. If the
     block raises an exception, nothing is enqueued. ``async with`` works too.
+
+    >>> with backwave.workflow("sums") as flow:
+    ...     first = flow.add(add, 1, 2)
+    ...     second = flow.add(add, 3, 4, after=first)
+    >>> second.state
+    <JobState.AWAITING: 'awaiting'>
     """
 
     def __init__(self, name: str) -> None:
@@ -236,6 +242,11 @@ def workflow(name: str) -> Workflow:
     """Create a workflow: ``with backwave.workflow("checkout") as flow: ...``.
 
     The name has 1 to 200 characters and does not have to be unique. Raises ``InvalidOption``.
+
+    >>> with backwave.workflow("sums") as flow:
+    ...     step = flow.add(add, 1, 2)
+    >>> flow.handle.name
+    'sums'
     """
     return Workflow(name)
 
@@ -251,6 +262,10 @@ class Graph:
     """Calls that run one after the other, or side by side. It may be part of another one.
 
     It does not change, and may be enqueued any number of times.
+
+    >>> graph = backwave.chain(add.s(1, 2)).then(add.s(3, 4))
+    >>> graph.enqueue(name="sums").name
+    'sums'
     """
 
     def __init__(self, parts: tuple[Part, ...], *, side_by_side: bool) -> None:
@@ -341,8 +356,12 @@ class Graph:
 def chain(*parts: Part | Iterable[Part]) -> Graph:
     """Return calls that run one after the other. Each starts when the one before succeeded.
 
-    Example: ``chain(fetch.s(1), parse.s(), store.s()).enqueue()``. Outputs are not passed on as
+    Outputs are not passed on as
     arguments. Read them with ``ctx.output_of(fetch)``. Raises ``InvalidOption``.
+
+    >>> flow = backwave.chain(divide.s(1, 0), add.s(3, 4)).enqueue()
+    >>> harness.run_until_idle(), flow.refresh().status
+    (1, <WorkflowStatus.FAILED: 'failed'>)
     """
     return Graph(_validate_part(parts), side_by_side=False)
 
@@ -350,8 +369,14 @@ def chain(*parts: Part | Iterable[Part]) -> Graph:
 def parallel(*parts: Part | Iterable[Part]) -> Graph:
     """Return calls that can run at the same time. ``then`` adds calls that wait for all of them.
 
-    Example: ``parallel(resize.s(i) for i in ids).then(publish.s()).enqueue()``. Raises
+    Raises
+    ------
     ``InvalidOption``.
+
+    >>> flow = backwave.parallel(add.s(n, n) for n in range(3)).then(add.s(0, 0)).enqueue()
+    >>> harness.run_until_idle()
+    4
+
     """
     return Graph(_validate_part(parts), side_by_side=True)
 

@@ -48,6 +48,11 @@ class EmailBackend(BaseEmailBackend):
 
     With ``MAILERS``, ``using`` is the alias that sends the messages, and ``queue`` is that of the
     jobs. Otherwise, ``BACKWAVE["MAIL"]`` sets them. Mail from logging handlers is sent directly.
+
+    >>> from django.core.mail import EmailMessage
+    >>> from backwave_django.mail import EmailBackend
+    >>> EmailBackend().send_messages([EmailMessage("Hello", to=["ada@example.com"])])
+    1
     """
 
     def __init__(

@@ -32,6 +32,11 @@ class Job(PartlyIndexed):
 
     ``about`` names the job's subject, as ``jobs.enqueue.about`` writes it. ``progress`` is the last
     one of the last attempt; the lease has that of a running attempt.
+
+    >>> from backwave_django.models import Job
+    >>> handle = add.enqueue(1, 2)
+    >>> Job.objects.filter(wire_name="add", state="scheduled").count()
+    1
     """
 
     id = models.UUIDField(primary_key=True, editable=False)

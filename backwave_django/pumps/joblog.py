@@ -113,7 +113,14 @@ current_log: Final[ContextVar[JobLog | None]] = ContextVar("backwave_job_log", d
 
 
 class JobFilter(logging.Filter):
-    """A logging filter that adds the running job's fields to each record, or ``None``."""
+    """A logging filter that adds the running job's fields to each record, or ``None``.
+
+    >>> import logging
+    >>> from backwave_django.pumps.joblog import JobFilter
+    >>> handler = logging.StreamHandler()
+    >>> handler.addFilter(JobFilter())
+    >>> handler.setFormatter(logging.Formatter("%(job_id)s %(message)s"))
+    """
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Let every record pass."""

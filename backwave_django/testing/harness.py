@@ -49,6 +49,14 @@ class Harness:
 
     All stored schedules run, unless ``schedules`` lists some by name or job type, or is ``False``.
     With ``virtual_now=True``, Django's ``timezone.now()`` returns the virtual time.
+
+    >>> import backwave_django as backwave
+    >>> from backwave_django.testing import Harness
+    >>> remind = backwave.job("remind")(lambda: None)
+    >>> with Harness() as harness:
+    ...     handle = remind.options(delay=86_400).enqueue()
+    ...     harness.run_until_idle(), harness.advance(days=1)
+    (0, 1)
     """
 
     def __init__(

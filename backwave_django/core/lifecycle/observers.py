@@ -26,6 +26,13 @@ class OutcomeEvent:
     ``attempt`` is the number of the last attempt. If the job ended without one, ``run`` is
     ``None``. ``error_class`` and ``message`` are set if the job function failed. Long messages are
     cut.
+
+    >>> @backwave.on_outcome("succeeded", jobs=add)
+    ... @backwave.job("note")
+    ... def note(event):
+    ...     print(event.wire_name, event.state, event.attempt)
+    >>> handle = add.enqueue(1, 2).wait(5)
+    add succeeded 1
     """
 
     job_id: UUID

@@ -43,6 +43,10 @@ class Retry(Section):
       that failed together do not all come back together.
 
     Waits are a ``timedelta`` or a number of seconds.
+
+    >>> policy = backwave.Retry(max_attempts=3, initial=60)
+    >>> len(divide.options(retry=policy).enqueue(1, 0).wait(3600).history().attempts)
+    3
     """
 
     max_attempts: int = setting(

@@ -20,7 +20,11 @@ _OLD_CAUSES: Final = {
 
 
 class JobState(StrEnum):
-    """The state of a job. In the last five states, the job has ended."""
+    """The state of a job. In the last five states, the job has ended.
+
+    >>> add.enqueue(1, 2).wait(5).state is backwave.JobState.SUCCEEDED
+    True
+    """
 
     SCHEDULED = "scheduled"
     AWAITING = "awaiting"
@@ -36,6 +40,9 @@ class Cause(StrEnum):
     """Why a job ended: how its last attempt did, or who cancelled it.
 
     Jobs that have not ended have no cause.
+
+    >>> divide.enqueue(1, 0).wait(5).cause
+    <Cause.FAILED: 'failed'>
     """
 
     # As the kinds of outcomes:

@@ -35,6 +35,9 @@ class WorkflowStatus(StrEnum):
     ``FAILING``: a job failed or was cancelled, and others have not ended. ``FAILED``: all jobs have
     ended, and one was dead-lettered, quarantined or expired. ``CANCELLED``: all jobs have ended,
     none failed, and one was cancelled.
+
+    >>> backwave.chain(add.s(1, 2), add.s(3, 4)).enqueue().status
+    <WorkflowStatus.RUNNING: 'running'>
     """
 
     RUNNING = "running"
@@ -66,6 +69,11 @@ class RetryScope(StrEnum):
 
     ``FAILED``: the failed jobs, and those that were cancelled because of them.
     ``FAILED_AND_BELOW``: also all jobs after them, including successful ones.
+
+    >>> flow = backwave.chain(divide.s(1, 0), add.s(3, 4)).enqueue()
+    >>> attempts = harness.run_until_idle()
+    >>> len(flow.retry(backwave.RetryScope.FAILED, actor="maria").jobs)
+    2
     """
 
     FAILED = "failed"

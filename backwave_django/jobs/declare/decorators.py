@@ -77,6 +77,12 @@ def job(subject: Any = None, /, **options: Any) -> Any:
     they name. A function with other names than the job's gets them by position.
 
     Raises ``InvalidDeclaration``, ``InvalidOption`` or ``DuplicateWireName``.
+
+    >>> @backwave.job("orders.greet", priority=10)
+    ... def greet(name):
+    ...     return f"Hello, {name}"
+    >>> greet.enqueue("Ada").wait(5).output
+    'Hello, Ada'
     """
     if subject is None or isinstance(subject, str):
         declaration = build_declaration(subject, **options)

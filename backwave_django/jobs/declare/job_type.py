@@ -117,6 +117,11 @@ class JobType(Generic[P, R]):
 
     Call it to run the function immediately, as plain Python. Use ``enqueue`` to run it in the
     background.
+
+    >>> add(1, 2)
+    3
+    >>> add.enqueue(1, 2).state
+    <JobState.SCHEDULED: 'scheduled'>
     """
 
     #: Receives the start and result of attempts. Only tasks have one.

@@ -185,6 +185,8 @@ def build_declaration(wire_name: str | None, /, **options: object) -> Declaratio
     """Validate the options of ``job`` and return a declaration. Raises ``InvalidOption``."""
     for name in sorted(options.keys() - OPTIONS.keys()):
         near = difflib.get_close_matches(name, OPTIONS, n=1)
+        if name in Retry.__dataclass_fields__:
+            near = [f"retry=backwave.Retry({name}=...)"]
         hint = f"did you mean {near[0]}?" if near else f"valid options: {', '.join(OPTIONS)}"
         raise InvalidOptionType(name, options[name], f"is not an option; {hint}")
     values = {name: OPTIONS[name].check(value, name) for name, value in options.items()}

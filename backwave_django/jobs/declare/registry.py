@@ -271,12 +271,22 @@ def enqueue(wire_name: str, /, *args: Any, **kwargs: Any) -> JobHandle:
     """Insert one job of the type that is registered as ``wire_name``; see ``JobType.enqueue``.
 
     Raises ``UnknownJobType`` too, naming the nearest wire names.
+
+    >>> backwave.enqueue("add", 1, 2).wait(5).output
+    3
     """
     return registry.get(wire_name).enqueue(*args, **kwargs)
 
 
 async def aenqueue(wire_name: str, /, *args: Any, **kwargs: Any) -> JobHandle:
-    """``enqueue`` for async code."""
+    """``enqueue`` for async code.
+
+    >>> from asgiref.sync import async_to_sync
+    >>> async def view():
+    ...     return await backwave.aenqueue("add", 1, 2)
+    >>> async_to_sync(view)().wait(5).output
+    3
+    """
     return await registry.get(wire_name).aenqueue(*args, **kwargs)
 
 

@@ -103,6 +103,10 @@ class BoundOptions(Generic[P, R]):
     """A job type with options: what ``JobType.options`` returns.
 
     You can keep it and enqueue with it many times. A ``delay`` counts from each enqueue.
+
+    >>> urgent = add.options(priority=50)
+    >>> urgent.enqueue(1, 2).record.priority
+    50
     """
 
     __slots__ = ("_options", "_target")

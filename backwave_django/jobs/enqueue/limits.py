@@ -28,6 +28,12 @@ class Limit:
 
     Job types that share a key share its limit, and declare the same one. An operator's limit
     overrides it. Raises ``InvalidOption``.
+
+    >>> @backwave.job("ping", limit=backwave.Limit("api", rate="2/minute"))
+    ... def ping(): ...
+    >>> handles = ping.enqueue_many([()] * 5)
+    >>> harness.run_until_idle()
+    2
     """
 
     key: str

@@ -74,7 +74,12 @@ def _owner() -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Signature(Generic[R_co]):
-    """One call: ``cleanup.s(30)``. It does not change, and may be enqueued any number of times."""
+    """One call: ``cleanup.s(30)``. It does not change, and may be enqueued any number of times.
+
+    >>> call = add.s(1, 2)
+    >>> call.wire_name
+    'add'
+    """
 
     caller: Caller
     args: tuple[Any, ...] = field(repr=False)

@@ -42,7 +42,16 @@ Row = TypeVar("Row")
 
 
 class JobContext:
-    """The context of one attempt: information about the job, and actions for its function."""
+    """The context of one attempt: information about the job, and actions for its function.
+
+    >>> @backwave.job("approve")
+    ... def approve(ctx=backwave.context()):
+    ...     return ctx.wait_for("answer", timeout=3600)
+    >>> handle = approve.enqueue()
+    >>> answer = handle.send("answer", "yes")
+    >>> handle.wait(5).output
+    'yes'
+    """
 
     def __init__(
         self,
@@ -406,7 +415,14 @@ current_context: Final[ContextVar[JobContext | None]] = ContextVar(
 
 
 def current() -> JobContext | None:
-    """Return the context of the running job function, or ``None`` outside job functions."""
+    """Return the context of the running job function, or ``None`` outside job functions.
+
+    >>> @backwave.job("where")
+    ... def where():
+    ...     return backwave.current().queue
+    >>> where.enqueue().wait(5).output, backwave.current()
+    ('default', None)
+    """
     return current_context.get()
 
 

@@ -50,7 +50,14 @@ class _ServiceDefault:
 
 
 def context() -> JobContext:
-    """Use this as a parameter's default, and the parameter gets the job's ``JobContext``."""
+    """Use this as a parameter's default, and the parameter gets the job's ``JobContext``.
+
+    >>> @backwave.job("count")
+    ... def count(ctx=backwave.context()):
+    ...     return ctx.attempt
+    >>> count.enqueue().wait(5).output
+    1
+    """
     return cast("JobContext", _ContextDefault())
 
 
@@ -62,6 +69,13 @@ def service(kind: object = None, /) -> Any:
     """Use this as a parameter's default, and the parameter gets a service.
 
     The parameter's annotation, or ``kind``, names the service.
+
+    >>> from decimal import Context
+    >>> @backwave.job("digits")
+    ... def digits(arithmetic: Context = backwave.service()):
+    ...     return arithmetic.prec
+    >>> digits(arithmetic=Context(prec=4))  # A test can pass its own.
+    4
     """
     return _ServiceDefault(kind)
 

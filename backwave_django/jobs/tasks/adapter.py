@@ -34,6 +34,12 @@ def job_options(
 
     Takes the wire name and the options of ``@backwave.job``, except ``queue`` and ``priority``,
     which ``@task`` has. Raises what ``@backwave.job`` does.
+
+    >>> @task
+    ... @backwave.job_options("reports.build", timeout=600)
+    ... def build(): ...
+    >>> backwave.job_of(build).timeout
+    datetime.timedelta(seconds=600)
     """
     given: Mapping[str, Any] = options
     for option, instead in (("queue", "queue_name"), ("priority", "priority")):
@@ -55,6 +61,11 @@ def job_of(task: Task[P, R]) -> JobType[P, R]:
 
     ``job_of(charge).options(unique="charge:42").enqueue(42)``. Raises ``InvalidOption`` for a task
     that ``using()`` has changed: options of single jobs go to ``options()``.
+
+    >>> @task
+    ... def build(): ...
+    >>> backwave.job_of(build).options(delay=60).enqueue().state
+    <JobState.SCHEDULED: 'scheduled'>
     """
     if not is_task(task):
         raise InvalidDeclaration(f"{task!r} is not a task: decorate a function with @task")

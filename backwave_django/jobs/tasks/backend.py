@@ -34,7 +34,13 @@ R = TypeVar("R")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackwaveTask(Task):  # type: ignore[type-arg]  # Django's own is not generic when it runs
-    """A Django task whose function is a job type."""
+    """A Django task whose function is a job type.
+
+    >>> result = double.enqueue(2)
+    >>> attempts = harness.run_until_idle()
+    >>> double.get_result(result.id).return_value
+    4
+    """
 
     def __post_init__(self) -> None:
         """Validate the task, and declare its job type."""
@@ -70,6 +76,9 @@ class BackwaveBackend(BaseTaskBackend):
 
     Without ``QUEUES``, tasks may use every queue that a worker group serves. There are no
     ``OPTIONS``: what jobs need is in ``BACKWAVE``.
+
+    >>> double.get_backend().__class__.__name__  # TASKS names the backend.
+    'BackwaveBackend'
     """
 
     task_class = _TaskClass()
