@@ -60,7 +60,7 @@ def write(name: str, value: bytes, *, is_final: bool, keep_for: timedelta | None
 
 
 def _in_hex(value: bytes) -> str | None:
-    """Return bytes for MySQL, whose driver and Django may both mark them, which is an error."""
+    """Return bytes as hex on MySQL, where Django and the driver may both add a binary prefix."""
     return value.hex() if load_database(get_config().database).is_stepwise else None
 
 

@@ -43,10 +43,9 @@ ON CONFLICT (job_id, name) DO UPDATE SET value = excluded.value, version = exclu
 WHERE {checkpoint}.saves = %(saves)s
 RETURNING job_id
 """
-# The lease is locked last, for the moment until the commit: a heartbeat that meets the lock passes
-# the lease over. A process that is frozen in this moment would keep the lock, and no pump could
-# take the job over: so the server ends a session that stays idle here. The lock is one that
-# heartbeats do not wait for, because they change no key.
+# The lease is locked from here until the commit. If the process froze now, no pump could take the
+# job over, so the server ends a session that stays idle. FOR KEY SHARE does not block heartbeats,
+# because they change no key.
 SAVE: Final = Statement(
     _INSERT  # noqa: S608 - constants
     + """

@@ -27,8 +27,8 @@ def sync_schedules(
 ) -> tuple[DeclareRow, ...]:
     """Create, update and retire schedules, so that they are as the code declares them.
 
-    With ``only_missing``, existing ones stay as they are, and what differs is logged: a process of
-    the last release may be the one that differs. Raises ``UsageError`` for a schedule that is
+    With ``only_missing``, existing ones stay as they are, and what differs is logged: this process
+    may run older code than the one that wrote them. Raises ``UsageError`` for a schedule that is
     declared wrongly; then nothing is changed. ``owner`` and ``release`` replace those of the
     settings. If a higher ``release`` has synced, only missing schedules are created.
     """

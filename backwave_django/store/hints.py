@@ -1,9 +1,9 @@
 """Wake-up notifications (hints) that a job may be due. Correctness never depends on them.
 
 Pumps of this process are notified immediately when the transaction commits. Other processes receive
-a NOTIFY: one for a queue, then none for a moment, because each takes a lock that all committing
-transactions share. A pump that was notified polls once more after that moment, which covers the
-suppressed ones.
+a NOTIFY. Each NOTIFY takes a lock that is shared by the whole server. So after one for a queue, a
+process sends no other for ``HINT_WINDOW``. A pump that was notified polls once more after that
+moment, which covers the suppressed ones.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from backwave_django.models import Checkpoint
 
 
 def store_input(job_id: UUID, parts: Sequence[str], *, label: str = "", now: datetime) -> None:
-    """Store encoded values beside a job, as long as the job. Each call needs its own ``label``."""
+    """Store encoded values until their job is deleted. Each call needs its own ``label``."""
     rows = (
         Checkpoint(
             job_id=job_id,

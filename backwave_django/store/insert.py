@@ -83,9 +83,9 @@ def insert_related(
 ) -> set[UUID]:
     """Insert jobs of which some have keys; return those whose keys were free.
 
-    Those with parents begin as awaiting, ``superseded`` ones as cancelled. ``followed`` ones
-    leave their key to the next in line. The order is that of the keys, so that two transactions
-    never wait for each other.
+    Jobs with parents begin as awaiting, and ``superseded`` jobs as cancelled. ``followed`` jobs do
+    not take their key, because the next job in their line does. Jobs are inserted in the order of
+    their keys, so that two transactions cannot deadlock.
     """
     rows = []
     for job in sorted(jobs, key=lambda job: job.unique_key or ""):
@@ -138,14 +138,14 @@ def job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
 
 
 def _insert(session: Session, rows: Sequence[NewRow], *, keyed: bool) -> dict[UUID, datetime]:
-    """Insert rows; return when, for the ids of those whose unique keys were free."""
+    """Insert rows. Return the creation time, by ID, of those whose unique keys were free."""
     return session.database.insert(session, rows, keyed=keyed)
 
 
 def insert_one_by_one(
     session: Session, rows: Sequence[NewRow], *, keyed: bool
 ) -> dict[UUID, datetime]:
-    """Insert rows in plain SQL; return when, for the ids of those whose unique keys were free."""
+    """Insert rows in plain SQL. Return the creation time of those whose keys were free."""
     executor = session.executor
     statement = _one(_given(rows))
     if keyed:
@@ -173,8 +173,8 @@ def _alone(given: tuple[str, ...]) -> Statement[_Moment]:
 def _one(given: tuple[str, ...]) -> Statement[Any]:
     """Return the statement for one row.
 
-    On Django's connection it is read and planned for each enqueue, so it names only the columns
-    with values, and leaves the rest to be NULL.
+    On Django's connection, the server parses and plans it for each enqueue. So it names only the
+    columns that have values, and the rest stay NULL.
     """
     values = {
         name: _WRITTEN.get(kind, "%(?)s").replace("?", name)
@@ -201,7 +201,7 @@ def insert_at_once(
 ) -> dict[UUID, datetime]:
     """Insert rows on PostgreSQL, up to a thousand with each statement.
 
-    Return when, for the ids of those whose unique keys were free.
+    Return the creation time, by ID, of those whose unique keys were free.
     """
     if len(rows) == 1:
         return insert_one_by_one(session, rows, keyed=keyed)

@@ -13,7 +13,7 @@ from django.db.models import Q, QuerySet
 from backwave_django.conf import get_config
 from backwave_django.models import Notice
 
-#: The least time between two checks. It is under a minute, so that cron does not miss each second.
+#: The least time between two checks. It is under a minute, or cron would skip every other run.
 INTERVAL: Final = timedelta(seconds=50)
 #: How long others wait for a check that does not end, because its process has died.
 MAX_DURATION: Final = timedelta(minutes=5)
@@ -27,7 +27,10 @@ def _notices() -> QuerySet[Notice]:
 
 @contextmanager
 def turn_to_check(*, late: timedelta, now: datetime) -> Iterator[bool]:
-    """Yield whether the caller checks now. One caller does, once the check is ``late``."""
+    """Yield whether it is the caller's turn to check for alerts.
+
+    Only one of several callers gets the turn, and only if the check is overdue by ``late``.
+    """
     last, _created = _notices().get_or_create(
         cause="", defaults={"seen_at": now, "next_check_at": now}
     )
@@ -46,7 +49,10 @@ def turn_to_check(*, late: timedelta, now: datetime) -> Iterator[bool]:
 
 
 def note(causes: Iterable[str], *, now: datetime) -> list[str]:
-    """Note the causes that a check sees. Return the unreported ones that the last one saw too."""
+    """Record the causes that this check sees. Return those to report.
+
+    A cause is reported once, when two checks in a row have seen it.
+    """
     seen = {_key(cause): cause for cause in causes}
     known = _notices().filter(pk__in=seen)
     reported = dict(known.values_list("cause", "reported_at"))

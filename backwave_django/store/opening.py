@@ -202,10 +202,10 @@ def _open(executor: Executor, settings: StoreSettings, **options: Any) -> Databa
 
 
 def default_store(using: str | None = None, *, config: Config | None = None) -> DatabaseStore:
-    """Return a store on Django's connection ``using``; that of ``BACKWAVE`` unless one is named.
+    """Return a store on Django's connection ``using``, by default the jobs' database.
 
-    It works in whatever transaction the calling thread has begun there. ``config`` is that of
-    the settings unless one is given.
+    The store works in whatever transaction the calling thread has begun there. ``config`` defaults
+    to the project's settings.
     """
     config = config or get_config()
     executor = DjangoExecutor(using or config.database)

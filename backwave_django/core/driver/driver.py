@@ -101,7 +101,7 @@ class Driver:
 
     @property
     def awaited_ends(self) -> int:
-        """How many attempts must end before the driver has a use for their ends, or ``wake_at``."""
+        """How many attempt ends the pump may collect before it reports them, until ``wake_at``."""
         return 0 if self.draining else self._slots.batching.awaited()
 
     @property

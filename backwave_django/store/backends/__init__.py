@@ -1,7 +1,7 @@
 """The differences between databases. All other code of the store runs unchanged on each.
 
-``base.Database`` does everything in plain SQL. SQLite leaves it at that. PostgreSQL runs the hot
-operations in one statement each. MySQL needs more steps, and locks of its own.
+``base.Database`` does everything in plain SQL. SQLite uses it unchanged. PostgreSQL runs the
+frequent operations in one statement each. MySQL needs more steps, and locks of its own.
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ _TRY_LOCKS: Final = Statement("SELECT k.key FROM {locked:keys}")
 class Database(Operations):
     """The operations that databases do in their own way, here in plain SQL.
 
-    There is one object for each, which a session has had since it was opened.
+    ``DATABASES`` has one instance for each kind of database. All its sessions share that instance.
     """
 
     insert = staticmethod(insert.insert_one_by_one)

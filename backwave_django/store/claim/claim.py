@@ -32,10 +32,10 @@ def claim(session: Session, request: ClaimRequest, *, now: datetime) -> ClaimAns
 def complete(
     session: Session, request: ClaimRequest, jobs: list[LeasedJob], *, now: datetime
 ) -> ClaimAnswer:
-    """Answer a full batch; otherwise look everywhere, and take what is due there.
+    """Complete a claim that has leased ``jobs`` from known lanes. Survey if more are wanted.
 
-    Jobs that a hint announced are returned immediately. They run while the next claim looks
-    everywhere.
+    A full batch is returned immediately, and so are jobs that a hint announced. These run while the
+    next claim does the survey.
     """
     if jobs and (len(jobs) >= request.size or request.hinted):
         return _answer_early(session, request, jobs, now=now)
@@ -141,10 +141,10 @@ def _take(
     *,
     now: datetime,
 ) -> tuple[list[LeasedJob], Cursors]:
-    """Lease from lanes in order, and also return the key and the share that were served last.
+    """Lease from lanes in order. Return the jobs, and the key and the share served last.
 
-    Neighbours of one kind share a statement; those of one queue and priority take turns if any has
-    a share.
+    Adjacent lanes without limits are claimed together, and so are adjacent lanes with limits. If
+    any lane of a queue and priority has a share, all its lanes take turns.
     """
     jobs: list[LeasedJob] = []
     key, share = request.key_cursor, request.share_cursor

@@ -1,8 +1,12 @@
-"""Where due jobs may be found: a lane is one queue at one priority, or one key or share of it.
+"""Lanes, and what a pump remembers about them between claims.
 
-A pump remembers the lanes of the unkeyed jobs and, per lane, a floor: the last row that it claimed
-there. Rows below the floor are gone already, and walking over their dead versions makes a claim
-slow while an open transaction prevents their cleanup.
+A *lane* is the scheduled jobs with one queue, priority, limit key and share. It is one range of an
+index, in order of due time. A *survey* lists the lanes that have jobs.
+
+A pump remembers the lanes without a limit key, so that most claims need no survey. For each, it
+remembers a *floor*: the last row that it claimed there. The next claim starts at the floor, and so
+skips the dead versions of claimed rows. Reading those is slow while an open transaction prevents
+their cleanup.
 """
 
 from __future__ import annotations
@@ -22,26 +26,27 @@ from backwave_django.store.sql.session import Session
 
 #: How long a pump that finds full batches may trust its floors and its list of lanes.
 TRUST_FOR: Final = timedelta(seconds=1)
-#: A full pass may take at most one part in this many of a pump's time.
+#: A pump spends at most 1/20 of its time on surveys while it finds full batches.
 PASS_SHARE: Final = 20
 
 _LOWEST: Final = (datetime(1, 1, 1, tzinfo=UTC), UUID(int=0))
 
 
 class Cursors(NamedTuple):
-    """Where the rotations over the limit keys and over the shares of some queues stand."""
+    """The limit key and the share after which a claim begins, so that all get their turn."""
 
     key: str
     share: str
 
 
 class Survey(NamedTuple):
-    """Lanes in claim order, with the other results of the survey.
+    """The result of a survey: the lanes that have scheduled jobs, in claim order.
 
-    ``limited`` are queues with a cap, a rate or a window of their own. ``reached`` are the last
-    limit key and the last share that it has looked at, where there are more than one claim looks
-    at, and empty where there are not. ``opens_at`` is when the first closed queue opens in which
-    jobs are scheduled; ``cost`` is how long the survey took.
+    One claim examines only some limit keys and shares. ``reached`` says where it stopped, so the
+    next claim can continue there. Each part is empty if all were examined.
+
+    ``limited`` has the queues with a concurrency limit, a rate or a window. ``opens_at`` is the
+    next opening of a closed queue that has scheduled jobs. ``cost`` is how long the survey took.
     """
 
     lanes: list[Lane]
@@ -86,7 +91,8 @@ class LaneMemory(Struct):
     """The cache of one pump's last survey. Nothing in it is needed for correctness."""
 
     floors: dict[tuple[str, int], tuple[datetime, UUID]] = field(default_factory=dict)
-    #: The queues that it looked at; none if limits or keys want a survey each time.
+    #: The queues of the last survey. Empty if it found limits or keys, which need a survey each
+    #: time.
     queues: frozenset[str] = frozenset()
     #: Nothing was due. Until a hint arrives, a survey finds as much as a claim would.
     idle: bool = False
@@ -96,7 +102,7 @@ class LaneMemory(Struct):
     def known(
         self, queues: Sequence[str], hinted: Iterable[tuple[str, int]] = (), *, now: datetime
     ) -> list[Lane]:
-        """Return the lanes of ``queues`` in claim order; none when a survey is the better move.
+        """Return the remembered lanes of ``queues`` in claim order, or none if a survey is due.
 
         ``hinted`` are lanes that a hint named; their priorities are as callers write them.
         """

@@ -1,9 +1,9 @@
-"""Claims under limits, and on databases with one writer.
+"""Claims under limits, in plain SQL. On SQLite and MySQL, all claims work this way.
 
-A claim first looks which keys have room, and locks nothing for that. It then takes the lock of each
-key that it needs, without waiting, and counts once more in a later statement: to count in the
-locking statement would count the state before the lock. The locks are advisory. So no row has to
-exist for a key, and pumps never meet the transactions that write limits.
+A claim first counts, without locks, which keys have room. It then tries to lock each key that it
+needs, without waiting, and counts again. That count needs its own statement, because the locking
+statement would see the state from before the lock. The locks are separate from the rows of limits.
+So a key needs no row, and a claim never waits for an operator who changes a limit.
 """
 
 from __future__ import annotations
@@ -170,7 +170,7 @@ def rooms_of(session: Session, request: ClaimRequest, lanes: Sequence[Lane]) -> 
 
 
 def _job_types_of(session: Session, request: ClaimRequest, lanes: Iterable[Lane]) -> dict[str, str]:
-    """Return the wire name of the first job of each key, if its type has the key's numbers."""
+    """Map each limit key to the wire name of its first job, if that job type declares the limit."""
     names, found = request.declared.by_job_type, {}
     for lane in lanes if names else ():
         key = own_key(lane.key)

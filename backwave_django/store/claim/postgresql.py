@@ -1,7 +1,7 @@
 """A claim on PostgreSQL: one statement picks due jobs, in one index range for each lane.
 
-It leases them as well. ``LIMIT`` is a parameter, so that claims of all sizes share one plan, which
-is made once: see ``report/postgresql.py``.
+The same statement leases the jobs. ``LIMIT`` is a parameter, so that claims of all sizes share one
+plan, which is made once: see ``report/postgresql.py``.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """A pump's rotation over limit keys and shares, when one claim cannot survey them all.
 
-Each claim looks at those after its cursors, and wraps around at the end. A round in which nothing
-was found is remembered until it is over: only then is it known that nothing can start, and when
-something may.
+Each claim examines those after its cursors, and wraps around at the end. So one empty claim does
+not prove that no job can start. The pump remembers its empty claims until they have covered a whole
+round. Only then does it know that it is idle, and when the next job may start.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from msgspec import Struct
 class Rotation(Struct):
     """One round that has found no job. Nothing in it is needed for correctness.
 
-    Limit keys and shares have a cursor each, and the round is over when each has been all the way.
+    Limit keys and shares have a cursor each. The round is over when both have come full circle.
     """
 
     queues: frozenset[str] = frozenset()

@@ -1,6 +1,6 @@
 """Claims of jobs that have shares: each share starts one job, then the next one has its turn.
 
-The due jobs of a lane are locked a few at a time, as many as each share can be expected to start.
+A claim locks the due jobs of a lane a few at a time: its limit, divided by the number of shares.
 Jobs that are locked but not leased are free again at the commit.
 """
 
@@ -38,8 +38,8 @@ _MAX_REMEMBERED: Final = 10_000
 class _LastServed(Struct):
     """The share that each pump served last, in each queue and priority and under each limit key.
 
-    One cursor is not enough: if other shares move it, the first share behind it would get each
-    place that a limit frees.
+    One cursor for all is not enough. If unlimited shares keep moving it, the same limited share
+    would come next each time, and take every place that its limit frees.
     """
 
     shares: dict[tuple[object, ...], str] = field(default_factory=dict)
@@ -113,7 +113,7 @@ def take_turns(
 def _in_order(share: str, lanes: list[Lane], *, now: datetime) -> list[Lane]:
     """Return the lanes of one share: the limit key whose first job is due longest goes first.
 
-    Those without a share keep their order: without a limit key, and then key by key.
+    Lanes without a share keep their order: first the one without a limit key, then key by key.
     """
     if not share:
         return lanes
@@ -121,7 +121,7 @@ def _in_order(share: str, lanes: list[Lane], *, now: datetime) -> list[Lane]:
 
 
 class _Turns(Struct, kw_only=True):
-    """One claim's rotation over the shares. ``at_once`` jobs of a lane are looked up together."""
+    """One claim's rotation over the shares. It locks ``at_once`` jobs of a lane at a time."""
 
     session: Session
     request: ClaimRequest

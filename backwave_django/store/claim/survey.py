@@ -24,11 +24,11 @@ logger = SafeLogger("backwave.store")
 
 
 class _Served(NamedTuple):
-    """A queue that is not paused, with one of its unkeyed lanes if it has any.
+    """A queue that is not paused, with one of its lanes without a limit key, if it has any.
 
-    ``limited`` means that an operator limits it or gave it a window, which is ``hours``.
-    ``last_share`` is the last share of its scheduled jobs with limit keys, which those with shares
-    always have: ``None`` if there are no such jobs, and empty if none has a share.
+    ``limited`` means that an operator has set a limit or a window. ``hours`` is that window.
+    ``last_share`` tells the survey what else to look for. It is ``None`` if no scheduled job has a
+    limit key, and empty if none has a share. Otherwise it is the greatest share.
     """
 
     name: str
@@ -116,8 +116,8 @@ FROM served LEFT JOIN lane ON lane.queue = served.name AND lane.priority IS NOT 
     _Served,
     stepwise=_plain_in_steps,
 )
-# One index holds the keyed jobs of a queue by share, limit key and priority. Its whole order stands
-# in the text, because no other index has it: one that passes over shares would walk over them.
+# One index holds the keyed jobs of a queue by share, limit key and priority. ORDER BY names all
+# three, so that the planner must choose it. Any other index would read all jobs of a share.
 _KEYED: Final = """
 WITH RECURSIVE lane(share, limit_key, priority) AS (
   (SELECT j.share, j.limit_key, j.priority FROM {{job}} j WHERE j.state = 'scheduled'
@@ -135,9 +135,9 @@ SELECT lane.share, lane.limit_key, lane.priority, (SELECT min(j.due_at) FROM {{j
   ) AS first_due
 FROM lane LIMIT %(most)s
 """
-# Without LATERAL, a step can find one value only: the row that is the next lane's first. SQLite
-# enters an index by several columns only if the other side has no type, hence the +, and reads on
-# from those that are equal: the last instant of all spares it the rest of the lane.
+# Without LATERAL, a step can return only one value: the ID of the next lane's first job. SQLite
+# searches an index by several columns only if the other side has no type, hence the +. It also
+# reads all entries that equal those columns, so the date in 9999 skips the rest of the lane.
 _BY_ROW: Final = """
 WITH RECURSIVE lane(id) AS (
   SELECT (SELECT j.id FROM {{job}} j WHERE j.state = 'scheduled'
@@ -174,8 +174,8 @@ def _keyed(bounds: str, further: str, *, simply: str) -> Statement[_Keyed]:
     )
 
 
-# Two lower bounds on one column, and PostgreSQL may enter the index by the lower of them: each step
-# would walk over all jobs of the keys before. The one that was reached implies the cursor.
+# Given two lower bounds on one column, PostgreSQL may search from the lower one, and each step
+# would read all earlier keys again. So later steps omit the cursor, which they have passed.
 KEYS_AFTER: Final = _keyed(
     "j.share <= '' AND (j.share, j.limit_key, j.priority) > ('', %(cursor)s, 32767)",
     "j.share <= ''",
@@ -205,7 +205,8 @@ def survey(
 ) -> Survey:
     """Look at all lanes of ``queues`` that are neither paused nor closed.
 
-    Takes one statement, two more for each queue with limit keys, and again for each with shares.
+    This takes one statement, plus about two for each queue with limit keys, and two for each queue
+    with shares.
     """
     rows = session.executor.fetch(PLAIN, {"queues": list(queues), "now": now})
     place = {queue: number for number, queue in enumerate(queues)}
@@ -257,7 +258,8 @@ def survey(
 def _shares(session: Session, queue: str, *, cursor: str) -> list[list[Lane]]:
     """Return the lanes with shares after the cursor, and those up to it.
 
-    A share may have more limit keys than one claim looks at. Then the cursor stands inside of it.
+    A share may have more limit keys than one claim examines. So the cursor may name a key too,
+    after a NUL character.
     """
     share, _, key = cursor.partition("\0")
     after, up_to = _rotation(session, queue, (SHARES_AFTER, _SHARES_UP_TO), cursor=share)
@@ -268,9 +270,10 @@ def _shares(session: Session, queue: str, *, cursor: str) -> list[list[Lane]]:
 
 
 def _last_complete(names: Sequence[str]) -> list[str]:
-    """Return the last key or share that was looked at as a whole, if there are more of them.
+    """Return the last key or share whose lanes were all examined; nothing if all were.
 
-    One that has more lanes than a claim looks at counts as looked at.
+    If one key or share has more lanes than a claim examines, it is returned anyway, so that the
+    cursor moves on.
     """
     if len(names) <= MAX_KEYS_PER_CLAIM:
         return []

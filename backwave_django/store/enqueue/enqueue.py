@@ -1,4 +1,4 @@
-"""Enqueueing: new jobs go into the caller's transaction, which this never commits or waits in."""
+"""Enqueueing: new jobs go into the caller's transaction, which this code never commits."""
 
 from __future__ import annotations
 

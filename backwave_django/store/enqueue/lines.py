@@ -83,7 +83,8 @@ class _Plan(Struct):
     """The effect of a batch on its lines.
 
     ``jobs`` has the jobs to insert and ``overwritten`` the stored jobs that take other arguments.
-    ``before`` maps a new job to the one that it waits for. ``closed`` jobs take no arguments.
+    ``before`` maps a new job to the one that it waits for. ``closed`` are stored jobs that must not
+    be overwritten.
     """
 
     lasts: dict[str, _Last]
@@ -162,7 +163,8 @@ def _kept_from_starting(
 ) -> set[UUID]:
     """Return the debounced jobs past their ``max_wait`` that another transaction holds.
 
-    Pumps skip locked rows. If these jobs took more arguments, enqueues could hold them forever.
+    Pumps skip locked rows. If enqueues kept overwriting these jobs, the rows could stay locked, and
+    the jobs would never start.
     """
     ends = {
         last.id: last.created_at + job.debounce.max_wait

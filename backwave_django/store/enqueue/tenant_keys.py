@@ -1,6 +1,7 @@
 """Refuses an enqueue whose unique key would cost one tenant of django-tenants its job.
 
-Keys are stored as given, so that those of existing jobs keep out their duplicates.
+Backwave does not add the tenant to a key, because new keys would then not match those of stored
+jobs. So two tenants can collide on one key.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ from backwave_django.models import Job
 def insert_apart(insert: Insert, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     """Return ``insert(jobs)``, or raise ``InvalidOption`` and write nothing.
 
-    The check follows the write, because only that waits for other transactions with the same key.
+    The check follows the write, because only the write waits for other transactions with the same
+    key.
     """
     if not any(job.unique_key is not None and CARRIED in job.tags for job in jobs):
         return insert(jobs)

@@ -1,15 +1,18 @@
 """Unique keys at enqueue: which job holds a key, which gets it, and which is replaced.
 
-A key is acquired by inserting: ``unique_live`` is unique, an insert that meets a live holder does
-nothing, and one that meets another transaction's waits for that. The holders are read first; when
-an insert did nothing, all is undone and read again.
+An enqueue first reads the holders of its keys. It then takes a key by inserting a job with that key
+in ``unique_live``, a unique column. If an unfinished job has the key, the insert does nothing. If
+an uncommitted job has it, the insert waits. When the holders turn out to have changed, the enqueue
+uses the new holder, or rolls back and reads again.
 
-Rows of holders are locked first, by id, then keys are taken in their order, here and wherever else
-keys are taken, so that transactions do not deadlock. So a second try may keep nothing of the first.
-One deadlock remains: holders that are replaced give up their keys all at once, before the new ones
-are inserted, and a transaction that read before those holders existed may wait for one key while it
-holds another. The server ends it, and the enqueue is tried again. On MySQL, keys whose holders may
-be replaced are locked before the others, so batches that mix policies can deadlock too.
+To avoid deadlocks, all code first locks the rows of holders by ID, and then takes keys in sorted
+order. A second try must therefore release all locks of the first. Two deadlocks remain:
+
+- Replaced holders give up all their keys before the new jobs are inserted. A transaction that read
+  before those holders existed may wait for one key while it holds another. The server ends one
+  transaction, and its enqueue tries again.
+- On MySQL, keys under ``replace`` are locked before the others. So batches that mix policies can
+  deadlock.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ logger = SafeLogger("backwave.store")
 
 
 class _Live(NamedTuple):
-    """A live holder of a key. ``is_awaited`` if an edge leads from it, or it is in line."""
+    """An unfinished holder of a key. ``is_awaited`` if a job depends on it, or it is in a line."""
 
     unique_live: str
     id: UUID
@@ -107,9 +110,9 @@ class HoldersChanged(Exception):
 class Keys(Struct):
     """The effect of unique keys on a batch.
 
-    ``holders`` maps a new job to the job that answers in its place; ``superseded`` are new jobs
-    that a later one of the same batch replaced. ``states`` are the holders' states when they were
-    read: one that has ended may be purged at any moment.
+    ``holders`` maps each duplicate to the job that has its key. ``superseded`` are new jobs that a
+    later one of the same batch replaced. ``states`` are the holders' states when they were read,
+    because an ended holder may be purged at any moment.
     """
 
     holders: dict[UUID, UUID] = field(default_factory=dict)
@@ -168,8 +171,9 @@ def resolve_keys(
 ) -> Keys:
     """Insert the jobs that get their key or have none, and return the holders for the others.
 
-    Raises ``HoldersChanged``. On the last try a live holder that came just now answers, also to
-    a job that would replace it: as if that job had come first, and had been replaced by it.
+    Raises ``HoldersChanged``. On the last try, the enqueue returns a holder that has only just
+    appeared, even under ``replace``. The result is as if our job had come first, and that holder
+    had replaced it.
     """
     keys = Keys()
     plain = [job for job in jobs if job.unique_key is None]
@@ -215,7 +219,7 @@ def _resolve(
     locked: set[UUID] = set()
     replaceable = _replaceable(jobs, live)
     if replaceable:
-        # Under our lock none of them begins; one that just did answers after all.
+        # A holder cannot start under our lock. One that started just before is no longer replaced.
         locked = _lock(session, replaceable.values())
         live = _live(session, jobs, keys)
         _check_came_later(jobs, live, locked, last_try=last_try)

@@ -108,9 +108,9 @@ _END_GATHERS: Final = Statement(
 
 
 class Requeuer(Struct):
-    """The jobs concerned, their parents, and what state each is in by now.
+    """Requeues locked jobs, and tracks their states and those of their parents meanwhile.
 
-    Requeued jobs are in the database once ``write`` has been called.
+    The caller must call ``write`` at the end, because most changes are sent only then.
     """
 
     session: Session

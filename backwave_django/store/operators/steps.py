@@ -166,7 +166,11 @@ def forget_all(session: Session, job_ids: Sequence[UUID]) -> None:
 
 
 class _Part(NamedTuple):
-    """An unfinished job that ``gatherer`` waits for. Only a unique key can make it another's."""
+    """An unfinished job that a job of the type ``gatherer`` waits for.
+
+    Without a unique key, the gathering job has enqueued it. With one, it may have existed before.
+    ``others`` counts the other unfinished jobs that wait for it.
+    """
 
     id: UUID
     gatherer: str
@@ -191,7 +195,8 @@ WHERE d.child_id {any:jobs} AND d.kind = 'gather' AND p.state NOT IN {terminal}
 def find_parts(session: Session, job_ids: Collection[UUID]) -> list[UUID]:
     """Return the unfinished jobs that these jobs have enqueued by gathering, to any depth.
 
-    A job that held the unique key of a call is left out, and so is one that others need too.
+    A job with a unique key is left out if it existed before the gather, or if others wait for it
+    too.
     """
     found = dict.fromkeys(job_ids)
     left = list(found)

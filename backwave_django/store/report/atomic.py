@@ -21,10 +21,10 @@ _RECORDED: Final = Statement(
 def report_inside(
     session: Session, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
 ) -> Reported:
-    """Apply a success in the transaction that is open; unless it is ``applied``, roll that back.
+    """Apply a success in the open transaction; see ``Store.report_inside``.
 
-    A value that the database refuses raises: the rest of the outcome must not be committed with the
-    job function's writes. With ``max_wait`` no lock is waited for any longer.
+    If the database refuses a value, this raises. Unlike ``report``, it does not record a failure
+    instead, because the job function's writes would be committed with that failure.
     """
     session.database.lock_lease(session, outcome.lease_id, max_wait=max_wait)
     (row,), _clock = apply_and_settle(session, [outcome], fence=ANY_LEASE, now=now)

@@ -1,7 +1,7 @@
 """Adds to the counts of ended attempts.
 
-No driver decides anything by them, so they are not part of the storage contract. Rows are shared by
-all pumps, and each transaction here is short and takes them in the same order.
+The driver does not use these counts, so they are not part of the storage contract. All pumps share
+the rows. So each transaction here is short, and locks them in sorted order.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""Settling: the edges of ended parents are marked, once each, and their children move.
+"""Settling: when a parent ends, its children stop waiting for it.
 
-Children that another transaction holds, and those past the bound of one transaction, are left;
-their parent's id goes into the settle queue.
+Each edge from the parent is marked as settled, once, and lowers its child's ``pending_parents``. At
+zero, the child is scheduled. A child that needed a success, and got none, is cancelled.
+
+One transaction settles a limited number of edges, and skips locked children. If edges remain, their
+parent goes into the *settle queue*, and a later sweep continues.
 """
 
 from __future__ import annotations
@@ -52,10 +55,9 @@ class _Queued(NamedTuple):
     parent_id: UUID
 
 
-# Whatever the planner believes of the tables, edges are looked up parent by parent, and jobs by
-# their keys. Parents come as given, the children of each by id. On PostgreSQL two comparisons stand
-# for one "=": with that, the order would be by child alone, and while there are few edges a plan
-# that walks over all of them in that order looks as good, and is kept.
+# These texts force a lookup of edges by parent, and of jobs by key, whatever the statistics say.
+# Parents keep their given order, and children go by ID. On PostgreSQL, >= and <= stand for "=".
+# With "=", the planner could scan all edges in child order, and would keep that plan as they grow.
 _COLUMNS: Final = """
 SELECT d.id, o.id AS parent, d.child_id, d.mode,
   (SELECT p.state FROM {job} p WHERE p.id = o.id) AS parent_state,
@@ -90,9 +92,8 @@ FROM {job} j{index:PRIMARY} WHERE j.id {any:children} ORDER BY j.id {skip_locked
 """,
     _Child,
 )
-# A child's row is locked by now; any transaction that marked an edge before us has committed. In
-# these words the condition is not that of the index of open edges, which would be walked over for a
-# few keys.
+# We have locked the children, so any transaction that marked an edge before us has committed. IS
+# NOT TRUE keeps the planner from scanning the index of open edges, whose condition differs.
 _MARK: Final = Statement(
     "UPDATE {dependency} SET settled = {true}"
     " WHERE id {any:edges} AND settled IS NOT TRUE RETURNING id",
@@ -108,8 +109,8 @@ _COUNT: Final = Statement(
 _RELEASE: Final = Statement(
     "UPDATE {job} SET state = 'scheduled', due_at = %(due)s WHERE id {any:jobs}"
 )
-# An existing row replaces a new one only if it stays until we commit, so it is locked. A row that
-# another transaction holds may be about to be deleted.
+# A parent that is already in the settle queue needs no new row, if we can lock the old one until
+# our commit. A row that another transaction has locked may be about to be deleted.
 _QUEUE_ALL: Final = """
 INSERT INTO {settle} (parent_id) SELECT o.id FROM {ids:parents}
 WHERE NOT EXISTS (SELECT 1 FROM {settle} s WHERE s.parent_id = o.id {skip_locked:s})

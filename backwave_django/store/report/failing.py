@@ -39,9 +39,8 @@ LEFT JOIN {failure} f ON f.wire_name = j.wire_name AND f.fingerprint {any:finger
 """,
     _Failing,
 )
-# Looks at the newest jobs only, because the question is whether the type works again. Two
-# comparisons stand for one "=": with that, the primary key looks as good, and leads through all
-# other types.
+# Reads only the newest jobs, because the question is whether the type works again. >= and <= stand
+# for "=", with which the planner might scan the primary key through the jobs of all types.
 _WORKED: Final = Statement(
     """
 SELECT n.id FROM (

@@ -1,7 +1,7 @@
 """A report on PostgreSQL: one statement applies a whole batch of outcomes.
 
-It is planned once, and perhaps while the tables are empty. So each step is written to leave one way
-only: from the given rows, one by one, to the table's row by its key.
+The server plans the statement once, perhaps while the tables are empty, and keeps that plan. So
+each step allows only one plan: for each input row, look up the table's row by its key.
 """
 
 from __future__ import annotations
@@ -22,9 +22,8 @@ from backwave_django.store.sql.statements import Statement
 class ReportRow(NamedTuple):
     """The result for one outcome, in the order of the batch.
 
-    ``final`` is the state that its job is in, if it was applied; otherwise ``busy`` means that its
-    lease and its job are still there. ``queued`` is the row of the settle queue that was made for
-    its dependents.
+    ``final`` is the job's new state, or ``None`` if the outcome was not applied. Then ``busy`` says
+    whether the lease and the job still exist. ``queued`` is the job's new row in the settle queue.
     """
 
     final: JobState | None
@@ -187,9 +186,10 @@ def _to_reported(lease_id: UUID, answer: ReportRow) -> Reported:
 
 
 def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
-    """Lock a lease and its job, for ``max_wait`` at most, here and in the rest of the transaction.
+    """Lock a lease and its job, waiting up to ``max_wait``.
 
-    This is for callers that cannot retry when the report finds these rows busy.
+    That limit on lock waits and on idling stays for the rest of the transaction. This is for
+    callers that cannot retry when a report finds these rows busy.
     """
     milliseconds = None if max_wait is None else f"{int(max_wait.total_seconds() * 1000)}ms"
     session.executor.fetch(_LOCK, {"lease": lease_id, "patience": milliseconds})

@@ -56,8 +56,8 @@ UPDATE {job} SET due_at = unroutable_since WHERE id IN (
 def retry_unroutable(session: Session, queues: Sequence[str], *, now: datetime) -> None:
     """Make the jobs due that no pump could run, because a pump with new code may have started.
 
-    They are due from when they first were unroutable. ``now`` would be too late for the first claim
-    if the pump corrects its clock backwards.
+    Their due time becomes ``unroutable_since``. With ``now``, the first claim would miss them if
+    the pump corrects its clock backwards.
     """
     session.executor.execute(RETRY_UNROUTABLE, {"queues": list(queues), "now": now})
 
@@ -65,7 +65,7 @@ def retry_unroutable(session: Session, queues: Sequence[str], *, now: datetime) 
 class LeftToOthers(Struct):
     """Job types that a pump leaves alone for a while, because it cannot run them and others can.
 
-    They are kept for each pump as ``name version``, with the time until which that holds.
+    Each entry has the pump's ID, the text ``name version``, and the time at which it expires.
     """
 
     _until: dict[tuple[UUID, str], datetime] = field(default_factory=dict)
@@ -85,7 +85,7 @@ class LeftToOthers(Struct):
 def resolve_unroutable(
     session: Session, outcomes: Sequence[Outcome], *, now: datetime
 ) -> Sequence[Outcome]:
-    """Return the outcomes as they are to be applied. Few jobs are unroutable at all.
+    """Return the outcomes, with the final state and due time of each unroutable job.
 
     A job that another running pump can run keeps its place, and the pump that released it leaves
     its type to the others. A job for which ``should_quarantine`` is true is quarantined.

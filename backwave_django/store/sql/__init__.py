@@ -1,1 +1,1 @@
-"""The databases: sessions, statements and faults, and what differs between them."""
+"""How the store runs SQL: sessions, statements and errors. ``backends`` has each database's own."""

@@ -1,7 +1,7 @@
 """Repairs of jobs that somebody has set back by hand, or overwritten with an old instance.
 
 Such a job would get a second lease, or a second outcome for one run. The database refuses both, and
-with them the whole batch. The store does not look for these jobs before that happens.
+with them the whole batch. Only then does the store look for these jobs, and repair them.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Database errors, classified by class and SQLSTATE, never by message.
 
-Servers, proxies and clusters have errors without number, and a pump must outlast them all. So an
-error is an outage unless it is known to be a fault of our statements or of the tables. A job's own
-transaction is repeated for free only after errors that are known to be transient.
+Servers, proxies and clusters have too many errors to list, and a pump must outlast them all. So an
+error counts as an *outage*, and is retried, unless it is a known fault of our statements or tables.
+Jobs have a stricter rule: an atomic job runs again without using an attempt only after an error
+that is known to be *transient*.
 """
 
 from __future__ import annotations

@@ -12,10 +12,10 @@ from backwave_django.core.lifecycle.outcomes import Reported
 
 
 class Fence(Struct, frozen=True, kw_only=True):
-    """The conditions that an outcome sets for its lease, besides that the lease exists.
+    """Options for applying outcomes. The lease must exist in any case.
 
-    ``lapsed_by`` ends the lease only if it has expired by then. ``keeps_clock`` leaves the job's
-    ``unroutable_since`` unchanged.
+    With ``lapsed_by``, an outcome applies only if its lease has expired by then. ``keeps_clock``
+    leaves the job's ``unroutable_since`` unchanged.
     """
 
     lapsed_by: datetime | None = None
@@ -26,9 +26,9 @@ ANY_LEASE: Final = Fence()
 
 
 class Applied(NamedTuple):
-    """One answer. ``queued`` is the row of the settle queue that stands for the job's dependents.
+    """The result of applying one outcome.
 
-    There is one if the job ended and anybody waits for it.
+    If the job has ended and others wait for it, ``queued`` is its new row in the settle queue.
     """
 
     job_id: UUID
@@ -37,7 +37,10 @@ class Applied(NamedTuple):
 
 
 class Lane(NamedTuple):
-    """One index range of scheduled jobs. ``priority`` is as stored; ``first_due`` is advice."""
+    """The scheduled jobs with one queue, priority, limit key and share: one range of an index.
+
+    ``priority`` is as stored, low first. ``first_due`` is the earliest due time that a survey saw.
+    """
 
     queue: str
     priority: int

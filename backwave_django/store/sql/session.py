@@ -26,7 +26,7 @@ R = TypeVar("R", bound=tuple[Any, ...])
 #: enqueue can see that three times in a row.
 _TRIES: Final = 10
 
-#: A server takes a second to notice one.
+#: Few deadlocks are retried, because a server takes a second to notice each.
 _MAX_DEADLOCKS: Final = 3
 
 
@@ -38,7 +38,7 @@ _CLOCK: Final = Statement("SELECT {clock} AS clock", _Clock)
 
 
 class Operations(Dialect, ABC):
-    """The operations that each database may implement differently, in ``store.databases``."""
+    """The operations that each database may implement differently, in ``store.backends``."""
 
     @abstractmethod
     def insert(
@@ -113,9 +113,9 @@ class Operations(Dialect, ABC):
 class Session:
     """One executor, with the settings and factories that the store's methods need.
 
-    ``exact`` forbids passing over a due job even for a moment. ``hints`` sends wake-up
-    notifications. ``fixed_clock`` replaces the database's clock, and ``new_id`` makes lease ids
-    where the database does not: both for tests.
+    With ``exact``, claims and sweeps never rely on an earlier result, so they miss no due job. With
+    ``hints``, the store sends wake-up notifications. Tests replace the database's clock with
+    ``fixed_clock``, and the IDs that the store makes with ``new_id``.
     """
 
     executor: Executor
@@ -144,12 +144,14 @@ class Session:
     def retry_atomic(
         self, act: Callable[[bool], T], *, again_on: type[Exception], tries: int = _TRIES
     ) -> T:
-        """Return what ``act`` returns in a transaction, or raise what it raises at last.
+        """Call ``act`` in a transaction and return its result. Retry up to ``tries`` times in all.
 
-        After ``again_on``, the transaction is rolled back and ``act`` runs again on the current
-        data. Its argument is true on the last try. A deadlock is retried too, because the rollback
-        lets the others continue. A retry cannot end a deadlock on locks that the caller's own
-        transaction holds, nor bring that transaction back where the deadlock has ended it.
+        If ``act`` raises ``again_on``, or meets a deadlock, the transaction is rolled back and
+        ``act`` runs again. Its argument is true on the last try, whose exception reaches the
+        caller.
+
+        Inside the caller's transaction, a retry cannot end a deadlock on the caller's own locks. On
+        MySQL, a deadlock ends that whole transaction, so it is not retried.
         """
         is_fatal = self.database.loses_transactions and self.executor.in_transaction
         deadlocks_left = 1 if is_fatal else _MAX_DEADLOCKS

@@ -99,8 +99,8 @@ class Dialect:
     words: ClassVar[Mapping[str, object]]
     #: Whether it knows LATERAL. Some statements have a second text without.
     has_lateral: ClassVar[bool] = False
-    #: Whether it needs the ``stepwise`` forms of statements. It has no RETURNING, recursion stops
-    #: early, and neither a comparison of rows nor a value of an outer query enters an index well.
+    #: Whether it needs the ``stepwise`` forms of statements, as MySQL does. It has no RETURNING,
+    #: limits recursion, and uses indexes poorly for row comparisons and correlated subqueries.
     is_stepwise: ClassVar[bool] = False
     #: The character that stands for the double quotes around names.
     quote: ClassVar[str] = '"'
@@ -177,10 +177,10 @@ class Id(NamedTuple):
 class Statement(Generic[R_co]):
     """One SQL text for all databases.
 
-    ``rows`` is the type of the rows that it answers with: a named tuple whose fields are called as
-    the columns. Without it they are plain tuples. ``without_lateral`` is the same statement for a
-    database that knows no LATERAL. ``stepwise`` is another text, or steps, for a database that
-    ``is_stepwise``.
+    ``rows`` is a named tuple for the result, with the columns' names as its fields. Without it,
+    rows are plain tuples. ``without_lateral`` is the same statement for a database that knows no
+    LATERAL. ``stepwise`` is another text, or a function that runs several statements, for a
+    database that ``is_stepwise``.
     """
 
     __slots__ = ("_readings", "_stepwise", "_without_lateral", "rows", "steps", "text")

@@ -17,9 +17,10 @@ R = TypeVar("R", bound=tuple[Any, ...])
 
 
 def in_turn(*texts: str, rows: type[Any] = tuple) -> Steps:
-    """Run texts in one transaction, until a SELECT finds nothing. Return the rows of the last one.
+    """Return steps that run ``texts`` in order, in one transaction.
 
-    The first column of each SELECT is the list ``found`` for the texts after it.
+    Each SELECT passes its first column to the later texts, as the list ``found``. If a SELECT finds
+    nothing, the steps stop. Their result is the rows of the last SELECT that ran.
     """
     last = max(place for place, text in enumerate(texts) if _reads(text))
     steps = [Statement(text, rows if place == last else tuple) for place, text in enumerate(texts)]
@@ -50,10 +51,11 @@ def lock_found(
     columns: str = "",
     still: str = "",
 ) -> str:
-    """Return the step that locks rows of a list, as ``t``, if they ``still`` meet a condition.
+    """Return a SELECT that locks the rows whose IDs are in the list ``among``, by primary key.
 
-    A lock that came through another index would stay on that index while the row is skipped or
-    awaited. The row's owner needs that entry too, and would wait or deadlock.
+    ``still`` is a further condition, in which the table is called ``t``. A lock through another
+    index would hold that index's entry while the row is skipped or waited for. The transaction that
+    has the row needs that entry too, and would wait or deadlock.
     """
     if table == "job" and not still:
         # For the ID alone, MySQL scans a small table, and waits for rows that are not in the list.
@@ -70,9 +72,10 @@ def delete_found(table: str) -> str:
 
 
 def delete_where(table: str, condition: str, *, still: str = "") -> Statement[Any]:
-    """Return a DELETE. In steps it locks only its own rows, and none that the condition reads.
+    """Return a DELETE of the rows that meet ``condition``.
 
-    ``still`` repeats, for ``t``, the part of the condition that others may change meanwhile.
+    On MySQL, it selects the IDs first, so that it locks only the rows that it deletes. ``still`` is
+    the part of the condition that others may change meanwhile, with the table called ``t``.
     """
     rows = f"FROM {{{table}}} WHERE {condition}"
     lock = [lock_found(table, still=f"AND {still}")] if still else []
@@ -134,11 +137,12 @@ def reachable(
 
 
 class SkipScan(Generic[R]):
-    """The first job of each group in an index, however many jobs a group has.
+    """Reads the first job of each group in an index, and skips the rest of the group.
 
-    ``select`` ends in its conditions, and calls the table ``j``. In the index, the columns ``by``
-    make a group, and ``then`` follows them. None of them may be a constant, or the
-    database sorts. A step reads ``page`` entries, so that small groups share a round trip.
+    ``select`` must end with its WHERE clause, and call the table ``j``. The index columns ``by``
+    define a group, and ``then`` is the next index column. If ``select`` compares one of these
+    columns to a constant, the database sorts instead. Each statement reads ``page`` entries, so
+    that small groups share a round trip.
     """
 
     def __init__(

@@ -20,7 +20,7 @@ _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 
 class Values:
-    """PostgreSQL's, read by psycopg: it knows identifiers, instants, truth and arrays itself."""
+    """Converts values for PostgreSQL, where psycopg handles UUIDs, times, booleans and arrays."""
 
     #: The converter of a column, by the type of the row's field.
     converters: Mapping[type, Converter] = {}
@@ -53,7 +53,7 @@ class Values:
 
 
 class DjangosValues(Values):
-    """PostgreSQL's, read by Django's cursors, which may leave the zone of instants out."""
+    """Converts values for PostgreSQL on Django's cursors, which may return times without a zone."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -61,7 +61,7 @@ class DjangosValues(Values):
 
 
 class TextValues(Values):
-    """Identifiers as 32 hexadecimal digits, instants as text, as Django keeps them; lists as JSON.
+    """Converts values as Django stores them: UUIDs as hex, and times as text. Lists become JSON.
 
     ``zone`` is the zone that Django keeps instants in: UTC, unless the database's ``TIME_ZONE``
     says otherwise.

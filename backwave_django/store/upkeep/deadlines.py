@@ -59,7 +59,7 @@ WHERE {open:d} AND d.parent_id > %(after)s ORDER BY d.parent_id LIMIT %(limit)s
 
 
 class _Walk(Struct):
-    """The last parent that a sweep checked. Each sweep looks at some, however many there are."""
+    """Where the search for deleted parents stopped. Each sweep continues it with a few more."""
 
     after: UUID = _FIRST
 

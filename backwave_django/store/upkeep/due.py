@@ -26,9 +26,14 @@ class Sweep(Enum):
 
 
 class PendingSweeps(NamedTuple):
-    """The pending work. ``clock`` is the database's time at the check.
+    """Which sweeps have work. ``clock`` is the database's time at the check.
 
-    ``jobless``: a lease whose job somebody has deleted. ``linked``: jobs that wait for others.
+    - ``lapsed``: a lease has expired.
+    - ``orphaned``, ``jobless``: a leased job has no lease, or a lease has no job.
+    - ``left_over``: the settle queue has a parent that has ended.
+    - ``linked``: a job waits for another.
+    - ``late``: a scheduled job is past its deadline.
+    - ``scheduled``: an active schedule exists.
     """
 
     lapsed: bool

@@ -27,7 +27,7 @@ from backwave_django.store.upkeep.due import Sweep, find_due_sweep
 
 
 class _Lease(NamedTuple):
-    """A lease with what is needed to end it. Read without a lock: its end is fenced."""
+    """A lease to end. It is read without a lock, because the report checks that it still exists."""
 
     id: UUID
     job_id: UUID
@@ -115,7 +115,7 @@ _PUT_BACK: Final = Statement(
         rows=_Back,
     ),
 )
-# Of jobs that somebody has deleted. As above, jobs are looked up by their key.
+# The leases of jobs that somebody has deleted. The subquery forces a lookup of each job by its key.
 _JOBLESS: Final = """
   SELECT l.id FROM {lease} l WHERE (SELECT j.id FROM {job} j WHERE j.id = l.job_id) IS NULL
   ORDER BY l.id LIMIT %(limit)s"""

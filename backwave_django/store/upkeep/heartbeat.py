@@ -32,9 +32,8 @@ class _News(NamedTuple):
     clock: datetime
 
 
-# A checkpoint holds a lease by its key until the commit: that lock keeps no heartbeat out.
-# Planned once, and perhaps over an empty table: tables are entered by the keys that are given, and
-# IS TRUE keeps the pump's own index out of it.
+# A checkpoint's FOR KEY SHARE lock on a lease does not block this statement. The server may plan it
+# once, on an empty table. So IS TRUE hides the index on pump_id, and forces a lookup by ID.
 _RENEWABLE: Final = """
   SELECT l.id FROM {lease} l{index:PRIMARY} WHERE l.id {any:leases} \
 AND (l.pump_id = %(pump)s) IS TRUE

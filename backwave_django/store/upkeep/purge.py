@@ -51,10 +51,9 @@ UNION ALL SELECT 'dead_pumps', '', min(p.seen_at), {clock} FROM {pump} p
 )
 
 
-# The oldest of each state and queue: mostly nothing is past its retention, and this shows it,
-# without a transaction. It steps from queue to queue, over however many jobs there are. Two
-# comparisons stand for one "=": with that, another index looks as good as long as there are few
-# queues.
+# The oldest ended job of each state and queue. Mostly nothing is past its retention, and this shows
+# it without a transaction. It skips from queue to queue in the index. >= and <= stand for "=", with
+# which the planner might choose another index while there are few queues.
 OLDEST: Final = Statement(
     f"""
 WITH RECURSIVE ended(state, queue) AS (

@@ -42,7 +42,10 @@ _ALL_ROWS: Final = 2**64 - 1
 
 
 class MySQLValues(TextValues):
-    """A list is a parameter of ``IN``, and JSON under the name ``list.json``. Sums are decimals."""
+    """MySQL's values. A list is passed as a tuple for ``IN``, or as JSON if named ``list.json``.
+
+    The driver returns sums as decimals, so integers are converted.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -79,10 +82,11 @@ def has_begun(raw: Any) -> bool:
 
 @contextmanager
 def one_at_a_time(connection: Any, row: int) -> Iterator[None]:
-    """Let one session at a time wait to insert a row, if the block is entered within seconds.
+    """Let only one session at a time wait to insert ``row``, by holding a named lock in the block.
 
-    If a row is rolled back or purged, all inserts that wait for it get a lock on its gap. Two of
-    them deadlock. A named lock ends with the block, even in a transaction that Django has doomed.
+    If a row is rolled back or purged, all inserts that wait for it get a lock on its gap, and two
+    of them deadlock. A session waits ``_GATE_SECONDS`` at most for the named lock, and then
+    continues without it. The lock is released after the block, even in a broken transaction.
     """
     raw = connection.connection
     name = f"'backwave:{crc32(str(connection.settings_dict['NAME']).encode())}:{row}'"
@@ -130,8 +134,8 @@ class MySQLPump(OwnConnection):
     def command(self, text: str) -> object:
         """Run a statement without values and rows, like BEGIN.
 
-        The server ends a session that is idle in a transaction, because a frozen pump would keep
-        its locks. MySQL has no setting for only that.
+        A frozen pump must not keep its locks, but MySQL has no timeout for idle transactions. So
+        this shortens the session's ``wait_timeout`` at BEGIN, and restores it afterwards.
         """
         if text == self.begin:
             text = f"SET wait_timeout = {self._max_wait}; BEGIN"
@@ -289,10 +293,10 @@ def job_transaction(connection: Any, *, durable: bool) -> Iterator[None]:
 
 @contextmanager
 def _unbroken(connection: Any) -> Iterator[None]:
-    """Raise after the block, even after one that fails, if its transaction has ended inside it.
+    """Raise if the server ended the transaction inside the block, even if the block raises too.
 
-    The server does not say whether it has committed or rolled back. A rollback follows an error:
-    a deadlock, or a lock timeout with ``innodb_rollback_on_timeout``.
+    The server does not say whether it has committed or rolled back. So this watches the statements.
+    A rollback follows an error: a deadlock, or a lock timeout with ``innodb_rollback_on_timeout``.
     """
     has_committed = has_failed = False
 

@@ -1,11 +1,13 @@
-"""The operations that MySQL and MariaDB do in their own way, mostly for want of advisory locks.
+"""MySQL's and MariaDB's own operations. Most exist because these lack PostgreSQL's advisory locks.
 
-The table ``backwave_lock`` stands in for those. Its fixed rows are the locks of limit keys. A
-unique key is locked by inserting its hash between them, and deleting that again: the lock stays
-until the transaction ends. A unique index on the jobs would lock the gaps around a key too, and so
-block other enqueues for as long as the caller's transaction lasts.
+The table ``backwave_lock`` stands in for those locks. To lock a limit key, a claim locks one of the
+table's fixed rows. To lock a unique key, an enqueue inserts the key's hash between the fixed rows,
+and deletes it again. That lock stays until the transaction ends.
 
-Whoever has locked the job that holds a key may pass the key on, without the lock of the key.
+The unique index on the jobs cannot do this alone. It locks the gaps around a key too, which would
+block other enqueues until the caller's transaction ends.
+
+A transaction that has locked the job holding a key may pass the key on, without the key's lock.
 """
 
 from __future__ import annotations
@@ -88,7 +90,8 @@ def _in_batches(
 def lock_keys(executor: Executor, keys: Collection[str]) -> None:
     """Lock keys in their order until the transaction ends, waiting for other transactions."""
     ids = [_hash(key) | 1 for key in sorted(keys)]
-    # Only a caller's transaction cannot be repeated after a deadlock, and most take one key.
+    # A deadlock ends the caller's transaction, which the store cannot repeat. So enqueues of a
+    # single key, which most are, wait their turn.
     is_gated = executor.guards_statements and len(ids) == 1
     for at in range(0, len(ids), ENQUEUE_CHUNK):
         some = ids[at : at + ENQUEUE_CHUNK]
@@ -98,10 +101,11 @@ def lock_keys(executor: Executor, keys: Collection[str]) -> None:
 
 
 def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:
-    """Lock the holder of each key, or the key if it is free, until no holder has changed.
+    """Lock the holder of each key, or the key itself if it is free. Return the keys now safe.
 
-    Return the keys that are safe now. Holders that have run are locked only with ``started``.
-    A rollback and another try, as elsewhere, would give up the key to all who wait for it.
+    A holder that has already run is locked only if ``started`` is true. If a holder changes
+    meanwhile, this locks the new one too. On other databases, the enqueue rolls back and tries
+    again. Here, a rollback would give the key up to all transactions that wait for it.
     """
 
     def holders() -> dict[str, UUID | None]:

@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 
 R = TypeVar("R", bound=tuple[Any, ...])
 
-#: A plan over the whole backlog is never right for the hot statements. They are planned once for a
-#: connection: planning takes longer than a small batch, and they leave the planner no choice that
-#: depends on how full the tables are.
+#: The claim and report statements must never scan the backlog. They are planned once for each
+#: connection, because planning takes longer than a small batch. Their plans must therefore not
+#: depend on how full the tables are.
 PLANNER: Final = {
     "jit": "off",
     "enable_seqscan": "off",
@@ -60,11 +60,11 @@ def connect(
 ) -> psycopg.Connection[Any]:
     """Open a connection that raises ``OperationalError`` when the server is silent for too long.
 
-    A server that hangs, or a host that a firewall cut off, acknowledges what is sent or sends
-    nothing at all: its own timeouts do not come, and those of TCP come late or never. A statement
-    that was sent may still be carried out. After the error, the connection can only be closed.
+    A server that hangs, or that a firewall has cut off, reports no timeout of its own. TCP's
+    timeouts come late or never. After the error, the server may still run the statement, and the
+    caller must close the connection.
 
-    Nothing is prepared on it. ``options`` override the project's ``OPTIONS``.
+    The connection prepares no statements. ``options`` override the project's ``OPTIONS``.
     """
     limits_waits = False
 
@@ -123,12 +123,12 @@ def with_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
 class PostgresPump(OwnConnection):
     """A pump's own connection, opened as Django opens its own.
 
-    Prepared statements, binary values, and settings for the hot statements. ``pooler`` means that a
-    transaction pooler sits in between: settings are then made in each transaction again, and
-    nothing is prepared.
+    It uses prepared statements, binary values and the ``PLANNER`` settings. With ``pooler``, it
+    leads to a transaction pooler: it then prepares nothing, and repeats its settings in each
+    transaction.
     """
 
-    # Whatever the database is set to: leases are counted as they are, not as they were.
+    # A claim must count the leases that exist now, whatever level the database is set to.
     begin = "BEGIN ISOLATION LEVEL READ COMMITTED"
 
     def __init__(
@@ -197,8 +197,8 @@ class PostgresPump(OwnConnection):
             cursor = self._open()
             if rows:
                 cursor.executemany(reading.numbered, rows)
-            # By itself: after the flush that ends a pipeline the server forgets how long a
-            # transaction may idle, and a pump that is stopped in one would hold its locks forever.
+            # The last row goes outside the pipeline. After a pipeline, the server forgets its idle
+            # timeout, and a pump that freezes then would hold its locks forever.
             cursor.execute(reading.numbered, last)
 
     def drop(self) -> None:
@@ -287,7 +287,7 @@ class PostgresPump(OwnConnection):
 def array(items: list[Any]) -> str:
     """Return a list as PostgreSQL reads it.
 
-    psycopg asks a dumper for each item, which is a quarter of the pump's own time.
+    psycopg would call a dumper for each item, which took a quarter of the pump's own time.
     """
     with suppress(TypeError, UnicodeError):
         # Without an escape in it, only the brackets differ from JSON.

@@ -13,7 +13,7 @@ from backwave_django.store.sql.values import Values
 
 
 class SQLite(Database):
-    """SQLite has one writer at a time and no round trips, so that steps cost it nothing."""
+    """SQLite has one writer at a time. It has no network, so more statements cost it little."""
 
     name = "sqlite"
     words = COMMON_WORDS | {
