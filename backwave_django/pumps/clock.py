@@ -30,7 +30,7 @@ class Clock(Protocol):
         """Return the monotonic time in seconds."""
 
     def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
-        """Adjust to the time in a response, which was read between the two marks.
+        """Adjust to the time in a response, read between ``sent_at`` and ``received_at``.
 
         Returns false, and changes nothing, if it differs by over a second: the caller then measures
         again and calls ``adopt``.
@@ -62,8 +62,8 @@ class SystemClock:
     def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
         """Adjust to the time in a response. Return false if it must be measured again.
 
-        The true offset lies between the two bounds, however long the response took. An offset
-        within them is left alone, so that time runs evenly.
+        The database read its clock between ``sent_at`` and ``received_at``, which gives two bounds
+        for the offset. An offset within them is left alone, so that time runs evenly.
         """
         if not self._measured:
             self.adopt(database_clock, sent_at=sent_at, received_at=received_at)

@@ -39,9 +39,9 @@ def _reset_sigterm() -> None:
 
 
 def end_if_forked(process: int) -> None:
-    """End this process if a job function that began in ``process`` has forked it, and returned.
+    """Exit if this process is a fork of ``process``, in which the job function has returned.
 
-    It is a copy of a worker, so it would report the attempt a second time and wait for jobs
+    Such a fork is a copy of a worker. It would report the attempt a second time and wait for jobs
     forever. It would also close connections that its parent still uses.
     """
     if os.getpid() != process:

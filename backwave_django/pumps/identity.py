@@ -47,8 +47,8 @@ def this_process() -> Identity:
 def is_gone(pid: int) -> bool:
     """Return whether process ``pid`` never existed here, has ended, or is a zombie.
 
-    A pid that was given to another process counts as running. Our own pid counts as gone: it must
-    have belonged to another process before, because this process has just started.
+    A pid that was given to another process counts as running. Our own pid counts as gone: callers
+    check at startup, so a pump that is registered with this pid belonged to an earlier process.
     """
     if pid == os.getpid():
         return True

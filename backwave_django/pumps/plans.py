@@ -96,9 +96,10 @@ def driver_config(
 
 
 def config_with(wire_name: str, config: DriverConfig) -> DriverConfig | None:
-    """Return a config with the options of a job type that ``config`` lacks, or ``None``.
+    """Return ``config`` with the options of a newly imported job type, or ``None`` if unneeded.
 
-    A pump imports a task when it meets the first job of it. Raises what the module raises.
+    A pump imports one of Django's tasks only when it claims its first job. This raises whatever
+    that import raises.
     """
     job_type = registry.find(wire_name)
     if job_type is None or job_type.wire_name in registry.built_in:

@@ -23,8 +23,9 @@ logger = SafeLogger("backwave.job")
 class RetryDecision(NamedTuple):
     """The retry decision after a failure.
 
-    ``final``: there will be no further attempt. ``gave_up``: the job ends even if attempts are
-    left. ``retry_after``: a wait that replaces the policy's.
+    - ``final``: there will be no further attempt.
+    - ``gave_up``: the job ends even if attempts are left.
+    - ``retry_after``: a wait that replaces the policy's.
     """
 
     final: bool
@@ -33,9 +34,9 @@ class RetryDecision(NamedTuple):
 
 
 def decide(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None) -> RetryDecision:
-    """Return the decision for ``error``. ``job_type`` is ``None`` if the job was not routed.
+    """Return the decision for ``error``. ``job_type`` is ``None`` if the job function never began.
 
-    ``GiveUp`` and ``RetryAfter`` from the job function override its declaration.
+    ``GiveUp`` and ``RetryAfter`` from the job function override the retry rules of its type.
     """
     if not _may_retry(error, job=job, job_type=job_type):
         return RetryDecision(final=True, gave_up=True)

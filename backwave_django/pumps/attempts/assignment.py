@@ -24,11 +24,13 @@ def _ignore_event(_event: e.ProgressSaved) -> None:
 class Assignment(Struct, eq=False):
     """A job that a worker runs, with the state that its pump shares with the job function.
 
-    ``void`` means that the lease is lost. ``thread`` is the worker's thread, set when the attempt
-    begins at ``began_at``. ``committing`` means that an atomic job has ended its lease in a commit
-    that is in progress. ``began`` is set for an attempt that needs its own process. It is called
-    once the attempt has a process, or has none to wait for. ``tell`` receives the events that the
-    pump needs before the job function ends.
+    - ``void``: the lease is lost.
+    - ``replaced``: the job function ignored its timeout, and a new worker has its slot.
+    - ``thread``, ``began_at``: the worker's thread, and when the attempt began on it.
+    - ``committing``: an atomic job is committing its success, which ends its lease.
+    - ``began``: set if the attempt needs its own process. The worker calls it to start the timeout,
+      once that process is ready, or it is clear that there will be none.
+    - ``tell``: sends the pump an event while the job function is running.
     """
 
     job: LeasedJob
@@ -61,7 +63,8 @@ class Assignment(Struct, eq=False):
         """Note that the job function is about to commit a checkpoint.
 
         Unless it is ``None``, ``setbacks`` holds the job's new counts. The pump receives them
-        before the commit, because a timeout after the commit must not end the job permanently.
+        before the commit. Otherwise a timeout right after the commit could dead-letter the job by
+        its old counts.
         """
         if setbacks is not None:
             self.recount(setbacks)

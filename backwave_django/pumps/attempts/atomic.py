@@ -121,9 +121,10 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         assignment.committing = True
 
     def _is_too_slow(self, error: StoreError, *, reporting_for: timedelta) -> bool:
-        """Return whether the job function outlasted a limit of the server, as its next run would.
+        """Return whether the job function exceeded a server's timeout, as its next run would too.
 
-        The report sets its own limit on idling, ``max_wait``, which only a frozen process exceeds.
+        The report's own idle timeout, ``max_wait``, does not count. Only a frozen process exceeds
+        that one, which is not the job's fault.
         """
         if self.max_wait is not None and reporting_for >= self.max_wait:
             return False

@@ -25,7 +25,7 @@ from backwave_django.pumps.attempts.atomic import AtomicRunner
 from backwave_django.store.opening import project_transaction
 from backwave_django.store.sql.faults import is_outage
 
-#: With pauses of up to a second, an answer outlasts an outage of five minutes.
+#: With pauses of up to a second, these tries to save a step's result outlast a 5 min outage.
 _MOST_TRIES: Final = 300
 
 
@@ -64,7 +64,8 @@ class LeasedCheckpoints:
     def refuse_transaction(self) -> None:
         """Raise ``InsideTransaction`` if the job function has opened one, on any database.
 
-        Its rollback, at a wait or a crash, would undo writes whose step stays saved.
+        A wait or a crash would roll that transaction back. The step would stay saved, so no replay
+        would repeat the lost writes.
         """
         for wrapper in connections.all(initialized_only=True):
             if _is_in_transaction(wrapper):
@@ -82,7 +83,8 @@ class LeasedCheckpoints:
             return False
         with suppress(DatabaseError):
             wrapper.close()
-        # A stop request ends the pauses, but an idle connection that was cut needs none.
+        # A stop request ends the pauses. The first retry is immediate, because the server may only
+        # have closed an idle connection.
         return tries == 1 or not self._assignment.signals.wait(min(0.1 * tries, 1.0))
 
     def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:

@@ -1,11 +1,12 @@
-"""Refiling: a limit in the code reaches the jobs that were stored without its key.
+"""Refiling: jobs that were stored before their type got its limit receive the limit key now.
 
 Claims find limited jobs by their stored key. A worker that receives a job without the key of its
 type's limit does not start it. It stores the key, and releases the job, which a later claim takes
-within the limit. This covers each way in which a job can become due, also from older processes.
-The worker does the same for the jobs behind that one, so most are never claimed in vain.
+within the limit. This works however the job became due, even if an older process enqueued it. The
+worker does the same for the jobs behind that one, so most are never claimed in vain.
 
-Workers do this, and not the claim, because ``by`` is the author's code and may be slow.
+Workers do this, and not the claim, because the limit's ``by`` function is the author's code and may
+be slow.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ def missing_limit(wire_name: str, limit_key: str | None) -> Limit | None:
 
 
 def refile(assignment: Assignment, clock: Clock) -> bool:
-    """Put a job under its ``missing_limit``. Return false if it needs none, and may start."""
+    """Store the limit key that a job lacks. Return false if it needs none, and may start."""
     job, config = assignment.job, assignment.config
     timeout = None if config is None else config.timeout_of(job)
     seconds = _MAX_SECONDS

@@ -114,7 +114,7 @@ class AttemptRunner:
         return event
 
     def _load_job_type(self, assignment: Assignment) -> e.AttemptEnded | None:
-        """Import the job's type. If the claim needed its options, release the job for a new one."""
+        """Import the job's type. If it has options that affect the claim, release the job."""
         job, known = assignment.job, assignment.config
         assert known is not None, "see has_unknown_type"
         started_at = self._clock.now()

@@ -108,7 +108,7 @@ class Scopes:
     def run(self, call: Callable[[Services], T]) -> T:
         """Call ``call`` inside a new scope, close the scope, and return the result.
 
-        ``call`` raises nothing.
+        An exception from ``call`` reaches the caller after the scope is closed.
         """
         if "sentry_sdk" not in sys.modules:
             return copy_context().run(self._inside, call)
@@ -118,7 +118,7 @@ class Scopes:
     async def arun(
         self, call: Callable[[Services], Awaitable[T]], sync_calls: SyncCallExecutor
     ) -> T:
-        """``run`` for attempts on the event loop, each in a context of its own.
+        """Like ``run``, for an attempt on the event loop, which already has its own context.
 
         ``sync_calls`` runs the attempt's synchronous calls. Tasks that the job function leaves
         behind end with it.

@@ -167,7 +167,8 @@ class SyncCallExecutor(Executor):
     async def serve_task(self) -> None:
         """Route ``sync_to_async`` calls of the running task and its children to this executor.
 
-        asgiref looks executors up by a context, which it refers to weakly. The variable keeps it.
+        asgiref looks executors up by a context object, to which it keeps only a weak reference. The
+        context variable keeps that object alive.
         """
         context = ThreadSensitiveContext()
         try:
@@ -179,9 +180,9 @@ class SyncCallExecutor(Executor):
             await ThreadSensitiveContext(executor=self).__aenter__()  # type: ignore[no-untyped-call]  # asgiref's
 
     def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Make a call after those before it. Raises ``RuntimeError`` when the job has ended.
+        """Queue a call. Raises ``RuntimeError`` if a task of the job calls after the job has ended.
 
-        A library's task may still make calls then.
+        A task that a library started may outlive the job, and may still make calls.
         """
         future: Future[T] = Future()
         with self._lock:

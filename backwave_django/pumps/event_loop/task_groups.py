@@ -90,7 +90,7 @@ async def cancel_leftover_tasks() -> None:
 
 
 def find_tasks() -> set[asyncio.Task[Any]]:
-    """Return the tasks of the running attempt. Outside the pumps' loop, it has a loop to itself."""
+    """Return the tasks of the running attempt: all tasks, if it has an event loop to itself."""
     tasks_of_attempt = _attempt_tasks.get()
     return asyncio.all_tasks() if tasks_of_attempt is None else tasks_of_attempt.all()
 

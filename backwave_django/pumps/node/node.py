@@ -67,7 +67,8 @@ class Node:
     """The pumps of one process. Call ``run`` once, on the main thread to handle signals.
 
     Without ``own_processes``, all attempts run in this process. ``manager`` receives the status
-    reports instead of systemd. With ``main_thread``, the plan's one slot is the main thread.
+    reports instead of systemd. With ``main_thread``, the plan has one slot, and its jobs run on the
+    main thread.
     """
 
     def __init__(
@@ -179,7 +180,7 @@ class Node:
         return not self._shutdown.asked and (has_count or not self._is_retiring)
 
     def end_when_idle(self) -> None:
-        """Let each pump stop once it is idle, or by its own count. Safe from any thread."""
+        """Let each pump stop once it is idle, or has run its ``max_jobs``. Safe from any thread."""
         self._ends_when_idle = True
         for pump in self.pumps:
             pump.finish(when_idle=True)

@@ -166,7 +166,8 @@ class _PumpRelay:
 def _limit_memory(wire_name: str) -> None:
     """Limit this process to its current memory plus the job type's ``memory_limit``.
 
-    The limit is on data, not on address space, to which a single thread adds 70 MB.
+    This limits the data segment. A limit on address space would be too strict, because each thread
+    reserves 70 MB of it.
     """
     job_type = registry.find(wire_name)
     if job_type is None or job_type.memory_limit is None or not IS_LINUX:

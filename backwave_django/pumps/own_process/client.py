@@ -1,7 +1,7 @@
 """The pump's side of attempts that run in their own process.
 
-A node starts a fork server for the first such attempt, because a pump has threads and cannot fork
-itself. A worker waits for the child, forwards the pump's signals, and has the child killed if it
+A node starts a fork server for the first such attempt, because a process with threads cannot fork
+safely. A worker waits for the child, forwards the pump's signals, and has the child killed if it
 ignores them. See ``forkserver`` and ``child`` for the other side.
 """
 
@@ -121,7 +121,7 @@ class OwnProcesses:
     def run(
         self, assignment: Assignment, *, clock: Clock, progress: ProgressBoard
     ) -> e.AttemptEnded | None:
-        """Run an attempt in a process of its own; ``None`` if it may run in this one instead."""
+        """Run an attempt in a process of its own. Return ``None`` to run it in this one instead."""
         job, signals = assignment.job, assignment.signals
         event = self._run(assignment, clock=clock, progress=progress)
         job_type = registry.declared(job.wire_name)

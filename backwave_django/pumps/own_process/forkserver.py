@@ -1,8 +1,8 @@
 """The fork server, which starts a child for each attempt that needs its own process.
 
-It forks where that is safe. A fork shares each open connection with its siblings. It also copies no
-other thread, so the locks of these threads would stay locked. If the project has left either behind
-when it was imported, each child is a new interpreter instead, which takes longer to start.
+The server forks where that is safe. Forks would share open connections, and the locks of other
+threads would stay locked in them. So if importing the project leaves a connection or a thread
+behind, each child is a new interpreter instead, which takes longer to start.
 
 Only the fork server kills and reaps its children, so that no signal hits another process. When the
 pump's process ends, all children end too.
@@ -191,6 +191,6 @@ class _ForkServer:
 
 
 def _kill(pid: int) -> None:
-    """End a child with the programs that it has started. Its pid is its own until it is reaped."""
+    """Kill a child, and the programs that it started. An unreaped child's pid cannot be reused."""
     os.kill(pid, signal.SIGKILL)
     kill_group(pid)

@@ -1,4 +1,4 @@
-"""Finds the dead pumps of this host and recovers their jobs, or stands in for frozen ones.
+"""Finds the dead pumps of this host and recovers their jobs, or renews frozen pumps' leases.
 
 If a process is known to be dead, its leases need not expire first. A wrong guess does no harm: the
 lease is the fence, so the outcome of a job that is still running is refused.
@@ -63,7 +63,7 @@ def recover_jobs(pid: int, *, using: str) -> None:
 
 
 def renew_leases(pid: int, lease_duration: timedelta, *, using: str) -> bool:
-    """Renew the leases of a process whose job keeps its pump from running. Raises nothing.
+    """Renew the leases of a process whose job blocks the pump's thread. Raises nothing.
 
     Return whether the process has a job that nobody has cancelled. Leaves no connection open.
     """

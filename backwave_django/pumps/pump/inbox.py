@@ -17,8 +17,8 @@ class Inbox:
     """Many threads put events, one pump takes them, in order.
 
     ``put`` and ``put_quietly`` never block, and ``put`` may be called from a signal handler.
-    ``put`` always wakes the pump. ``put_quietly`` wakes it only when the inbox holds as many events
-    as it waits for, because a thread that is woken for each of many small events does little else.
+    ``put`` always wakes the pump. ``put_quietly`` wakes it only once the inbox holds the number of
+    events that it waits for. Waking the pump for each short job would take most of its time.
     """
 
     def __init__(self) -> None:

@@ -12,7 +12,7 @@ from msgspec import Struct
 _WINDOW_SECONDS: Final = 0.1
 #: Jobs that take no longer on average run best on one thread.
 _SHORT_SECONDS: Final = 0.000_5
-#: A small job computes if it takes at most so many times its processor time.
+#: A job under 20 ms counts as computing if it lasts less than 6 times its processor time.
 _SMALL_SECONDS: Final = 0.02
 _MOST_WAITING: Final = 6
 #: A process that uses less of a core gains from more threads.

@@ -1,8 +1,8 @@
 """Jobs on the main thread of a process, as in Celery's prefork pool.
 
 Only the main thread gets signals. A job there can set signal handlers, and a timeout interrupts its
-sleeps and reads. But this thread cannot be replaced, so a job that must not continue ends the
-process, and the supervisor starts another.
+sleeps and reads. But this thread cannot be replaced, so a job that times out or loses its lease
+ends the process. The supervisor then starts another.
 """
 
 from __future__ import annotations

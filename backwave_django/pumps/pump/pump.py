@@ -386,7 +386,8 @@ class _Loop:
     def _on_answer(self, event: e.Event) -> None:
         """Pass a response to the driver. After a fault, skip the pending store commands.
 
-        Leases are then renewed first, because a pending sweep could take those of other pumps.
+        The driver then renews its leases first. A pending sweep must not run, because it could end
+        leases that other pumps were unable to renew during the outage.
         """
         if isinstance(event, e.StoreFaulted):
             skipped = [one for one in self._pending if isinstance(one, c.StoreCommand)]

@@ -1,8 +1,10 @@
-"""Work on its way to worker threads, of which one is woken at a time.
+"""The queue from a pump to its worker threads, which wakes one thread at a time.
 
-Each thread that takes a piece wakes the next one if there is more. So jobs that end in a moment run
-one after the other on few threads, and a job that waits or computes does not block them. Waking a
-thread for each job took half of a short job's processor time.
+A thread that takes a piece of work wakes the next thread if there is more. So very short jobs run
+one after the other on few threads, and a slow job still does not block them. Waking a thread for
+each job took half of a short job's processor time.
+
+A *held-back* piece waits until few enough threads run such pieces; see ``core.driver.batching``.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
 
-#: Held-back pieces all begin if none has begun for this long, because the others are not small.
+#: If no held-back piece begins for this long, the running ones are not short, so all may begin.
 STALL_SECONDS: Final = 0.015
 
 
@@ -38,7 +40,7 @@ class WorkQueue(Generic[T]):
         self._wakeup_pending = False
 
     def put(self, pieces: Iterable[T], held_back: Iterable[tuple[T, int]] = ()) -> None:
-        """Add pieces. Each of ``held_back`` waits until fewer threads run such than it says."""
+        """Add pieces. Each of ``held_back`` comes with how many threads may run such pieces."""
         if not self._held_back:
             self._moved_at = time.perf_counter()
         self._free.extend(pieces)

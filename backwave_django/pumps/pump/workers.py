@@ -53,9 +53,10 @@ class Workers:
 
     All methods are for the pump's thread. The driver hands out no more jobs than there are slots,
     so that only held-back jobs wait behind others. Threads are daemons because a job function that
-    never ends must not keep the process.
+    never ends must not keep the process alive.
 
-    An error of ours never leaves a job in its slot: the attempt is lost, or else the pump halts.
+    If Backwave's own code raises, the job never stays in its slot. The attempt is reported as lost,
+    or the pump halts.
     """
 
     def __init__(
@@ -122,7 +123,7 @@ class Workers:
         self._timed += command.timed
 
     def observations(self) -> list[Event]:
-        """Return what the driver must know, and is not woken for: starts, and measurements.
+        """Return the events that do not wake the pump: starts of held-back jobs, and measurements.
 
         Raises ``RuntimeError`` if a worker has failed in a way that may have left a job behind.
         """

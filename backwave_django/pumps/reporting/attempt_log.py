@@ -59,7 +59,7 @@ _LEVELS: Final = {
 class AttemptEnd(Struct, frozen=True):
     """One attempt that has ended. ``event`` is ``None`` if its timeout ended it.
 
-    ``is_last``: its timeout has also ended the job.
+    ``is_last`` is true if it timed out, and the job gets no further attempt.
     """
 
     job: LeasedJob
@@ -104,8 +104,8 @@ class AttemptObserver(Protocol):
 class AttemptLogger:
     """Logs the attempts of one pump: one line for each, with fields for structured logging.
 
-    Lines cost time that jobs need. A pump logs the first failures and the first other ends of each
-    second, and counts the rest.
+    Logging takes time from jobs. In each second, a pump logs up to ``MAX_LINES`` failures, and as
+    many other ends. It only counts the rest.
     """
 
     def __init__(self, pump: PumpInfo | None = None) -> None:
@@ -197,7 +197,7 @@ class AttemptLogger:
         """Free the frames of an exception that has been logged.
 
         Frames and their exception refer to each other. Until a garbage collection, they would keep
-        the job function's open resources, and the event loop's thread of an async one.
+        the job function's resources open.
         """
         if on_loop:
             # A frame may be that of a task which other jobs share. To clear it would end that task.

@@ -157,8 +157,8 @@ _stacks: Final[dict[object, _Stack]] = {}
 def _stack_of(first: TracebackType | None) -> _Stack:
     """Return the stack of a traceback, the same one for all failures on the same path.
 
-    Python looks at the file of each frame and parses its line, which takes several times as long
-    as a short job.
+    Stacks are cached, because Python reads and parses the source line of each frame. That takes
+    several times as long as a short job.
     """
     places, step = [], first
     while step is not None:

@@ -1,7 +1,7 @@
 """Keeps the arguments of jobs out of reports that show the variables of a traceback's frames.
 
-Django's error mail and error trackers do that. ``@sensitive_variables`` covers only the frames from
-the decorated function on, and those that call it hold the same arguments.
+Django's error mail and error trackers do that. ``@sensitive_variables`` is not enough: it covers
+the decorated function and what that calls, but its callers hold the same arguments.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ _BASE: Final[Any] = vars(BaseException)
 
 @contextmanager
 def hidden(error: BaseException, job: LeasedJob) -> Iterator[None]:
-    """Hide the variables of Backwave's frames, and of all that led to the job function.
+    """Inside the block, hide the variables of Backwave's frames and the job function's callers.
 
-    If the job has secret arguments, no frame has variables. Files, names and lines stay.
+    If the job has secret arguments, this hides the variables of all frames. The traceback keeps its
+    files, names and lines.
     """
     slot = _BASE["__traceback__"]
     real = [(each, slot.__get__(each)) for each in _related(error)]

@@ -1,8 +1,8 @@
 """Django's connections of an async attempt, whose calls run on changing threads.
 
 The connection object stays with the attempt, with any state that its job function has set on it,
-such as a tenant. The session below it goes back after each call, and the next call gets it or
-another one.
+such as a tenant. The server session below it returns to the pool after each call, so the next call
+may get another one.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ class AsyncAttemptConnections:
     def leave(self) -> bool:
         """Give back the sessions, and return whether the attempt is done with the calling thread.
 
-        It is not as long as a transaction or a cursor is open. Raises nothing.
+        While a transaction or a cursor is open, the attempt keeps its sessions and its thread.
+        Raises nothing.
         """
         if not self._of_pump.is_watching or any(loan.is_in_use() for loan in self._loans):
             return False

@@ -59,8 +59,8 @@ def acquire_with_backoff(
 ) -> ServerSession:
     """Return a session from ``lend``, waiting for other attempts to end if necessary.
 
-    Only connections to the jobs' database wait. Raises what ``lend`` raises, or ``Cancelled`` as
-    ``ctx.wait`` does.
+    Only connections to the jobs' database wait. Raises what ``lend`` raises, or ``Cancelled`` if
+    the job is asked to stop meanwhile.
 
     The attempt is not released instead, because it would repeat all that it has done so far.
     """

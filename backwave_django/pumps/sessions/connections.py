@@ -1,7 +1,8 @@
 """Django's connections of attempts: created at first use, and discarded with the attempt.
 
-Django keeps one for each thread and alias. Here it belongs to the attempt, so that nothing of it
-reaches the next: no transaction, hook or query log, and no tenant that a job function has set.
+Django keeps one connection for each thread and alias. Here a connection belongs to one attempt, so
+that the next attempt inherits nothing: no transaction, hook or query log, and no tenant that a job
+function has set.
 """
 
 from __future__ import annotations
@@ -140,7 +141,8 @@ _INTERRUPT_SECONDS: Final = 1.0
 def interrupt_statements(thread: threading.Thread, *, still_runs: Callable[[], bool]) -> None:
     """Interrupt the statements of the attempt on ``thread``, on databases that can do that.
 
-    This is repeated until the attempt ends, because a later statement would lock out all pumps.
+    This is repeated until the attempt ends, because on SQLite, a later write would lock out all
+    pumps.
     """
     loans = tuple(_lent.get(thread, ()))
     if not still_runs():  # They may be those of the next attempt.
@@ -161,8 +163,8 @@ def interrupt_statements(thread: threading.Thread, *, still_runs: Callable[[], b
 def _end_session(wrapper: BaseDatabaseWrapper) -> None:
     """Close a connection, and wait a moment until the server's side of it is gone as well.
 
-    Without that the next attempt would open a session beside one that is still closing, and a
-    server would see more of them than there are workers.
+    Otherwise the next attempt could open a session while this one is closing, and the server would
+    count more sessions than there are workers.
     """
     if wrapper.connection is not None and (database := behind(wrapper)):
         database.end_session(wrapper.connection)

@@ -1,7 +1,6 @@
 """How long the connections of a pump's process wait during a network outage.
 
-By default a connection waits for a quarter of an hour until it is given up, and one that only
-listens waits forever.
+By default, TCP gives a connection up after 15 min, and never if it is only waiting for data.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from backwave_django.store.backends import behind
 def limit_waits() -> None:
     """Give all connections of this process timeouts, where the project sets none.
 
-    Also those of threads that job functions start, and of Django's pool.
+    This includes the connections of threads that job functions start, and of Django's pool.
     """
     for alias in connections:
         wrapper = connections[alias]

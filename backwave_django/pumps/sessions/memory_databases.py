@@ -20,10 +20,10 @@ from backwave_django.core.groups import StopRule
 
 @contextmanager
 def memory_databases_in_files(stop: StopRule) -> Iterator[None]:
-    """Keep each database in memory in a temporary file, and copy it back at the end.
+    """Copy each in-memory database to a temporary file for the block, and back at the end.
 
-    Raises ``ConfigurationError`` if pumps have no rule when to ``stop``: the test would use the
-    database beside them.
+    Raises ``ConfigurationError`` if ``stop`` never ends the pumps, because the test would then use
+    the database while they run.
     """
     with ExitStack() as stack:
         for wrapper in filter(_is_open_in_memory, connections.all(initialized_only=True)):

@@ -46,8 +46,9 @@ class NewSessions:
 class SessionPool:
     """The sessions of one database alias that wait for an attempt. Safe to use from any thread.
 
-    The last one in is the first one out. So there are as many as attempts that used the database at
-    the same time, and not as many as there are threads.
+    The session that came back last is lent first, so spare sessions stay idle and are closed. The
+    pool therefore keeps one session for each attempt that uses the database at the same time, and
+    not one for each thread.
     """
 
     def __init__(

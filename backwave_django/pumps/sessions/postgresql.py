@@ -67,7 +67,8 @@ class PostgresSession(ServerSession):
     def ask(self, statement: bytes) -> PGresult:
         """Return the answer to one statement.
 
-        Raises ``psycopg.Error``; if the server is silent, the connection is closed then.
+        Raises ``psycopg.Error``. If the server does not answer in time, this also closes the
+        connection.
         """
         server = self.raw.pgconn
         server.send_query(statement)
@@ -116,10 +117,12 @@ class _FirstSession(PostgresSession):
 class PostgresServer:
     """Opens the sessions of one alias, and remembers whether they can be kept.
 
-    Behind a pooler that shares sessions they cannot: ``DISCARD ALL`` would reach another client's
-    session, and release its locks. Each attempt then gets a new connection to the pooler, which
-    costs little. Kept sessions begin with options of ours, which outlive ``DISCARD ALL``; a pooler
-    would refuse them. So the first session is opened as Django does it.
+    Behind a pooler that shares sessions, they cannot be kept: ``DISCARD ALL`` would reach another
+    client's session, and release its locks. Each attempt then gets a new connection to the pooler,
+    which costs little.
+
+    Kept sessions get our settings as startup options, because those survive ``DISCARD ALL``. A
+    pooler would refuse such options. So the first session opens without them, and detects a pooler.
     """
 
     def __init__(self) -> None:

@@ -21,7 +21,7 @@ _MAX_SECONDS: Final = 300.0
 
 
 def references(holder: Any) -> int:
-    """Count the references to ``holder.raw``. The count differs between Python versions."""
+    """Count the references to ``holder.raw``. Compare counts only within one Python version."""
     return sys.getrefcount(holder.raw)
 
 
@@ -60,8 +60,8 @@ class ServerSession:
     def is_held(self) -> bool:
         """Return whether anything else refers to the driver's connection.
 
-        A cursor in a global variable, or in the traceback of an error, would reach into the next
-        attempt.
+        A cursor in a global variable, or in the traceback of an error, could otherwise use the
+        session during the next attempt.
         """
         return references(self) > self.own_references
 

@@ -27,13 +27,13 @@ _DRAIN, _END_WHEN_IDLE = b"d", b"i"
 class Child:
     """One child process. ``ended`` is called with it, on a thread of its own, when it exits.
 
-    It has a process group of its own, so that a terminal's Ctrl-C does not reach it. Its parent
-    asks it to drain through a socket and not by a signal: a supervisor may signal every process of
-    a service, and the child would take its parent's for a second signal. The socket closes when
-    the parent dies, and the child drains then too.
+    The child has its own process group, so that a terminal's Ctrl-C does not reach it. The parent
+    asks it to drain through a socket, not by a signal. A service manager may already have signalled
+    every process, and a second signal would end the child immediately. The socket closes when the
+    parent dies, and the child drains then too.
 
-    While the child is silent, ``is_busy`` is called every 2 s. If it returns true, that counts as a
-    report of the child.
+    While the child sends no reports, the parent calls ``is_busy`` every 2 s. A true result resets
+    ``silent_seconds``.
     """
 
     def __init__(
@@ -49,8 +49,8 @@ class Child:
                 pass_fds=(theirs.fileno(),),
                 process_group=0,
             )
-        #: The exit code that it announced. A job function can end its process with any code, also
-        #: with one that has a meaning, but it announces none.
+        #: The exit code that the child announced. A job function can exit with any code, even one
+        #: that means something to the parent, but it announces none.
         self.announced: int | None = None
         #: Whether it announced that it has ended by its stop rule.
         self.is_done = False

@@ -77,7 +77,7 @@ class Probes:
             connections.close_all()
 
     def _alive(self) -> ProbeResponse:
-        """Answer without the database: a restart of this process would not bring that back."""
+        """Answer without the database, because restarting this process would not fix an outage."""
         return ProbeResponse("ok\n")
 
     def _ready(self) -> ProbeResponse:

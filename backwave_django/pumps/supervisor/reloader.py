@@ -28,7 +28,7 @@ LOOK_SECONDS: Final = 1.0
 
 
 def snapshot() -> dict[Path, float]:
-    """Return when each imported file was last changed, and each module beside the project's.
+    """Return the modification times of imported files, and of other modules in project folders.
 
     A child that cannot start may have failed in a module that this process has never imported.
     """
