@@ -50,7 +50,7 @@ class ActionResult(StrEnum):
 class ActionAnswer:
     """The result for one job, with its current state and a sentence for the operator.
 
-    After a requeue, ``dependents`` has the results for the jobs that came back with this one.
+    ``dependents`` has the results for the jobs that a requeue requeued together with this one.
     """
 
     job_id: UUID
@@ -73,7 +73,7 @@ class ScheduleAnswer(Struct, frozen=True, kw_only=True):
 class WorkflowAnswer:
     """The result of an operator action on one workflow, with a sentence for the operator.
 
-    ``jobs`` are those that the action changed or created. ``restarted_as`` is a restart's new ID.
+    ``jobs`` are those that it moved; ``restarted_as`` is the workflow that a restart made.
     """
 
     workflow_id: UUID

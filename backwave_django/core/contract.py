@@ -11,8 +11,8 @@ reference. ``docs/glossary.md`` explains the words. These rules apply to all met
 - Answers to a pump carry the database's clock as ``clock``.
 - A pump names its attempts by lease ID, never by job ID. Once the lease row is deleted, the store
   refuses the attempt's outcome. This is the *fence*.
-- Claims, reports, heartbeats and sweeps skip rows that another transaction has locked. Operator
-  actions, and writes in the caller's transaction, may wait for them.
+- Claims, reports, heartbeats and sweeps skip jobs and leases that another transaction has locked.
+  Operator actions, and writes in the caller's transaction, may wait for them.
 - Comparisons of instants are inclusive: due, expired, passed and over all mean "at or before
   ``now``".
 - Each method that ends a job also inserts the job's observers, in the same transaction.
@@ -139,8 +139,8 @@ class Store(Protocol):
 
         Each outcome gets one verdict:
 
-        - ``applied``: the job takes the outcome's state. The store appends one outcome row, deletes
-          the lease and settles the job's dependents.
+        - ``applied``: the job takes the outcome's state. The store appends one outcome row and
+          deletes the lease. If the job has ended, its dependents are settled next: see ``settle``.
         - ``stale``: the lease or its job no longer exists, or an earlier outcome of the batch has
           the same lease. The store applies nothing.
         - ``busy``: another transaction has locked the lease or the job. The store applies nothing,

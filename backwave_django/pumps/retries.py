@@ -34,7 +34,7 @@ class RetryDecision(NamedTuple):
 
 
 def decide(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None) -> RetryDecision:
-    """Return the decision for ``error``. ``job_type`` is ``None`` if the job function never began.
+    """Return the decision for ``error``. ``job_type`` is ``None`` for an error outside the job.
 
     ``GiveUp`` and ``RetryAfter`` from the job function override the retry rules of its type.
     """

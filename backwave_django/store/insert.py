@@ -191,7 +191,7 @@ def _one(given: tuple[str, ...]) -> Statement[Any]:
 
 
 def _without_null(values: dict[str, str]) -> None:
-    """Give the empty share to those that have none, where other rows of the statement have one."""
+    """Turn a NULL share into an empty one, because the column does not take NULL."""
     if "share" in values:
         values["share"] = f"COALESCE({values['share']}, '')"
 
@@ -216,7 +216,7 @@ def insert_at_once(
 
 
 def _insert_many(session: Session, rows: Sequence[NewRow], *, keyed: bool) -> dict[UUID, datetime]:
-    """Send a column at a time: many jobs come at once, and mostly differ in two of them."""
+    """Insert rows by columns. Only columns whose values differ are sent as arrays."""
     columns = {name: [row[name] for row in rows] for name in _given(rows)}
     varying = tuple(n for n, found in columns.items() if found.count(found[0]) < len(rows))
     parameters: dict[str, Any] = {
@@ -238,7 +238,7 @@ def _keyed(text: str) -> Statement[_New]:
 
 @cache
 def _plain(text: str) -> Statement[_Moment]:
-    """Answer with one instant for all: it is that of the statement."""
+    """Return an INSERT that answers with one creation time, which all its rows share."""
     return Statement(
         f"WITH new AS ({text}\nRETURNING created_at)"  # noqa: S608 - names of columns
         " SELECT created_at FROM new LIMIT 1",

@@ -138,7 +138,7 @@ class DjangoExecutor:
 
 @contextmanager
 def _watched_cursor(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
-    """Tell Django if a fault may have ended the caller's transaction, so that no rest commits."""
+    """Mark the caller's transaction as broken after an error that may have rolled it back."""
     from backwave_django.store.sql.faults import is_outage  # noqa: PLC0415
 
     try:

@@ -62,7 +62,7 @@ class Batching:
         return held
 
     def _reserve_for(self, threads: int) -> int:
-        """Leave two thirds of a small pool for the batch, or each job would cost a round trip."""
+        """Return how many jobs may still wait at a report: about a third of the pool at most."""
         return max(threads, min(RESERVE * threads, self._pool_size // 3))
 
     def awaited(self) -> int:

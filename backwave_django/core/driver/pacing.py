@@ -37,7 +37,7 @@ class Pacing:
         self.echo_at: datetime | None = None
 
     def ask(self, *, now: datetime) -> None:
-        """Poll at once; if a claim is on its way, once more after it."""
+        """Poll immediately. If a claim is in flight, poll again after its answer."""
         self.poll_at = min(self.poll_at, now)
         self._asked = True
 

@@ -102,8 +102,8 @@ class HeldLeases:
 class Slots:
     """The driver's actions on running attempts, and the times at which it checks them again.
 
-    ``look_at`` lies at or before the next timeout or slot replacement; it may be early, which costs
-    one check. ``news_at`` is the same for the next exchange of progress and cancellations.
+    ``look_at`` is at or before the next timeout or slot replacement. An early value costs only one
+    check. ``news_at`` is when to store progress and ask for cancellations next.
     """
 
     def __init__(self, *, holdings: HeldLeases, config: DriverConfig) -> None:

@@ -48,7 +48,7 @@ class ScheduleWatcher:
         return self._next_at
 
     def due(self, *, upkeep: bool, now: datetime) -> tuple[LoadSchedules, ...]:
-        """Return the command to look at schedules, when it is time; with ``upkeep`` it is."""
+        """Return the command to read schedules if a run is due, or if ``upkeep`` is true."""
         ticks = self._next_at is not None and self._next_at <= now
         if self._known is None or not (upkeep or ticks):
             return ()

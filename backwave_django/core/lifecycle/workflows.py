@@ -17,7 +17,7 @@ from backwave_django.core.lifecycle.dependencies import is_dead, parents_first
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
 
-#: Backwave's own job type, which requeues the rest of a trial. A trial that stopped stays stopped.
+#: The job type that requeues the rest of a trial. If a failure cancels it, no requeue revives it.
 TRIAL_TYPE: Final = "backwave.requeue_rest"
 
 
@@ -171,7 +171,7 @@ def key_is_held(job_id: UUID, holder: UUID | str) -> str:
 
 
 def shared_key(keys: Iterable[tuple[UUID, str | None]]) -> tuple[UUID, UUID] | None:
-    """Return the first job whose unique key an earlier one has too, and that one; if any has."""
+    """Return the first job whose unique key repeats, and the earlier job with that key."""
     seen: dict[str, UUID] = {}
     for job_id, key in keys:
         if key is not None and seen.setdefault(key, job_id) != job_id:

@@ -79,7 +79,7 @@ class ScheduleSpec(Struct, frozen=True, kw_only=True):
 
 
 class ScheduleRow(Struct, frozen=True, kw_only=True):
-    """One schedule as it is kept. ``owner`` of ``None``: made by a person, not by code.
+    """One schedule as it is kept. ``owner`` is ``None`` if an operator created it.
 
     ``next_at`` is the next time that the last decision expected. If the rule now gives another,
     somebody has edited the row.

@@ -166,7 +166,7 @@ def triggerable(row: ScheduleRow, *, overlaps: bool) -> tuple[ActionResult, str]
 
 
 def deletable(row: ScheduleRow) -> tuple[ActionResult, str]:
-    """Return whether a schedule may be deleted: a starting pump would only make it again."""
+    """Return whether a schedule may be deleted. Pumps would recreate one that code declares."""
     if row.owner is not None and row.retired_at is None:
         return ActionResult.REFUSED, "the schedule is declared in code: remove it there"
     return ActionResult.DONE, ""

@@ -37,7 +37,7 @@ class Setting(Struct, frozen=True, kw_only=True):
     """One declaration. ``check`` is the id of the system check that reports a bad value.
 
     ``rule`` compares the setting with others: it gets the section, and returns a description of the
-    valid values, or nothing when all is well.
+    valid values, or an empty text if the value is valid.
     """
 
     attribute: str = ""

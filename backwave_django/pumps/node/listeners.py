@@ -132,7 +132,7 @@ class PostgresListener:
             )
 
     def _connect(self) -> psycopg.Connection[Any]:
-        # Here, because a project on SQLite has no psycopg.
+        # This import is late, because a project on SQLite has no psycopg.
         from backwave_django.store.backends.postgresql.connection import ENDS_WHEN_CUT  # noqa: PLC0415
 
         connection = _connect(self._direct, url=self._url)
@@ -196,7 +196,7 @@ def _version(connection: sqlite3.Connection) -> int | None:
 def _connect(
     using: str, *, url: str | None = None, purpose: str = "hints"
 ) -> psycopg.Connection[Any]:
-    # Here, because a project on SQLite has no psycopg.
+    # These imports are late, because a project on SQLite has no psycopg.
     import psycopg  # noqa: PLC0415
 
     from backwave_django.store.backends.postgresql.connection import connect  # noqa: PLC0415

@@ -145,7 +145,7 @@ def _new_source(wrapper: Any) -> Source:
     # the connection is lost, and mysqlclient lacks the protocol's own command.
     if driver != "psycopg":
         return NewSessions()
-    # Here, because a project on SQLite has no psycopg.
+    # This import is late, because a project on SQLite has no psycopg.
     from backwave_django.pumps.sessions.postgresql import (  # noqa: PLC0415
         PooledSessions,
         PostgresServer,

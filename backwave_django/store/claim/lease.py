@@ -27,7 +27,7 @@ _WANTED_OR_NULL: Final = "(CONCAT(j.wire_name, ' ', j.payload_version) {any:othe
 
 
 def _candidates_in(index: str, lane: str) -> Statement[Id]:
-    """A partial index serves a condition only if the text repeats the index's own."""
+    """Return the query for one index. ``lane`` must repeat that partial index's condition."""
     text = partial(_CANDIDATES.format, index=index, lane=lane)
     return Statement(text(wanted=_WANTED), Id, stepwise=text(wanted=_WANTED_OR_NULL))
 

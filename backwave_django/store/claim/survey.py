@@ -156,7 +156,7 @@ FROM lane JOIN {{job}} f ON f.id = lane.id
 
 
 def _keyed(bounds: str, further: str, *, simply: str) -> Statement[_Keyed]:
-    """``simply`` says what ``bounds`` says, without comparing rows."""
+    """Return a query for keyed lanes. ``simply`` is ``bounds`` for MySQL, without row values."""
     by = ("limit_key", "priority")
     scan = SkipScan(
         "SELECT j.share, j.limit_key, j.priority, j.due_at AS first_due"  # noqa: S608 - constants
@@ -270,7 +270,7 @@ def _shares(session: Session, queue: str, *, cursor: str) -> list[list[Lane]]:
 
 
 def _last_complete(names: Sequence[str]) -> list[str]:
-    """Return the last key or share whose lanes were all examined; nothing if all were.
+    """Return the last key or share whose lanes were all examined, if the survey was cut short.
 
     If one key or share has more lanes than a claim examines, it is returned anyway, so that the
     cursor moves on.

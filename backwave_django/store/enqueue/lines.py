@@ -43,7 +43,7 @@ class _Last(NamedTuple):
     created_at: datetime
 
     def can_take(self, job: NewJob) -> bool:
-        """Return whether this job can run with the arguments of a debounced one."""
+        """Return whether the debounced ``job`` may overwrite this one."""
         is_same = self.wire_name == job.wire_name and self.workflow is None
         return job.debounce is not None and is_same and self.run == 0
 

@@ -53,7 +53,7 @@ def insert_apart(insert: Insert, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]
 def _met(
     rows: QuerySet[Job], pairs: Sequence[tuple[NewJob, Enqueued]]
 ) -> list[tuple[NewJob, UUID]]:
-    """Return the new jobs that an earlier job answered for or was replaced by, with its ID."""
+    """Return each new job that duplicates or replaces a stored job, with that job's ID."""
     own = {job.id for job, _answer in pairs}
     met = [(job, answer.id) for job, answer in pairs if answer.id not in own]
     new = {job.id: job for job, answer in pairs if answer.created}

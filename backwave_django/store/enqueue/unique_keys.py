@@ -135,7 +135,7 @@ class _Plan(Struct):
     inserted: list[NewJob] = field(default_factory=list)
 
     def decide(self, job: NewJob) -> None:
-        """Find the holder that answers for ``job``, or plan to insert it."""
+        """Record ``job`` as a duplicate of its key's holder, or plan to insert it."""
         key = job.unique_key
         assert key is not None
         holder = self._holder(job, key)
@@ -148,7 +148,7 @@ class _Plan(Struct):
             self.inserted.append(job)
 
     def answer_with(self, holder: UUID, *, instead_of: UUID) -> None:
-        """Let ``holder`` answer for a new job, and for those that this one was to answer for."""
+        """Make a new job, and the jobs that duplicate it, duplicates of ``holder``."""
         self.holders[instead_of] = holder
         for other, answer in self.holders.items():
             if answer == instead_of:
@@ -255,7 +255,7 @@ def _live(session: Session, jobs: Sequence[NewJob], keys: Keys) -> dict[str, tup
 def _terminal(
     session: Session, jobs: Sequence[NewJob], keys: Keys
 ) -> dict[tuple[str, IfDuplicate], UUID]:
-    """The newest terminal job of each key that answers under a policy, where there is one."""
+    """Return the newest ended job that makes a new job a duplicate, by key and policy."""
     found: dict[tuple[str, IfDuplicate], UUID] = {}
     strict = _names(job for job in jobs if job.if_duplicate is IfDuplicate.REJECT)
     mild = _names(job for job in jobs if job.if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE)
@@ -283,7 +283,7 @@ def _names(jobs: Iterable[NewJob]) -> list[str]:
 
 
 def _replaceable(jobs: Sequence[NewJob], live: Mapping[str, tuple[UUID, bool]]) -> dict[str, UUID]:
-    """Per key that some job would replace its holder under: the holder, if it may go."""
+    """Return, by key, the holders that a job wants to replace and that may be replaced."""
     replacing = {job.unique_key for job in jobs if job.if_duplicate is IfDuplicate.REPLACE}
     return {key: job_id for key, (job_id, may_go) in live.items() if may_go and key in replacing}
 
@@ -300,7 +300,7 @@ def _check_came_later(
     *,
     last_try: bool,
 ) -> None:
-    """Look for holders to be replaced that came after we locked those that we knew."""
+    """Raise if a replaceable holder appeared after we locked. On the last try, let it stay."""
     late = {k: job_id for k, job_id in _replaceable(jobs, live).items() if job_id not in locked}
     if late and not last_try:
         raise HoldersChanged(late)
@@ -310,7 +310,7 @@ def _check_came_later(
 def _yield_to_live(
     session: Session, plan: _Plan, lost: Sequence[NewJob], keys: Keys, *, last_try: bool
 ) -> None:
-    """Give way to holders that came between our look and our insert, if they are still there."""
+    """Use the holders that appeared between our read and our insert, or raise to try again."""
     live = _live(session, lost, keys)
     changed = {
         key
@@ -325,7 +325,7 @@ def _yield_to_live(
 
 
 def _yield_to_terminal(session: Session, plan: _Plan, won: set[UUID], keys: Keys) -> None:
-    """Give way to a holder that ended between our look and our insert."""
+    """Delete new jobs that duplicate a holder which ended between our read and our insert."""
     mine = [
         job
         for job in plan.inserted

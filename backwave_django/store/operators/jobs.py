@@ -114,7 +114,7 @@ def cancel(
 def cancel_each(
     session: Session, job_ids: Iterable[UUID], *, now: datetime
 ) -> tuple[dict[UUID, Locked], set[UUID]]:
-    """Try the lease first, then the job; return jobs as they were, and those asked to stop."""
+    """Cancel jobs. Return those locked, as they were, and the running ones asked to stop."""
     ids = list(job_ids)
     # This is rolled back when a job was claimed meanwhile and its lease is locked. Waiting for that
     # lease while we hold jobs would deadlock, because all other transactions lock leases first.

@@ -105,7 +105,7 @@ def _audit_queue(
 
 
 def _queue_view(session: Session, queue: str) -> dict[str, object]:
-    """Return whether the queue is paused; its row is made, and locked, by looking."""
+    """Return whether the queue is paused. This creates its row if needed, and locks it."""
     session.executor.execute(ADD_QUEUE, {"queue": queue})
     ((paused, until),) = session.executor.fetch(_QUEUE, {"queue": queue})
     return {"paused": paused, "until": None if until is None else until.isoformat()}

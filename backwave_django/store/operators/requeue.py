@@ -295,7 +295,7 @@ def _requeue_each(
 
 
 def in_key_order(job_ids: Sequence[UUID], jobs: Mapping[UUID, Locked]) -> list[UUID]:
-    """Return ids in the order in which keys are taken everywhere; those of one key as given."""
+    """Sort jobs by unique key, because all code must take keys in that order."""
     return sorted(job_ids, key=lambda each: (each in jobs and jobs[each].unique_key) or "")
 
 

@@ -48,7 +48,7 @@ VALUES (%(id)s, %(name)s, %(created_at)s, {json:steps}, %(size)s)
 
 
 class _Workflow(NamedTuple):
-    """``steps`` are names with ids, as JSON; ``size`` was not always written down."""
+    """A workflow's row. ``steps`` maps names to IDs, as JSON. Old rows have no ``size``."""
 
     name: str
     size: int | None
@@ -154,7 +154,7 @@ def retry_workflow(
 def restart_workflow(
     session: Session, workflow_id: UUID, *, new_id: Callable[[], UUID], actor: Actor, now: datetime
 ) -> WorkflowAnswer:
-    """Insert it all once more; see ``Store.restart_workflow``."""
+    """Insert a copy of an ended workflow; see ``Store.restart_workflow``."""
     return _Action(session, workflow_id, actor, now).run("restart", lambda it: _restart(it, new_id))
 
 

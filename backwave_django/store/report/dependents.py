@@ -211,7 +211,7 @@ def _lock_children(session: Session, edges: Sequence[_Edge]) -> dict[UUID, _Chil
 
 
 def _mark_settled(session: Session, edges: Sequence[_Edge]) -> list[_Edge]:
-    """Mark edges as settled; return those that we were the first to mark, and that lead on."""
+    """Mark edges as settled. Return those that we marked first, and whose child exists."""
     if not edges:
         return []
     rows = session.executor.fetch(_MARK, {"edges": [edge.id for edge in edges]})
@@ -222,7 +222,7 @@ def _mark_settled(session: Session, edges: Sequence[_Edge]) -> list[_Edge]:
 def _move_children(
     session: Session, edges: Sequence[_Edge], locked: Mapping[UUID, _Child], *, now: datetime
 ) -> list[UUID]:
-    """Count the marked edges off their children; return the children that were cancelled."""
+    """Lower the children's ``pending_parents``, and move them. Return those cancelled."""
     settled = Counter(edge.child_id for edge in edges)
     doomed = {edge.child_id for edge in edges if is_dead(edge.mode, edge.parent_state)}
     session.executor.execute_many(_COUNT, _group_by_value("settled", settled))

@@ -167,7 +167,7 @@ def report_query(outcomes: Sequence[Outcome], *, fence: Fence, now: datetime) ->
 
 
 def _column(values: Sequence[object]) -> list[object] | None:
-    """Return a column; nothing for one of NULLs, which ``unnest`` fills up by itself."""
+    """Return a column, or ``None`` if it has only NULLs, which ``unnest`` fills in."""
     return None if values.count(None) == len(values) else list(values)
 
 

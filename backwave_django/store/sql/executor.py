@@ -39,7 +39,7 @@ class Executor(Protocol):
         """Commit what happens inside, or nothing; inside another one, be a savepoint of it."""
 
     def relax(self) -> None:
-        """Let the planner plan for this transaction as the server is set up to."""
+        """Undo the pump's planner settings until this transaction ends."""
 
     def limit_lock_wait(self, seconds: float | None) -> None:
         """Wait no longer than this for a lock that a job may hold; ``None`` ends the limit."""

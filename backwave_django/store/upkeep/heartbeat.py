@@ -41,7 +41,7 @@ AND (l.pump_id = %(pump)s) IS TRUE
 
 
 def _unless_locked(update: str, rows: str, *, lock: str, then: str = "") -> Statement[Id]:
-    """Return an UPDATE of those ``rows`` that the SELECT ``lock`` gets."""
+    """Return an UPDATE of ``rows`` that skips those which the SELECT ``lock`` cannot lock."""
     return Statement(
         f"{update} {rows} AND id IN ({lock}){then}",
         Id,
@@ -116,7 +116,7 @@ def heartbeat(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
 
 
 def _exchange_news(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
-    """Read which jobs are to stop, and store reports. Without reports, nothing is written."""
+    """Read stop requests, and store progress and log lines. Without those, write nothing."""
     executor, pump = session.executor, {"pump": beat.pump_id}
     requests = dict(executor.fetch(OWNED, pump))
     (news,) = executor.fetch(NEWS, pump)

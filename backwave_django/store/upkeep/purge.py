@@ -179,7 +179,7 @@ _FAILURES: Final = delete_where(
 
 
 class _Old(NamedTuple):
-    """A ``kind`` with rows from before its ``horizon``. ``kind`` is a setting of the retention."""
+    """A ``kind`` of rows, named by its retention setting, with some older than ``horizon``."""
 
     kind: str
     queue: str

@@ -109,7 +109,7 @@ class PostgreSQL(Database):
 
         ``pooler`` means that it leads to a transaction pooler.
         """
-        # Here, because a project on SQLite has no psycopg.
+        # This import is late, because a project on SQLite has no psycopg.
         from backwave_django.store.backends.postgresql.connection import PostgresPump  # noqa: PLC0415
 
         return PostgresPump(
