@@ -141,8 +141,8 @@ def on_outcome(
 ) -> Declare:
     """Run a job each time that another job ends in one of ``states``.
 
-    ``jobs`` takes names, in which ``*``
-    matches anything, job types and tasks. The function gets one argument, an ``OutcomeEvent``.
+    ``jobs`` takes names, in which ``*`` matches anything, job types and tasks. The function gets
+    one argument, an ``OutcomeEvent``.
 
     The job is enqueued exactly once for each outcome, in the transaction that records it. Jobs that
     observe others are not observed themselves, and no observer observes a job that it led to. Put

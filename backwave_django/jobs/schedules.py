@@ -159,9 +159,8 @@ def add_schedule(
 ) -> None:
     """Run a job with arguments on a schedule.
 
-    Of the options that
-    the job was given, only ``queue``, ``priority``, ``tags`` and ``about`` apply. The other
-    arguments are those of ``schedule``. Raises ``InvalidOption``.
+    Of the options that the job was given, only ``queue``, ``priority``, ``tags`` and ``about``
+    apply. The other arguments are those of ``schedule``. Raises ``InvalidOption``.
 
     >>> backwave.add_schedule("hourly sum", job=add.s(1, 2), every="1 hour")
     """

@@ -356,8 +356,8 @@ class Graph:
 def chain(*parts: Part | Iterable[Part]) -> Graph:
     """Return calls that run one after the other. Each starts when the one before succeeded.
 
-    Outputs are not passed on as
-    arguments. Read them with ``ctx.output_of(fetch)``. Raises ``InvalidOption``.
+    Outputs are not passed on as arguments. Read them with ``ctx.output_of``. Raises
+    ``InvalidOption``.
 
     >>> flow = backwave.chain(divide.s(1, 0), add.s(3, 4)).enqueue()
     >>> harness.run_until_idle(), flow.refresh().status
@@ -369,9 +369,7 @@ def chain(*parts: Part | Iterable[Part]) -> Graph:
 def parallel(*parts: Part | Iterable[Part]) -> Graph:
     """Return calls that can run at the same time. ``then`` adds calls that wait for all of them.
 
-    Raises
-    ------
-    ``InvalidOption``.
+    Raises ``InvalidOption``.
 
     >>> flow = backwave.parallel(add.s(n, n) for n in range(3)).then(add.s(0, 0)).enqueue()
     >>> harness.run_until_idle()

@@ -138,7 +138,7 @@ class DjangoExecutor:
 
 @contextmanager
 def _watched_cursor(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
-    """Tell Django if a fault may have ended the caller's transaction, so that no rest commits."""
+    """Mark the caller's transaction as broken after an error that may have rolled it back."""
     from backwave_django.store.sql.faults import is_outage  # noqa: PLC0415
 
     try:
@@ -202,10 +202,10 @@ def _open(executor: Executor, settings: StoreSettings, **options: Any) -> Databa
 
 
 def default_store(using: str | None = None, *, config: Config | None = None) -> DatabaseStore:
-    """Return a store on Django's connection ``using``; that of ``BACKWAVE`` unless one is named.
+    """Return a store on Django's connection ``using``, by default the jobs' database.
 
-    It works in whatever transaction the calling thread has begun there. ``config`` is that of
-    the settings unless one is given.
+    The store works in whatever transaction the calling thread has begun there. ``config`` defaults
+    to the project's settings.
     """
     config = config or get_config()
     executor = DjangoExecutor(using or config.database)

@@ -108,9 +108,9 @@ _END_GATHERS: Final = Statement(
 
 
 class Requeuer(Struct):
-    """The jobs concerned, their parents, and what state each is in by now.
+    """Requeues locked jobs, and tracks their states and those of their parents meanwhile.
 
-    Requeued jobs are in the database once ``write`` has been called.
+    The caller must call ``write`` at the end, because most changes are sent only then.
     """
 
     session: Session
@@ -295,7 +295,7 @@ def _requeue_each(
 
 
 def in_key_order(job_ids: Sequence[UUID], jobs: Mapping[UUID, Locked]) -> list[UUID]:
-    """Return ids in the order in which keys are taken everywhere; those of one key as given."""
+    """Sort jobs by unique key, because all code must take keys in that order."""
     return sorted(job_ids, key=lambda each: (each in jobs and jobs[each].unique_key) or "")
 
 

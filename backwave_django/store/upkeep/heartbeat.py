@@ -32,9 +32,8 @@ class _News(NamedTuple):
     clock: datetime
 
 
-# A checkpoint holds a lease by its key until the commit: that lock keeps no heartbeat out.
-# Planned once, and perhaps over an empty table: tables are entered by the keys that are given, and
-# IS TRUE keeps the pump's own index out of it.
+# A checkpoint's FOR KEY SHARE lock on a lease does not block this statement. The server may plan it
+# once, on an empty table. So IS TRUE hides the index on pump_id, and forces a lookup by ID.
 _RENEWABLE: Final = """
   SELECT l.id FROM {lease} l{index:PRIMARY} WHERE l.id {any:leases} \
 AND (l.pump_id = %(pump)s) IS TRUE
@@ -42,7 +41,7 @@ AND (l.pump_id = %(pump)s) IS TRUE
 
 
 def _unless_locked(update: str, rows: str, *, lock: str, then: str = "") -> Statement[Id]:
-    """Return an UPDATE of those ``rows`` that the SELECT ``lock`` gets."""
+    """Return an UPDATE of ``rows`` that skips those which the SELECT ``lock`` cannot lock."""
     return Statement(
         f"{update} {rows} AND id IN ({lock}){then}",
         Id,
@@ -117,7 +116,7 @@ def heartbeat(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
 
 
 def _exchange_news(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
-    """Read which jobs are to stop, and store reports. Without reports, nothing is written."""
+    """Read stop requests, and store progress and log lines. Without those, write nothing."""
     executor, pump = session.executor, {"pump": beat.pump_id}
     requests = dict(executor.fetch(OWNED, pump))
     (news,) = executor.fetch(NEWS, pump)
