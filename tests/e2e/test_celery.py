@@ -168,6 +168,8 @@ def test_a_shutdown_is_announced_while_it_waits_for_a_task(mill, pool):
     pump.terminate()
     mill.field.until(lambda: "worker_shutting_down" in mill.notes)
     mill.field.until(lambda: "waiting up to" in pump.log)
+    if pool == "prefork":
+        pump.terminate()
     seconds = int(re.search(r"waiting up to (\d+) s", pump.log)[1])
     mill.field.open_gate()
     assert (pump.wait(), result.get(PATIENCE)[0], seconds > 86_400) == (0, "a", pool == "prefork")

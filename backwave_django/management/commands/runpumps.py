@@ -67,7 +67,7 @@ exit codes:
   4    shut down, but some jobs were still running at SHUTDOWN_TIMEOUT, or a pump had halted
   5    a child process died during the shutdown, or five times in a minute or at its start
   130  ended by a second SIGINT
-  143  ended by a second SIGTERM
+  143  ended by a second SIGTERM, which Celery's prefork pool ignores
 
 The first SIGTERM or SIGINT shuts down gracefully: no new jobs start, and running jobs may
 finish within SHUTDOWN_TIMEOUT. Failed jobs do not change the exit code.

@@ -122,8 +122,9 @@ class Node:
         close_with_threads()
         self._find_dead_pumps()
         running = registry.running(is_main=self._plan.prefork is None)
+        again = None if self._plan.prefork is None else self.drain  # The supervisor decides.
         with default_sigterm_in_forks(), running as announce_shutdown, ExitStack() as stack:
-            signals = StopSignals(first=self.drain, ends_process=ends_process)
+            signals = StopSignals(first=self.drain, again=again, ends_process=ends_process)
             stack.enter_context(signals)
             self._start_threads(stack)
             self._manager.alive()  # The first job may freeze this process.

@@ -133,7 +133,8 @@ class Supervisor:
                 if isinstance(event, Child):
                     self._on_child_ended(event)
                 elif event is not None:
-                    if was_signalled:
+                    # A Celery worker keeps waiting after a second SIGTERM, which some hosts send.
+                    if was_signalled and not (is_main and event == signal.SIGTERM):
                         end_all(self._running_children())
                         return code_of(event)
                     was_signalled = True
