@@ -24,6 +24,7 @@ from backwave_django.celery_broker.steps import Step, current_step, end_mark, st
 from backwave_django.celery_broker.worker import Worker
 from backwave_django.core.errors import UsageError
 from backwave_django.core.signals import Cancelled, RetryAfter, Snooze
+from backwave_django.pumps.forks import end_if_forked
 from backwave_django.store import celery as tables
 
 if TYPE_CHECKING:
@@ -134,7 +135,7 @@ def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
         if step is None or step.has_begun or step.request.task is not task:
             return run(*args, **kwargs)
         step.has_begun = True
-        call = partial(run, *args, **kwargs)
+        call = partial(_in_one_process, partial(run, *args, **kwargs))
         seconds = step.request.time_limits[1] or task.soft_time_limit
         if seconds and not in_harness():
             announce = partial(step.request.on_timeout, True, seconds)  # noqa: FBT003 - Celery's
@@ -149,6 +150,15 @@ def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
         return value
 
     return guarded
+
+
+def _in_one_process(call: Callable[[], Any]) -> Any:
+    """Call a task's function. A fork that leaves it must not store a result or send next steps."""
+    process = os.getpid()
+    try:
+        return call()
+    finally:
+        end_if_forked(process)
 
 
 def _replace_later(task: Any, on_replace: Callable[[Any], Any], signature: Any) -> Any:

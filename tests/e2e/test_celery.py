@@ -11,9 +11,11 @@ import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.models import Job
 from backwave_django.monitor.database import database_clock
+from backwave_django.pumps.supervisor.supervisor import MAX_DEATHS
 from tests.celery.conftest import app  # noqa: F401 - a fixture
 from tests.celery.mill import work
 from tests.celery.mill.work import early, grind, late, total
+from tests.pumps.supervisor.test_probes import answer
 
 pytestmark = pytest.mark.usefixtures("app")
 PATIENCE = 60
@@ -25,14 +27,15 @@ class Mill:
     def __init__(self, field, book):
         self.field, self._book = field, book
 
-    def start(self, *, slots=1, processes=None, **more):
+    def start(self, *, slots=1, processes=None, port=None, prefix=(), **more):
         environ = {
             "DJANGO_SETTINGS_MODULE": "tests.celery.mill.settings",
             "MILL_BOOK": str(self._book),
             "MILL_SLOTS": str(slots),
         }
         options = ["--processes", str(processes)] if processes else []
-        pump = self.field.manage("runpumps", *options, environ=environ | more)
+        options += ["--http-bind", f"127.0.0.1:{port}"] if port else []
+        pump = self.field.manage("runpumps", *options, environ=environ | more, prefix=prefix)
         pump.was_told = True  # Its tasks may kill it.
         return pump
 
@@ -157,6 +160,32 @@ def test_in_prefork_tasks_that_kill_their_processes_do_not_end_the_pool(mill):
     assert work.add.delay(1, 2).get(PATIENCE) == 3
     pump.terminate()
     assert pump.wait() == 0
+
+
+def test_a_prefork_pool_is_ready_during_a_replacement_and_outlasts_failed_ones(mill, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    (start := tmp_path / "start").touch()
+    (broken := tmp_path / "broken").write_text("broken")
+    pump = mill.start(MILL_POOL="prefork", MILL_START=str(start), processes=1, port=port)
+    assert work.add.delay(0, 0).get(PATIENCE) == 0
+    start.unlink()
+    results = [work.add.delay(number, 1) for number in range(3)]
+    mill.field.until(lambda: "has stopped, replacing it" in pump.log)
+    assert answer(port, "/readyz") == (200, "0 of 1 pumps are running\n")
+    broken.rename(start)
+    mill.field.until(lambda: pump.log.count("died with exit code 1") >= MAX_DEATHS)
+    assert answer(port, "/readyz")[0] == 503
+    start.write_text("")
+    assert [each.get(PATIENCE) for each in results] == [1, 2, 3]
+
+
+def test_a_fork_does_not_end_its_task_and_a_task_does_not_get_the_terminal(mill):
+    mill.start(MILL_POOL="prefork", prefix=["sh", "-c", 'exec "$@" </dev/zero', "sh"])
+    for raises in (False, True):
+        result = (work.fork.s(raises=raises) | work.echo.s()).delay()
+        assert (result.get(PATIENCE), result.parent.get(PATIENCE)) == ("parent", "parent")
+    assert work.listen.delay().get(PATIENCE)
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])

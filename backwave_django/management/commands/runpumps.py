@@ -236,7 +236,8 @@ class Command(BaseCommand):
                 from backwave_django.pumps.supervisor import probes  # noqa: PLC0415 - Few need it.
 
                 pumps = options["processes"] * sum(group.pumps for group in plan.groups)
-                answers = probes.Probes(pids=runner.pids, pumps=pumps)
+                is_replacing = runner.is_replacing if isinstance(runner, Supervisor) else bool
+                answers = probes.Probes(pids=runner.pids, pumps=pumps, is_replacing=is_replacing)
                 stack.enter_context(probes.serving(answers, options["http_bind"]))
             _check_for_alerts(runner, config, stack)
             code = runner.run(ends_process=self._is_whole_process())

@@ -49,6 +49,8 @@ class Child:
             self._process = subprocess.Popen(  # noqa: S603 - our own command line
                 [*get_child_arguments(), CHILD_OPTION, str(theirs.fileno())],
                 pass_fds=(theirs.fileno(),),
+                # A terminal suspends the whole group if a job's program, such as ffmpeg, uses it.
+                stdin=subprocess.DEVNULL,
                 process_group=0,
             )
         #: The exit code that it announced. A job function can end its process with any code, also

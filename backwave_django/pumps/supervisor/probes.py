@@ -48,11 +48,21 @@ class ProbeResponse(NamedTuple):
 
 
 class Probes:
-    """Answers for the ``pumps`` pumps in the processes that ``pids`` returns."""
+    """Answers for the ``pumps`` pumps in the processes that ``pids`` returns.
 
-    def __init__(self, *, pids: Callable[[], Collection[int]], pumps: int) -> None:
+    While ``is_replacing`` returns true, it is no fault that pumps are missing.
+    """
+
+    def __init__(
+        self,
+        *,
+        pids: Callable[[], Collection[int]],
+        pumps: int,
+        is_replacing: Callable[[], bool] = bool,
+    ) -> None:
         self._pids = pids
         self._pumps = pumps
+        self._is_replacing = is_replacing
         self._host = this_process()
         self._queries = threading.BoundedSemaphore(MAX_QUERIES)
 
@@ -84,12 +94,15 @@ class Probes:
 
     def _ready(self) -> ProbeResponse:
         pids, host = set(self._pids()), self._host
-        well = sum(
-            view.pulse in _HEALTHY and view.pump.pid in pids
+        views = [
+            view
             for view in pump_views(clock=database_clock(), gone=False)
             if (view.pump.hostname, view.pump.pid_namespace) == (host.hostname, host.pid_namespace)
-        )
-        status = HTTPStatus.OK if well >= self._pumps else HTTPStatus.SERVICE_UNAVAILABLE
+            and view.pump.pid in pids
+        ]
+        well = sum(view.pulse in _HEALTHY for view in views)
+        is_ready = well >= self._pumps or (self._is_replacing() and well == len(views))
+        status = HTTPStatus.OK if is_ready else HTTPStatus.SERVICE_UNAVAILABLE
         return ProbeResponse(f"{well} of {self._pumps} pumps are running\n", status)
 
     def _metrics(self) -> ProbeResponse:

@@ -38,6 +38,8 @@ MAX_DEATHS: Final = 5
 WINDOW_SECONDS: Final = 60.0
 _RECOVERY_SECONDS: Final = 5.0
 _LOOK_SECONDS: Final = 1.0
+#: The longest wait before a prefork pool tries again to start a replacement.
+_RETRY_SECONDS: Final = 5.0
 #: Children report every second that they are alive.
 _LATE_SECONDS: Final = 3.0
 #: No child is killed sooner.
@@ -79,7 +81,8 @@ class Supervisor:
     ``recover`` gets the pid of a child that did not end by itself, on a thread that may take long.
 
     In a prefork pool, a job may hold the interpreter lock or kill its process, as under Celery. So
-    ``renew`` renews the leases of a silent child, and only deaths at the start end the pool.
+    ``renew`` renews the leases of a silent child, and only deaths at the first start end the
+    pool. A replacement that cannot start, as in an outage of the database, is tried again.
     """
 
     def __init__(
@@ -144,13 +147,19 @@ class Supervisor:
         """Return the ids of the running processes. Safe from any thread."""
         return tuple(child.pid for child in self._running_children())
 
+    def is_replacing(self) -> bool:
+        """Return whether a missing process is only being replaced. Safe from any thread."""
+        is_pool = self._plan.prefork is not None and not self.is_draining
+        return is_pool and all(slot.was_ready and not slot.failed_starts for slot in self._slots)
+
     def _notify_manager(self) -> None:
         """Report to systemd for the children, but not as healthy while one of them stays silent.
 
         In a large pool, some child is always starting or briefly silent, which is no fault.
         """
         for slot in self._slots:
-            slot.was_ready |= slot.child is not None and slot.child.is_ready
+            if slot.child is not None and slot.child.is_ready:
+                slot.failed_starts, slot.was_ready = 0, True
         if not self.is_draining and all(slot.was_ready for slot in self._slots):
             self._manager.ready()
         started = (child for child in self._running_children() if child.has_reported)
@@ -250,7 +259,10 @@ class Supervisor:
                 other.end_when_idle()
 
     def _note_death(self, slot: ProcessSlot, *, had_started: bool) -> None:
-        if slot.died(at=self._clock.mark(), had_started=had_started):
+        if self._plan.prefork is not None and slot.was_ready:
+            slot.start_at = self._clock.mark() + min(slot.failed_starts, _RETRY_SECONDS)
+            slot.failed_starts += 1
+        elif slot.died(at=self._clock.mark(), had_started=had_started):
             when = "in a minute" if slot.failed_starts < MAX_DEATHS else "while it started"
             logger.error("process %d died %d times %s", slot.number, MAX_DEATHS, when)
             self._codes.append(DYING)

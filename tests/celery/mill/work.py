@@ -174,6 +174,21 @@ def crash():
     os.kill(os.getpid(), signal.SIGKILL)
 
 
+@task("fork")
+def fork(*, raises):
+    if pid := os.fork():
+        os.waitpid(pid, 0)
+        return "parent"
+    if raises:
+        raise Jam("in the fork")
+    return "fork"
+
+
+@task("listen")
+def listen():
+    return os.path.sameopenfile(0, os.open(os.devnull, os.O_RDONLY))
+
+
 @task("impatient")
 def impatient():
     return add.delay(1, 1).get()
@@ -223,6 +238,11 @@ class Step(bootsteps.Step):
 
 
 app.steps["worker"].add(Step)
+
+if "MILL_START" in os.environ:  # A file says whether a process can load the project.
+    wait_for(os.environ["MILL_START"])
+    if Path(os.environ["MILL_START"]).read_text():
+        os._exit(1)
 
 
 def announce(signal, **_):
