@@ -66,7 +66,7 @@ exit codes:
   4    shut down, but some jobs were still running at SHUTDOWN_TIMEOUT, or a pump had halted
   5    a child process died during the shutdown, or five times in a minute or at its start
   130  ended by a second SIGINT
-  143  ended by a second SIGTERM
+  143  ended by a second SIGTERM, which Celery's prefork pool ignores
 
 The first SIGTERM or SIGINT shuts down gracefully: no new jobs start, and running jobs may
 finish within SHUTDOWN_TIMEOUT. Failed jobs do not change the exit code.
@@ -235,7 +235,8 @@ class Command(BaseCommand):
                 from backwave_django.pumps.supervisor import probes  # noqa: PLC0415
 
                 pumps = options["processes"] * sum(group.pumps for group in plan.groups)
-                answers = probes.Probes(pids=runner.pids, pumps=pumps)
+                is_replacing = runner.is_replacing if isinstance(runner, Supervisor) else bool
+                answers = probes.Probes(pids=runner.pids, pumps=pumps, is_replacing=is_replacing)
                 stack.enter_context(probes.serving(answers, options["http_bind"]))
             _check_for_alerts(runner, config, stack)
             code = runner.run(ends_process=self._is_whole_process())
