@@ -7,7 +7,7 @@ import pytest
 
 from tests.docs.pages import GUIDES, ROOT, Guide
 
-#: tests/celery/ reads this guide in its own way.
+#: The tests in tests/celery/ run all blocks of this guide, with a real Celery.
 LEFT_OUT = {"integrate/come-from-celery.md"}
 
 
