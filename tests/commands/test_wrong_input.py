@@ -46,7 +46,9 @@ def test_a_wrong_argument_says_what_to_write(arguments, told):
 def test_a_database_error_is_one_line(arguments, code):
     with (
         without_jobs_table(),
-        pytest.raises(CommandError, match=r"^Cannot use .*migrate`$") as caught,
+        pytest.raises(
+            CommandError, match=r"^Cannot use .*migrate backwave`, with --database .*$"
+        ) as caught,
         transaction.atomic(),
     ):
         call_command(*arguments)

@@ -9,6 +9,8 @@ import django
 import pytest
 from django.db import models
 
+from backwave_django import job
+from backwave_django.jobs.declare.options import OPTIONS
 from backwave_django.testing import Harness
 from tests.docs.pages import FENCE, ROOT
 from tests.released.project.keeper.surface import MODULES, defined_in
@@ -67,3 +69,7 @@ def test_example(request, project, db, name):
     failed, attempted = runner.run(example, out=report.append)
     assert attempted, "add an example to the docstring"
     assert not failed, "".join(report)
+
+
+def test_job_explains_each_option():
+    assert [name for name in OPTIONS if f"``{name}" not in job.__doc__] == []
