@@ -33,6 +33,6 @@ def test_job_knows_the_id_of_its_request(project, settings, harness):
 
 
 def test_entry_for_tenants_names_two_functions(project):
-    """The project of tests/processes/features/test_tenants.py takes its settings from this block."""
+    """The project of test_tenants.py takes its settings from this block."""
     paths = project.run(GUIDE.block("current_schema")).BACKWAVE["CARRY"]["tenant"]
     assert [import_string(path).__name__ for path in paths] == ["current_schema", "in_schema"]

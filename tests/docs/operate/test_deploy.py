@@ -23,7 +23,7 @@ def test_deploy_checks_migrates_and_plans_two_processes(transactional_db, settin
     settings.SILENCED_SYSTEM_CHECKS = ["mail.E001"]  # Tests keep their mail in memory.
     assert "backwave." not in manage(GUIDE.command("check --deploy"))
     assert "No migrations to apply" in manage(GUIDE.command("also stores your schedules"))
-    # Only a command line can start processes. tests/processes/features/test_supervisor.py does that.
+    # Only a command line can start processes. test_supervisor.py does that.
     start = GUIDE.command("--group default")
     first_line = re.compile(r"pid .*',")
     assert first_line.sub("", manage(start, "--dry-run")).startswith(
