@@ -128,7 +128,7 @@ class Config(StoreSettings, JobDefaults):
         None,
         check="E021",
         meaning="The dotted path of a function that registers "
-        "[services](../how-to/write/inside-a-job.md).",
+        "[services](../how-to/write/inside-a-job.md#give-jobs-their-services).",
     )
     middleware: tuple[DottedPath, ...] = setting(
         dotted_paths,
@@ -147,10 +147,10 @@ class Config(StoreSettings, JobDefaults):
         queues.limits,
         {},
         check="E037",
-        meaning="[Limits](../how-to/write/limits.md) by queue: how many jobs run at the same "
-        "time, how "
-        'many start in a period, or both. `{"mail": 20, "crawl": {"LIMIT": 5, "RATE": '
-        '"10/second"}}`. An operator\'s limit takes precedence.',
+        meaning="[Limits](../how-to/write/limits.md#limit-a-queue) by queue: how many jobs run "
+        "at the same time, how many start in a period, or both. "
+        '`{"mail": 20, "crawl": {"LIMIT": 5, "RATE": "10/second"}}`. '
+        "An operator's limit takes precedence.",
     )
     windows: Mapping[str, str] = setting(
         queues.windows,
@@ -187,8 +187,8 @@ class Config(StoreSettings, JobDefaults):
         optional(_recipient),
         None,
         check="E053",
-        meaning='Who [hears of problems](../how-to/operate/monitor.md): `"admins"`, or the dotted '
-        "path of a function that gets a list of alerts.",
+        meaning='Who [hears of problems](../how-to/operate/monitor.md#alerts): `"admins"`, '
+        "or the dotted path of a function that gets a list of alerts.",
     )
     max_wait: Mapping[str, timedelta] = setting(
         queues.waits,

@@ -67,7 +67,7 @@ class Retention(JobRetention):
         _AGE,
         WEEK,
         meaning="Counts of attempts in periods of 5 minutes. Totals for "
-        "[metrics](../how-to/operate/monitor.md) are kept.",
+        "[metrics](../how-to/operate/monitor.md#metrics) are kept.",
     )
     by_queue: tuple[tuple[str, JobRetention], ...] = ()
 
