@@ -90,4 +90,40 @@ def nap(number: int) -> None:
     book.write(END, number)
 
 
+async def anoop(number: int) -> None:
+    """``noop`` for workers with an event loop."""
+    noop(number)
+
+
+async def asleep(number: int) -> None:
+    """``sleep`` for workers with an event loop."""
+    ledger().write(START, number)
+    await asyncio.sleep(SLEEP_SECONDS)
+    ledger().write(END, number)
+
+
+async def aorm(number: int) -> None:
+    """``orm`` for workers with an event loop."""
+    from testproject.bench.models import Row
+
+    ledger().write(START, number)
+    row = await Row.objects.aget(pk=number % ROWS + 1)
+    row.n += 1
+    await row.asave(update_fields=["n"])
+    ledger().write(END, number)
+
+
+async def amail(number: int) -> None:
+    """``mail`` for workers with an event loop."""
+    from testproject.bench.models import Row
+
+    ledger().write(START, number)
+    row = await Row.objects.aget(pk=number % ROWS + 1)
+    row.n = (await Row.objects.aget(pk=ROWS - number % ROWS)).n + 1
+    await asyncio.sleep(MAIL_SECONDS)
+    await row.asave(update_fields=["n"])
+    ledger().write(END, number)
+
+
+ASYNC_BODIES = {"noop": anoop, "sleep": asleep, "orm": aorm, "mail": amail, "await": await_answer}
 BODIES = {"noop": noop, "sleep": sleep, "orm": orm, "mail": mail, "nap": nap, "limited": limited}

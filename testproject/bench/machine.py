@@ -48,6 +48,11 @@ def server_pid() -> int | None:
     return int(given) if given else None
 
 
+def postgres_url() -> str:
+    """The URL of the contestant's database, for clients that do not use Django."""
+    return os.environ["DATABASE_URL"]
+
+
 def environment() -> dict[str, Any]:
     """Versions and settings that a figure depends on."""
     return {

@@ -17,7 +17,7 @@ from django.conf import settings
 from django.core.management import call_command
 from django.db import connection
 
-DRAINS = ("noop", "sleep", "orm", "mail", "mixed")
+DRAINS = ("noop", "sleep", "orm", "mail", "mixed", "own_process")
 WORKLOADS = (
     *DRAINS,
     "enqueue-single",

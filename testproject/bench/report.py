@@ -11,6 +11,7 @@ HEADLINE = {
     "orm": "rate_to_body",
     "mail": "rate_to_body",
     "mixed": "rate_to_body",
+    "own_process": "worker_cpu_s_per_1000",
     "compute": "rate_to_body",
     "enqueue-single": "rate",
     "enqueue-atomic": "rate",

@@ -9,6 +9,8 @@ MODULES = {
     "limit": "limit",
     "procrastinate": "procrastinate",
     "pgqueuer": "pgqueuer",
+    "oban": "oban",
+    "awa": "awa",
     "django-tasks-db": "django_tasks_db",
     "django-ox": "django_ox",
     "dramatiq": "dramatiq",

@@ -1,5 +1,7 @@
 """The limit of any queue of this design: its job functions alone, and its statements alone."""
 
+import gc
+import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -19,6 +21,8 @@ WAITING = ("sleep", "mail")
 
 def measure(bench: Bench, body: str) -> dict[str, Any]:
     """Return the rates of both, and the lower one as the limit."""
+    if body == "own_process":
+        return _bare_forks(bench)
     if body not in BODIES:
         raise SystemExit(f"there is no limit for {body}")
     threads = bench.slots if body in WAITING else 1
@@ -42,3 +46,19 @@ def measure(bench: Bench, body: str) -> dict[str, Any]:
         "functions_alone": functions,
         "statements_alone": statements,
     }
+
+
+def _bare_forks(bench: Bench) -> dict[str, Any]:
+    """Return the CPU time of a fork that only connects and runs the ``orm`` function."""
+    bench.ledger.clear()
+    BODIES["orm"](0)  # The forks find its modules loaded.
+    connection.close()
+    gc.freeze()
+    before = sum(os.times()[:4])
+    for number in range(bench.jobs):
+        if not (pid := os.fork()):
+            BODIES["orm"](number)
+            connection.close()
+            os._exit(0)
+        os.waitpid(pid, 0)
+    return {"worker_cpu_s_per_1000": (sum(os.times()[:4]) - before) * 1000 / bench.jobs}

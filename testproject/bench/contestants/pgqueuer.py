@@ -1,6 +1,5 @@
 """pgqueuer on asyncpg and uvloop, with the settings of its fastest documented form."""
 
-import asyncio
 import os
 import subprocess
 import sys
@@ -13,6 +12,8 @@ import psycopg
 from django.db import connection
 from pgqueuer.adapters.drivers.psycopg import SyncPsycopgDriver
 from pgqueuer.adapters.persistence.queries import SyncQueries
+
+from testproject.bench.bodies import ASYNC_BODIES
 
 
 def _conninfo() -> dict[str, Any]:
@@ -80,29 +81,14 @@ class Contestant:
         return self._queries
 
 
-async def _mail(job: Any) -> None:
-    from testproject.bench.bodies import MAIL_SECONDS, ROWS, ledger
-    from testproject.bench.ledger import END, START
-    from testproject.bench.models import Row
-
-    number = int(job.payload)
-    ledger().write(START, number)
-    row = await Row.objects.aget(pk=number % ROWS + 1)
-    row.n = (await Row.objects.aget(pk=ROWS - number % ROWS)).n + 1
-    await asyncio.sleep(MAIL_SECONDS)
-    await row.asave(update_fields=["n"])
-    ledger().write(END, number)
+async def _run(job: Any) -> None:
+    await ASYNC_BODIES[job.entrypoint](int(job.payload))
 
 
 async def _serve(slots: int) -> None:
     import asyncpg
     from pgqueuer import PgQueuer
     from pgqueuer.db import AsyncpgDriver
-
-    from testproject.bench import bodies
-    from testproject.bench.bodies import ROWS, SLEEP_SECONDS, await_answer, ledger
-    from testproject.bench.ledger import END, START
-    from testproject.bench.models import Row
 
     @asynccontextmanager
     async def queuer() -> AsyncIterator[Any]:
@@ -111,32 +97,8 @@ async def _serve(slots: int) -> None:
         await conn.close()
 
     async with queuer() as pgq:
-
-        @pgq.entrypoint("noop")
-        async def noop(job: Any) -> None:
-            bodies.noop(int(job.payload))
-
-        @pgq.entrypoint("sleep")
-        async def sleep(job: Any) -> None:
-            number = int(job.payload)
-            ledger().write(START, number)
-            await asyncio.sleep(SLEEP_SECONDS)
-            ledger().write(END, number)
-
-        @pgq.entrypoint("await")
-        async def wait(job: Any) -> None:
-            await await_answer(int(job.payload))
-
-        @pgq.entrypoint("orm")
-        async def orm(job: Any) -> None:
-            number = int(job.payload)
-            ledger().write(START, number)
-            row = await Row.objects.aget(pk=number % ROWS + 1)
-            row.n += 1
-            await row.asave(update_fields=["n"])
-            ledger().write(END, number)
-
-        pgq.entrypoint("mail")(_mail)
+        for name in ASYNC_BODIES:
+            pgq.entrypoint(name)(_run)
         await pgq.run(max_concurrent_tasks=slots)
 
 

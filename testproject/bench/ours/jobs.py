@@ -10,6 +10,7 @@ SLEEP = backwave.job("bench.sleep", queue="bench")(bodies.sleep)
 AWAIT = backwave.job("bench.await", queue="bench")(bodies.await_answer)
 COMPUTE = backwave.job("bench.compute", queue="bench")(bodies.compute)
 ORM = backwave.job("bench.orm", queue="bench")(bodies.orm)
+OWN_PROCESS = backwave.job("bench.own_process", queue="bench", own_process=True)(bodies.orm)
 MAIL = backwave.job("bench.mail", queue="bench")(bodies.mail)
 NAP = backwave.job("bench.nap", queue="bench")(bodies.nap)
 #: Five at once, however many slots there are.
@@ -61,6 +62,7 @@ TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "await": AWAIT,
     "compute": COMPUTE,
     "orm": ORM,
+    "own_process": OWN_PROCESS,
     "mail": MAIL,
     "nap": NAP,
     "limited": LIMITED,
