@@ -24,15 +24,19 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
 
+from django.apps import apps
 from django.core.cache import caches, close_caches
 from django.db import connections
+from django.db.models import QuerySet
 from django.utils.autoreload import get_child_arguments
 
+from backwave_django.conf import get_config
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.child import load_project, run_and_exit
 from backwave_django.pumps.own_process.client import ABORT, ATTEMPT_OPTION, kill_group
 from backwave_django.pumps.own_process.protocol import Channel
+from backwave_django.pumps.sessions.keepalives import limit_waits
 
 logger = SafeLogger("backwave.pump")
 
@@ -45,6 +49,7 @@ def serve(descriptor: int) -> None:
     """Start children for the pumps at ``descriptor`` until their process ends."""
     os.set_inheritable(descriptor, False)  # noqa: FBT003 - the standard library's
     load_project()
+    _fill_caches()
     _close_connections()
     shared = [*_threads(), *_shared_files(besides=descriptor)] if IS_LINUX else []
     if shared:
@@ -53,7 +58,19 @@ def serve(descriptor: int) -> None:
             "share what the project has opened when it was imported: %s",
             ", ".join(shared),
         )
+    gc.freeze()  # A collection in a child would touch, and so copy, the pages of all objects.
     _ForkServer(socket.socket(fileno=descriptor), may_fork=IS_LINUX and not shared).serve()
+
+
+def _fill_caches() -> None:
+    """Let Django and the driver compute what each child would otherwise compute again."""
+    limit_waits()
+    with suppress(Exception):  # A job that meets the same error will report it.
+        using = get_config().database
+        with connections[using].cursor() as cursor:
+            cursor.execute("SELECT 1")
+        for model in apps.get_models():
+            QuerySet(model).filter(pk__isnull=False).query.get_compiler(using).as_sql()
 
 
 def _close_connections() -> None:
