@@ -88,7 +88,7 @@ class _Termination:
 def _is_handled(number: int) -> bool:
     """Return whether the project has set a handler for a signal."""
     handler = signal.getsignal(number)
-    return callable(handler) and not getattr(handler, "__module__", "").startswith("backwave_")
+    return callable(handler) and not str(getattr(handler, "__module__", "")).startswith("backwave_")
 
 
 def within_soft_limit(call: Callable[[], T], seconds: float, announce: Callable[[], object]) -> T:
