@@ -85,3 +85,9 @@ def test_a_setting_of_the_same_name_is_left_alone(monkeypatch, tasks):
 def test_checks_name_the_alias(alias):
     (message,) = BackwaveBackend(alias, {"OPTIONS": {"x": 1}}).check()
     assert message.msg.startswith(f'TASKS["{alias}"]')
+
+
+def test_queues_follow_overridden_settings(settings):
+    backend = BackwaveBackend("default", {})
+    settings.BACKWAVE = {"GROUPS": {"default": {"QUEUES": ["default", "night"]}}}
+    assert backend.queues == {"default", "night"}

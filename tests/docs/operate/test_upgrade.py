@@ -6,7 +6,6 @@ GUIDE = Guide("operate/upgrade.md")
 
 def test_commands_of_an_upgrade(project, settings, transactional_db):
     settings.BACKWAVE = {}
-    settings.TASKS = dict(settings.TASKS)  # A backend of an earlier test has its queues.
     charge = backwave.job("orders.charge")(lambda: None)
     for _ in range(3):
         charge.enqueue()
