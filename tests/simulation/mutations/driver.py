@@ -229,7 +229,7 @@ DRIVER = (
     ),
     Mutation(
         "one attempt too many",
-        "jobs.retries:due_after",
+        "lifecycle.retries:due_after",
         "attempt >= policy.max_attempts",
         "attempt > policy.max_attempts",
     ),

@@ -49,13 +49,13 @@ REACTIONS = (
     ),
     Mutation(
         "a suspect shares a process",
-        "jobs.crashes:SuspectTracker.is_suspect",
+        "lifecycle.crashes:SuspectTracker.is_suspect",
         "if job.lost or job.crashed:",
         "if False:",
     ),
     Mutation(
         "what must not start twice is started again after a loss",
-        "jobs.crashes:after_loss",
+        "lifecycle.crashes:after_loss",
         "if loss.at_most_once:",
         "if False:",
     ),

@@ -2,7 +2,7 @@
 
 from tests.simulation.mutations.driver import Mutation
 
-WAITS = "jobs.runtime.waits:Waits."
+WAITS = "jobs.runtime.durable.waits:Waits."
 WAITING = (
     Mutation(
         "a job does not wait its turn",
