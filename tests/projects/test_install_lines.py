@@ -55,7 +55,7 @@ def lines():
 
 
 def code_of(section):
-    """Return the settings of a section's first block, and the imports of all its blocks."""
+    """Return the settings of a section's first block, and its imports of other packages."""
     blocks = [
         ast.parse(each).body for each in re.findall(r"```python\n(.*?)```", section, re.DOTALL)
     ]
@@ -63,7 +63,7 @@ def code_of(section):
     imports = [ast.unparse(each) for block in blocks for each in block]
     return (
         "\n".join(each for each in settings if re.match(r"[A-Z_]{2,}\b", each)),
-        "\n".join(each for each in imports if re.match(r"(import|from) ", each)),
+        "\n".join(each for each in imports if re.match(r"(import|from) (?!orders)", each)),
     )
 
 
