@@ -27,6 +27,7 @@ class Contestant:
         """Install its tables."""
         self._client = awa.Client(postgres_url())
         self._client.migrate()
+        self._client.install_queue_storage()  # Its default engine, which a worker would activate.
 
     def clear(self) -> None:
         """Cancel the waiting jobs."""
