@@ -11,7 +11,6 @@ from uuid import UUID
 
 from django.apps import apps
 from django.core import checks
-from django.core.signals import setting_changed
 
 from backwave_django import conf
 from backwave_django.jobs import ports
@@ -87,20 +86,26 @@ class BackwaveBackend(BaseTaskBackend):
     supports_async_task = True
     supports_get_result = True
     supports_priority = True
+    _queues: set[str] | None
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
         if "QUEUES" not in params:
-            self._take_queues_of_groups()
-            setting_changed.connect(self._take_queues_of_groups)
+            self._queues = None
 
-    def _take_queues_of_groups(self, *, setting: str = "BACKWAVE", **_: object) -> None:
+    @property
+    def queues(self) -> set[str]:
+        """The valid queues: those in ``QUEUES``, or else those that a group serves."""
+        if self._queues is not None:
+            return self._queues
         # The system checks report invalid settings, so no queue is refused then. The default queue
         # is always valid, as with Django's own backends, because a third-party app must not keep a
         # project from starting.
-        if setting == "BACKWAVE":
-            served = None if conf.problems() else conf.get_config().queues
-            self.queues = set() if served is None else {DEFAULT_TASK_QUEUE_NAME, *served}
+        return set() if conf.problems() else {DEFAULT_TASK_QUEUE_NAME, *conf.get_config().queues}
+
+    @queues.setter
+    def queues(self, queues: set[str]) -> None:
+        self._queues = queues
 
     def validate_task(self, task: Task[..., Any]) -> None:
         """Raise Django's ``InvalidTask`` for a task that cannot be stored."""

@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, cast
 
 from django.db import connection
 from oban import Oban, worker
@@ -42,7 +42,8 @@ class Contestant:
 
     def enqueue_many(self, body: str, numbers: Sequence[int]) -> bool:
         """Enqueue in bulk."""
-        jobs = [Run.new({"body": body, "number": each}) for each in numbers]
+        new = cast("Any", Run).new  # The decorator adds it.
+        jobs = [new({"body": body, "number": each}) for each in numbers]
         self._run(self._oban.enqueue_many(jobs))
         return True
 
