@@ -6,7 +6,6 @@ runs each once. Like Celery's, a worker that starts later does not get it.
 
 from __future__ import annotations
 
-import logging
 import secrets
 import threading
 import time
@@ -25,9 +24,10 @@ from kombu.utils import json as kombu_json
 from backwave_django.celery_broker.messages import HOSTNAME, Message
 from backwave_django.core.errors import UsageError
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.logs import SafeLogger
 from backwave_django.store import celery_results as tables
 
-logger: Final = logging.getLogger("backwave")
+logger: Final = SafeLogger("backwave")
 
 #: The names have no punctuation, so that each collation sorts them between these two.
 _FIRST, _LAST = "command0", "command1"
@@ -90,12 +90,13 @@ def _run_new(app: Any, seen: set[str]) -> None:
     for name, value in sorted(tables.read([each for each in names if each not in seen]).items()):
         seen.add(name)
         command = serialization.loads(*kombu_json.loads(value), accept=accepted)
-        if _is_for_this_host(command):
+        if is_for(HOSTNAME, command):
             state = AttributeDict(app=app, hostname=HOSTNAME, consumer=None)
             control.Panel.data[command["method"]](state, **command["arguments"])
 
 
-def _is_for_this_host(command: dict[str, Any]) -> bool:
+def is_for(worker: str, command: dict[str, Any]) -> bool:
+    """Return whether a command addresses the worker with this name."""
     if command.get("destination"):
-        return HOSTNAME in command["destination"]
-    return not command.get("pattern") or match(HOSTNAME, command["pattern"], command["matcher"])
+        return worker in command["destination"]
+    return not command.get("pattern") or match(worker, command["pattern"], command.get("matcher"))

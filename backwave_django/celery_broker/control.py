@@ -12,11 +12,11 @@ from uuid import UUID
 
 from celery import platforms, states
 from celery.backends.base import DisabledBackend
-from kombu.matcher import match
 from kombu.utils.functional import maybe_list
 
 from backwave_django import operations
 from backwave_django.celery_broker.apps import main_app, queue_name
+from backwave_django.celery_broker.broadcasts import is_for
 from backwave_django.celery_broker.connections import outside_transaction
 from backwave_django.celery_broker.messages import (
     ANY_REVOCATION,
@@ -95,12 +95,7 @@ def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:
     for view in pump_views(clock=ports.get_ports().now()):
         if view.pulse not in ENDED:
             found.setdefault(f"celery@{view.pump.hostname}", []).append(view)
-    if command.get("destination"):
-        return {name: found[name] for name in found if name in command["destination"]}
-    if command.get("pattern"):
-        pattern, matcher = command["pattern"], command.get("matcher")
-        return {name: found[name] for name in found if match(name, pattern, matcher)}
-    return found
+    return {name: views for name, views in found.items() if is_for(name, command)}
 
 
 def _revoke(task_id: Any, *, terminate: bool = False, signal: Any = None, **_: object) -> str:

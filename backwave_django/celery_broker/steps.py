@@ -47,7 +47,7 @@ def insert_jobs(jobs: list[NewJob]) -> None:
 
 def exists(job_id: UUID | None) -> bool:
     """Return whether this thread's connection sees a job."""
-    return job_id is not None and ports.get_ports().monitor.read_history(job_id) is not None
+    return job_id is not None and ports.get_ports().monitor.read_record(job_id) is not None
 
 
 def end_mark(job_id: UUID) -> str:

@@ -88,7 +88,7 @@ class Supervisor:
         processes: int,
         clock: Clock,
         recover: Callable[[int], object],
-        renew: Callable[[int, timedelta], bool] = lambda *_: False,
+        renew: Callable[[int, timedelta], bool],
     ) -> None:
         self._plan = plan
         # After so long without a heartbeat, a child has lost all its leases anyway.
