@@ -97,10 +97,12 @@ class Workers:
 
     def _signal(self, number: signal.Signals) -> None:
         for process in self._processes:
-            with contextlib.suppress(ProcessLookupError, psutil.Error):
-                # The children of a supervisor have process groups of their own.
+            children = []
+            with contextlib.suppress(psutil.Error):
                 children = psutil.Process(process.pid).children()
-                for group in {process.pid, *(os.getpgid(each.pid) for each in children)}:
+            # The children of a supervisor have process groups of their own.
+            for group in (process.pid, *(each.pid for each in children)):
+                with contextlib.suppress(ProcessLookupError):
                     os.killpg(group, number)
 
 
