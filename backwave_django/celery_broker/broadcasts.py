@@ -70,7 +70,7 @@ def listening(app: Any) -> Iterator[None]:
             try:
                 _run_new(app, seen)
             except Exception:  # The project's handler has failed, or the database is away.
-                logger.exception("a command of remote control was not carried out")
+                logger.exception("remote control command failed")
                 connections.close_all()
         connections.close_all()
 

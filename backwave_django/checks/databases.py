@@ -100,9 +100,9 @@ def check_routers(
         return []
     return [
         checks.Warning(
-            f'A router keeps migrate from making the tables of Backwave in DATABASES["{alias}"].',
+            f'A router does not allow the tables of Backwave in DATABASES["{alias}"].',
             hint='Return True from its allow_migrate() for the app "backwave". If migrate has run '
-            "without making the tables, first run: migrate backwave zero --fake, on that database.",
+            "without creating them, first run: migrate backwave zero --fake, on that database.",
             id="backwave.W055",
         )
     ]

@@ -118,7 +118,7 @@ def test_an_own_command_runs_once_in_each_worker_that_it_is_for(app, start, relo
         send(last := UUID(int=7))
         until(lambda: last in reloads)
     assert reloads == ["", "here", last]
-    assert caplog.text.count("was not carried out") == 1
+    assert caplog.text.count("remote control command failed") == 1
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])

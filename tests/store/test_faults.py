@@ -102,7 +102,7 @@ def test_message_names_the_state_on_one_line() -> None:
     assert (
         str(translate_error(error))
         == 'relation "x" does not exist [42P01]; run `manage.py migrate backwave`, '
-        "with --database if jobs have their own"
+        "and pass --database for a separate database"
     )
 
 

@@ -98,7 +98,7 @@ _PREPARED: Final = (
     'and BACKWAVE["DIRECT_DATABASE"]'
 )
 _ALTERED: Final = "; a table was altered: statements are prepared again"
-_MIGRATE: Final = "; run `manage.py migrate backwave`, with --database if jobs have their own"
+_MIGRATE: Final = "; run `manage.py migrate backwave`, and pass --database for a separate database"
 _ADVICE: Final = {
     "0A000": _ALTERED,
     "26000": _PREPARED,

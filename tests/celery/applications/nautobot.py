@@ -172,7 +172,7 @@ def main():
             step(user)
     # A receiver of worker_ready reads the broker's lists to restore revocations. Ours are stored.
     assert "this code needs Redis itself" in log.read_text()
-    assert "was not carried out" not in log.read_text()
+    assert "remote control command failed" not in log.read_text()
 
 
 if __name__ == "__main__":
