@@ -248,7 +248,7 @@ def test_jobs_have_a_database_of_their_own(site, postgres_server, results_packag
     if backend == "django-db":
         site.configure(results_package + DJANGO_DB)
     else:
-        assert "migrate backwave`, with --database" in site.run("django", "migrate", code=1)
+        assert "migrate backwave`, and pass --database" in site.run("django", "migrate", code=1)
     site.run("django", "migrate", "--database", "jobs")
     site.run("django", "migrate")
     with site.running("django", "runpumps"):

@@ -47,7 +47,7 @@ def test_a_database_error_is_one_line(arguments, code):
     with (
         without_jobs_table(),
         pytest.raises(
-            CommandError, match=r"^Cannot use .*migrate backwave`, with --database .*$"
+            CommandError, match=r"^Cannot use .*migrate backwave`, and pass --database .*$"
         ) as caught,
         transaction.atomic(),
     ):
