@@ -108,6 +108,8 @@ class PrivateMySQL:
     def start(self) -> None:
         """Start the server and wait until it answers; the first time, create it."""
         common = ["--no-defaults", f"--datadir={self._base / 'data'}"]
+        # A server that starts deletes the temporary tables of all others in its folder.
+        common += [f"--tmpdir={self._base}"]
         common += ["--user=root"] if os.geteuid() == 0 else []
         if not (self._base / "data").exists():
             self._create(common)
@@ -116,7 +118,6 @@ class PrivateMySQL:
             "port": self.port,
             "socket": self._base / "socket",
             "pid-file": self._base / "pid",
-            "tmpdir": self._base,
             **({"mysqlx": "OFF"} if self.kind == "mysql" else {}),
             **self._settings,
         }
