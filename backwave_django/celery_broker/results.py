@@ -123,7 +123,7 @@ def leave_to_pump(name: str, value: bytes, *, keep_for: timedelta | None) -> boo
     if not _is_last.get() or log is None or log.board.results is None or len(value) > _MAX_LEFT:
         return False
     expires_at = None if keep_for is None else timezone.now() + keep_for
-    log.board.results.append(Success(name, value, expires_at))
+    log.board.results.append(Success(name, value, expires_at, log.lease_id))
     return True
 
 

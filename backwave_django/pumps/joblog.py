@@ -18,6 +18,7 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import LeasedJob
@@ -52,6 +53,11 @@ class JobLog:
         self._dropped = 0
         self.board = board
         self._last: tuple[str, ...] = ()
+
+    @property
+    def lease_id(self) -> UUID:
+        """The lease of the attempt."""
+        return self._job.lease_id
 
     def add(self, record: logging.LogRecord) -> None:
         """Keep one record as a line. Raises nothing."""

@@ -8,16 +8,17 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 from uuid import UUID
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django.compat.outcomes import without_details
 from backwave_django.conf import get_config
-from backwave_django.core.contract import Store, TurnFailed
+from backwave_django.core.contract import ReportAnswer, Store, TurnFailed
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.errors import StoreBroken, StoreUnavailable
 from backwave_django.core.lifecycle.attempt_counts import AttemptCount
 from backwave_django.core.lifecycle.leases import DIED, Beat, LeaseHealth, PumpInfo, PumpStatus
-from backwave_django.core.lifecycle.outcomes import Outcome, Verdict
+from backwave_django.core.lifecycle.outcomes import Outcome, Reported, Verdict
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.pump.health import HealthTracker
@@ -51,8 +52,8 @@ class PumpStore(Store, Protocol):
     def add_attempts(self, counts: Iterable[AttemptCount]) -> None:
         """Add to the counts of ended attempts."""
 
-    def write_successes(self, successes: Sequence[Success]) -> None:
-        """Store the results of Celery's tasks."""
+    def write_successes(self, successes: Sequence[Success]) -> list[Success]:
+        """Store the results of Celery's tasks. Return those whose rows are locked."""
 
 
 class Clocked(Protocol):
@@ -97,6 +98,8 @@ class StoreClient:
         self._tally = tally
         self._on_connect = greeting
         self._history = get_config().history
+        #: The results of Celery's tasks whose rows were locked, by lease. Their outcomes wait.
+        self._locked: dict[UUID, Success] = {}
 
     def start(self) -> None:
         """Register, and do the startup work once. Raises ``StoreError``."""
@@ -136,14 +139,14 @@ class StoreClient:
         except TurnFailed as error:
             self._vitals.note_answer(report)
             return (
-                e.ReportReturned(answer=error.answer),
+                self._report_returned(report, error.answer),
                 self._fault((claim,), error.fault),
             )
         except (StoreUnavailable, StoreBroken) as error:
             return self._fault((report, claim), error), None
         self._vitals.note_answer(report)
         self._vitals.note_answer(claim)
-        return e.ReportReturned(answer=reported), e.Claimed(answer=claimed)
+        return self._report_returned(report, reported), e.Claimed(answer=claimed)
 
     def retire(self, *, problem: str) -> None:
         """Note in the registry that the pump ended. Raises ``StoreError``."""
@@ -163,12 +166,35 @@ class StoreClient:
         self._store.close()
 
     def _prepare_report(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
-        """Store the results of Celery's tasks, and return the outcomes as the store gets them."""
-        if results := self._progress.results:
-            count = len(results)  # Workers may append more meanwhile.
-            self._store.write_successes(results[:count])
-            del results[:count]
+        """Store the results of Celery's tasks, and return the outcomes as the store gets them.
+
+        An outcome is left out if its result could not be stored.
+        """
+        if self._progress.results or self._locked:
+            self._write_results(outcomes)
+            outcomes = [each for each in outcomes if each.lease_id not in self._locked]
         return without_details(self._progress.attach(outcomes), history=self._history)
+
+    def _write_results(self, outcomes: Sequence[Outcome]) -> None:
+        """Store the new results, and try the locked results of ``outcomes`` again."""
+        new = self._progress.results or []
+        count = len(new)  # Workers may append more meanwhile.
+        again = [self._locked[each.lease_id] for each in outcomes if each.lease_id in self._locked]
+        locked = self._store.write_successes([*again, *new[:count]])
+        del new[:count]
+        for each in again:
+            self._locked.pop(each.lease_id, None)
+        self._locked |= {each.lease_id: each for each in locked}
+
+    def _report_returned(
+        self, report: c.Report | c.Release, answer: ReportAnswer
+    ) -> e.ReportReturned:
+        """Return the store's answer. Outcomes that were left out are busy, and are sent again."""
+        if self._locked:
+            waiting = [each.lease_id for each in report.outcomes if each.lease_id in self._locked]
+            busy = [Reported(lease_id, Verdict.BUSY) for lease_id in waiting]
+            answer = replace(answer, rows=(*answer.rows, *busy))
+        return e.ReportReturned(answer=answer)
 
     def _execute(self, command: c.StoreCommand) -> e.Event:
         sent_at, now = self._clock.mark(), self._clock.now()
@@ -179,7 +205,8 @@ class StoreClient:
                 return e.Claimed(answer=self._observe_clock(claimed, sent_at=sent_at))
             case c.Report() | c.Release():
                 reported = store.report(self._prepare_report(command.outcomes), now=now)
-                return e.ReportReturned(answer=self._observe_clock(reported, sent_at=sent_at))
+                self._observe_clock(reported, sent_at=sent_at)
+                return self._report_returned(command, reported)
             case c.Heartbeat():
                 return self._beat(command, now=now, sent_at=sent_at)
             case c.Dispose():
@@ -242,6 +269,8 @@ class StoreClient:
             self._progress.put_back(beat.progress, beat.logs)
         if command.renews:
             self._progress.keep_only(command.leases)
+            for lease_id in self._locked.keys() - command.leases:
+                del self._locked[lease_id]
             self._count_attempts()
         return e.HeartbeatReturned(answer=answer)
 

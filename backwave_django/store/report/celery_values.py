@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from datetime import datetime
 from functools import cache
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
+from backwave_django.store.sql.faults import database_errors, is_lock_timeout
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import in_turn
@@ -29,35 +31,73 @@ WRITE: Final = Statement(
 )
 
 
+#: On PostgreSQL, this is true, and limits the lock waits of its own statement.
+_TRUE_WITHOUT_WAITING: Final = "set_config('lock_timeout', '20ms', true) <> ''"
+#: MySQL waits for at least a second. Only MariaDB reads the comment.
+_STOP_WAITING: Final = Statement(
+    "SET @backwave_wait = @@innodb_lock_wait_timeout, innodb_lock_wait_timeout = 1 /*M! - 1 */"
+)
+_WAIT_AGAIN: Final = Statement("SET innodb_lock_wait_timeout = CAST(@backwave_wait AS UNSIGNED)")
+
+
 class Success(NamedTuple):
-    """The result of a task that has succeeded."""
+    """The result of a task that has succeeded, and the lease of its attempt."""
 
     name: str
     value: bytes
     expires_at: datetime | None
+    lease_id: UUID
 
 
-def write_successes(session: Session, successes: Sequence[Success]) -> None:
-    """Store final values. A name keeps the first final value that it gets."""
+def write_successes(session: Session, successes: Sequence[Success]) -> list[Success]:
+    """Store final values. Return those whose rows another transaction has locked.
+
+    A name keeps the first final value that it gets.
+    """
     # In one order, because two pumps could otherwise lock each other's rows.
     rows = sorted({each.name: each for each in reversed(successes)}.values())
-    if session.database.is_stepwise:
-        with session.executor.transaction():
-            for row in rows:
-                final = {"is_final": True, "hex": row.value.hex()}
-                session.executor.execute(WRITE, row._asdict() | final)
-        return
+    locked: set[str] = set()
     for first in range(0, len(rows), _ROWS_PER_WRITE):
         some = rows[first : first + _ROWS_PER_WRITE]
-        values = {
-            f"{key}{n}": each
-            for n, row in enumerate(some)
-            for key, each in zip("nve", row, strict=True)
-        }
-        session.executor.execute(_write_of(len(some)), values)
+        if not _try_write(session, some):
+            locked |= {row.name for row in some if len(some) == 1 or not _try_write(session, [row])}
+    return [each for each in successes if each.name in locked]
+
+
+def _try_write(session: Session, rows: Sequence[Success]) -> bool:
+    """Write all rows, or none if one is locked. Return whether they were written."""
+    write = _write_in_steps if session.database.is_stepwise else _write_at_once
+    try:
+        write(session, rows)
+    except database_errors() as error:
+        if not is_lock_timeout(error):
+            raise
+        return False
+    return True
+
+
+def _write_at_once(session: Session, rows: Sequence[Success]) -> None:
+    values = {
+        f"{key}{n}": each
+        for n, row in enumerate(rows)
+        for key, each in (("n", row.name), ("v", row.value), ("e", row.expires_at))
+    }
+    true = "{true}" if session.database.has_one_writer else _TRUE_WITHOUT_WAITING
+    session.executor.execute(_write_of(len(rows), true), values)
+
+
+def _write_in_steps(session: Session, rows: Sequence[Success]) -> None:
+    executor = session.executor
+    executor.execute(_STOP_WAITING, {})
+    try:
+        with executor.transaction():
+            for row in rows:
+                executor.execute(WRITE, row._asdict() | {"is_final": True, "hex": row.value.hex()})
+    finally:
+        executor.execute(_WAIT_AGAIN, {})
 
 
 @cache
-def _write_of(rows: int) -> Statement[Any]:
-    values = ", ".join(f"(%(n{n})s, %(v{n})s, {{true}}, %(e{n})s)" for n in range(rows))
+def _write_of(rows: int, true: str) -> Statement[Any]:
+    values = ", ".join(f"(%(n{n})s, %(v{n})s, {true}, %(e{n})s)" for n in range(rows))
     return Statement(f"{_INSERT} {values}{_UNLESS_FINAL}")

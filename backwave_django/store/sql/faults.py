@@ -90,7 +90,7 @@ _MYSQL_FAULTS: Final = frozenset(
         *(1142, 1143, 1175, 1665),  # privileges and settings
     }
 )
-_MYSQL_DUPLICATE, _MYSQL_DEADLOCK, MYSQL_NO_SAVEPOINT = 1062, 1213, 1305
+_MYSQL_DUPLICATE, _MYSQL_LOCK_TIMEOUT, _MYSQL_DEADLOCK, MYSQL_NO_SAVEPOINT = 1062, 1205, 1213, 1305
 
 #: States that have one cause in all likelihood, and what to do about it.
 _PREPARED: Final = (
@@ -199,6 +199,11 @@ def is_duplicate(error: BaseException) -> bool:
 def is_deadlock(error: BaseException) -> bool:
     """Return whether ``error`` means that two transactions waited for each other."""
     return sqlstate(error) == "40P01" or error_number(error) == _MYSQL_DEADLOCK
+
+
+def is_lock_timeout(error: BaseException) -> bool:
+    """Return whether a server has given up waiting for a lock."""
+    return sqlstate(error) == "55P03" or error_number(error) == _MYSQL_LOCK_TIMEOUT
 
 
 def translate_error(error: Exception) -> StoreError:

@@ -6,6 +6,7 @@ from collections import Counter
 
 import pytest
 from celery import chord, exceptions
+from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django import operations
@@ -89,6 +90,22 @@ def test_a_pump_is_a_worker(mill, database_vendor):
     assert mill.notes[:4] == ["worker_init", "boot step", "worker_process_init", "worker_ready"]
     assert mill.notes[-3:] == ["worker_shutting_down", "worker_process_shutdown", "worker_shutdown"]
     assert (mill.notes.count("worker_ready"), work.app.control.ping()) == (1, [])
+
+
+@pytest.mark.vendor("postgresql", "mysql")
+def test_a_locked_result_holds_up_only_its_task(mill):
+    results = [work.add.delay(number, 1) for number in range(60)]
+    backend, jobs = results[0].backend, Job.objects.filter(wire_name="celery:mill.add")
+    backend.store_result(results[5].id, None, "STARTED")
+    with transaction.atomic():
+        results[5].forget()
+        backend.store_result(results[9].id, None, "STARTED")
+        mill.start(slots=8)
+        mill.field.until(lambda: jobs.filter(state="succeeded").count() == 58)
+        waiting = jobs.filter(state="leased").values_list("about", flat=True)
+        assert set(waiting) == {results[5].id, results[9].id}
+    assert [each.get(PATIENCE) for each in results] == list(range(1, 61))
+    mill.field.until(lambda: set(jobs.values_list("run", "state")) == {(1, "succeeded")})
 
 
 def test_results_that_a_pump_stores_together_stay_apart(mill):
