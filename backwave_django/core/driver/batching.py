@@ -16,9 +16,8 @@ from uuid import UUID
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.keys import NO_LIMIT
 
-#: How long outcomes wait after a claim. A batch for one thread has the shorter time.
+#: How long outcomes wait after a claim.
 GATHER: Final = timedelta(milliseconds=50)
-GATHER_SHORT: Final = timedelta(milliseconds=15)
 #: So many jobs for each thread keep it busy during a round trip.
 RESERVE: Final = 3
 
@@ -58,7 +57,7 @@ class Batching:
             threads = max(held.values())
             # One thread finishes its short jobs faster than a round trip, so it gets no reserve.
             self._reserve = 0 if threads == 1 else self._reserve_for(threads)
-            self.until = self.until or now + (GATHER_SHORT if threads == 1 else GATHER)
+            self.until = self.until or now + GATHER
         return held
 
     def _reserve_for(self, threads: int) -> int:
@@ -82,3 +81,5 @@ class Batching:
             self._held_back.intersection_update(running)
         if self.until and (now >= self.until or self.awaited() <= 0):
             self.until = None
+            if not self._reserve:  # Otherwise each later batch would wait for one slow job.
+                self._held_back.clear()

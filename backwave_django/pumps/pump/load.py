@@ -17,12 +17,21 @@ _SMALL_SECONDS: Final = 0.02
 _MOST_WAITING: Final = 6
 #: A process that uses less of a core gains from more threads.
 _BUSY: Final = 0.5
+#: Small jobs that hardly wait, like queries to SQLite, run best on one thread too.
+_TINY_CPU_SECONDS: Final = 0.005
+_HARDLY_WAITING: Final = 1.25
+#: A process that uses more cores runs code that releases the GIL.
+_PARALLEL: Final = 1.25
+#: A type gets more threads for a second if its jobs wait, and the process uses less of a core.
+_WHOLE_CORE: Final = 0.75
+_RETRY_SECONDS: Final = 1.0
 _HAS_GIL: Final = getattr(sys, "_is_gil_enabled", lambda: True)()
 
 
 class _Attempts(Struct):
     count: int = 0
     seconds: float = 0.0
+    cpu_seconds: float = 0.0
     #: Waiting for the GIL looks like any other wait, so the best attempt counts.
     least_waiting: float = math.inf
 
@@ -34,11 +43,13 @@ class LoadMeter:
         self._window: dict[str, _Attempts] = {}
         self._began_at, self._used = time.perf_counter(), time.process_time()
         self._threads: dict[str, int] = {}
+        self._waited_at: dict[str, float] = {}
 
     def note(self, wire_name: str, seconds: float, cpu_seconds: float) -> None:
         """Note how long an attempt took, and how much processor time it used."""
         seen = self._window.get(wire_name) or self._window.setdefault(wire_name, _Attempts())
         seen.seconds += seconds
+        seen.cpu_seconds += cpu_seconds
         seen.count += 1
         if seconds < _SMALL_SECONDS and seconds < seen.least_waiting * cpu_seconds:
             seen.least_waiting = seconds / cpu_seconds
@@ -49,7 +60,8 @@ class LoadMeter:
         if not self._window or now - self._began_at < _WINDOW_SECONDS:
             return None
         used = time.process_time()
-        is_busy = _HAS_GIL and used - self._used >= _BUSY * (now - self._began_at)
+        cores = (used - self._used) / (now - self._began_at)
+        is_busy = _HAS_GIL and cores >= _BUSY
         window, self._window, self._began_at, self._used = self._window, {}, now, used
         threads = {
             name: count
@@ -57,7 +69,8 @@ class LoadMeter:
             if name not in window and (is_busy or count == 1)
         }
         for name, seen in tuple(window.items()):
-            if seen.seconds < _SHORT_SECONDS * seen.count:
+            is_short = seen.seconds < _SHORT_SECONDS * seen.count
+            if is_short or self._only_computes(name, seen, cores=cores, now=now):
                 threads[name] = 1
             elif is_busy and seen.least_waiting < _MOST_WAITING:
                 threads[name] = max(2, math.ceil(seen.least_waiting))
@@ -65,3 +78,16 @@ class LoadMeter:
             return None
         self._threads = threads
         return threads
+
+    def _only_computes(self, name: str, seen: _Attempts, *, cores: float, now: float) -> bool:
+        """Return whether a type's jobs are tiny and hardly wait, unless one thread disproved it."""
+        has_waited = seen.seconds >= _HARDLY_WAITING * seen.cpu_seconds
+        if has_waited and self._threads.get(name) == 1 and cores < _WHOLE_CORE:
+            self._waited_at[name] = now
+        return (
+            _HAS_GIL
+            and cores < _PARALLEL
+            and seen.cpu_seconds < _TINY_CPU_SECONDS * seen.count
+            and seen.least_waiting < _HARDLY_WAITING
+            and now - self._waited_at.get(name, -math.inf) > _RETRY_SECONDS
+        )

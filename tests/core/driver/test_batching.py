@@ -6,7 +6,7 @@ import pytest
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from tests.core.drivers import DRAIN, T0, at, claimed, job, lease, rested
+from tests.core.drivers import DRAIN, T0, applied, at, claimed, job, lease, rested
 
 TYPE = job(1).wire_name
 SECOND = timedelta(seconds=1)
@@ -62,12 +62,22 @@ def test_short_jobs_are_reported_all_together():
     assert end(driver, 3) == [3]
 
 
-@pytest.mark.parametrize(("threads", "seconds"), [(1, 0.015), (2, 0.05)])
-def test_outcomes_wait_only_briefly_for_a_slow_job(threads, seconds):
+@pytest.mark.parametrize("threads", [1, 2])
+def test_outcomes_wait_only_briefly_for_a_slow_job(threads):
     driver, _ = begun(*many(10), threads=threads)
     assert end(driver, 1) == []
-    assert driver.wake_at == at(seconds)
-    assert end(driver, 2, now=at(seconds)) == [2]
+    assert driver.wake_at == at(0.05)
+    assert end(driver, 2, now=at(0.05)) == [2]
+
+
+def test_later_batches_do_not_wait_for_a_slow_job():
+    driver, _ = begun(*many(3), threads=1)
+    later = at(0.05)
+    assert end(driver, 1, 2, now=later) == [2]
+    driver.step(applied(1, 2), now=later)
+    driver.step(claimed(job(4), job(5)), now=later)
+    assert end(driver, 4, now=later) == []
+    assert end(driver, 5, now=later) == [2]
 
 
 @pytest.mark.parametrize("own_process", [frozenset(), frozenset({"once"})])

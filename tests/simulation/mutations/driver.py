@@ -194,8 +194,8 @@ DRIVER = (
     Mutation(
         "outcomes are gathered without end",
         "driver.batching:Batching.hold_back",
-        "GATHER_SHORT if threads == 1 else GATHER",
-        "100 * GATHER",
+        "now + GATHER",
+        "now + 100 * GATHER",
     ),
     Mutation(
         "slots are not replaced",
