@@ -32,6 +32,7 @@ COMMON_WORDS: Final = {
     "name": Word("?"),  # a name that some database reserves
     "index": Word(""),  # the index to use, on a database that may choose badly
     "join_in_order": "JOIN",
+    "each": Word("= %(?)s"),  # see ``Session.update_each``
     "or_update": Word("ON CONFLICT (?) DO UPDATE SET"),
     "or_nothing": Word("ON CONFLICT (?) DO NOTHING"),
     "new": Word("excluded.?"),

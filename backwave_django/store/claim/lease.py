@@ -87,14 +87,14 @@ _MARK: Final = Statement(
     """
 UPDATE {job} SET state = 'leased', run = run + 1, max_attempts = %(most)s,
   at_most_once = CASE WHEN %(once)s THEN {true} ELSE {false} END
-WHERE id = %(id)s
+WHERE id {each:job}
 """
 )
 _LEASE: Final = Statement(
     """
 INSERT INTO {lease} (id, job_id, queue, limit_key, pump_id, run, acquired_at, expires_at,
   cancel_requested, retry)
-VALUES (%(lease)s, %(id)s, %(queue)s, %(key)s, %(pump)s, %(run)s, %(now)s, %(expires)s, {false},
+VALUES (%(lease)s, %(job)s, %(queue)s, %(key)s, %(pump)s, %(run)s, %(now)s, %(expires)s, {false},
   %(retry)s)
 """
 )
@@ -123,7 +123,7 @@ def lease_one_by_one(
     lines = [
         {
             "lease": job.lease_id,
-            "id": job.job_id,
+            "job": job.job_id,
             "queue": job.queue,
             "key": job.limit_key,
             "pump": request.pump_id,
@@ -136,6 +136,6 @@ def lease_one_by_one(
         }
         for job in jobs
     ]
-    session.executor.execute_many(_MARK, lines)
+    session.update_each(_MARK, lines)
     session.executor.execute_many(_LEASE, lines)
     return jobs

@@ -96,20 +96,23 @@ WITH RECURSIVE served(name, limited, hours, last_share) AS (
   SELECT s.value, q."window" IS NOT NULL
       OR EXISTS (SELECT 1 FROM {limit} c WHERE c.key = {key_of:s.value}),
     q."window",
-    (SELECT j.share FROM {job} j WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL
-      AND j.queue = s.value ORDER BY j.share DESC LIMIT 1)
+    (SELECT j.share FROM {job} j{index:backwave_job_claim_shares}
+      WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL AND j.queue = s.value
+      ORDER BY j.share DESC LIMIT 1)
   FROM {texts:queues} LEFT JOIN {queue} q ON q.name = s.value
   WHERE q.name IS NULL OR NOT q.paused OR q.paused_until <= %(now)s),
 lane(queue, priority) AS (  -- step by step, over however many jobs there are
-  SELECT served.name, (SELECT min(j.priority) FROM {job} j WHERE j.state = 'scheduled'
-    AND j.limit_key IS NULL AND j.queue = served.name) FROM served
+  SELECT served.name, (SELECT min(j.priority) FROM {job} j{index:backwave_job_claim}
+    WHERE j.state = 'scheduled' AND j.limit_key IS NULL AND j.queue = served.name) FROM served
   UNION ALL
-  SELECT lane.queue, (SELECT min(j.priority) FROM {job} j WHERE j.state = 'scheduled'
-    AND j.limit_key IS NULL AND j.queue = lane.queue AND j.priority > lane.priority)
+  SELECT lane.queue, (SELECT min(j.priority) FROM {job} j{index:backwave_job_claim}
+    WHERE j.state = 'scheduled' AND j.limit_key IS NULL AND j.queue = lane.queue
+      AND j.priority > lane.priority)
   FROM lane WHERE lane.priority IS NOT NULL)
 SELECT served.name, served.limited, served.hours, served.last_share, lane.priority,
-  (SELECT min(j.due_at) FROM {job} j WHERE j.state = 'scheduled' AND j.limit_key IS NULL
-    AND j.queue = lane.queue AND j.priority = lane.priority) AS first_due,
+  (SELECT min(j.due_at) FROM {job} j{index:backwave_job_claim}
+    WHERE j.state = 'scheduled' AND j.limit_key IS NULL AND j.queue = lane.queue
+      AND j.priority = lane.priority) AS first_due,
   {clock} AS clock, COALESCE({now}, {clock}) AS began
 FROM served LEFT JOIN lane ON lane.queue = served.name AND lane.priority IS NOT NULL
 """,
@@ -140,11 +143,11 @@ FROM lane LIMIT %(most)s
 # reads all entries that equal those columns, so the date in 9999 skips the rest of the lane.
 _BY_ROW: Final = """
 WITH RECURSIVE lane(id) AS (
-  SELECT (SELECT j.id FROM {{job}} j WHERE j.state = 'scheduled'
+  SELECT (SELECT j.id FROM {{job}} j{{index:backwave_job_claim_shares}} WHERE j.state = 'scheduled'
     AND j.queue = %(queue)s AND j.limit_key IS NOT NULL AND {bounds}
     ORDER BY j.share, j.limit_key, j.priority, j.due_at LIMIT 1)
   UNION ALL
-  SELECT (SELECT j.id FROM {{job}} j WHERE j.state = 'scheduled'
+  SELECT (SELECT j.id FROM {{job}} j{{index:backwave_job_claim_shares}} WHERE j.state = 'scheduled'
       AND j.queue = %(queue)s AND j.limit_key IS NOT NULL AND {further}
       AND (j.share, j.limit_key, j.priority, j.due_at)
         > (+f.share, +f.limit_key, +f.priority, '9999-12-31')

@@ -22,8 +22,9 @@ from backwave_django.store.sql.statements import Statement
 from backwave_django.store.upkeep.purge import UNNEEDED, EndedJob, delete_jobs
 
 _NEEDED: Final = "others that have not ended depend on it, or belong to its workflow"
+# Asked for ended states, SQLite would read all ended jobs.
 _UNNEEDED: Final = Statement(
-    "SELECT j.id, j.workflow FROM {job} j WHERE j.id {any:jobs} AND j.state IN {terminal} AND "  # noqa: S608 - constants
+    "SELECT j.id, j.workflow FROM {job} j WHERE j.id {any:jobs} AND j.terminal_at IS NOT NULL AND "  # noqa: S608 - constants
     + UNNEEDED,
     EndedJob,
 )

@@ -74,7 +74,7 @@ UPDATE {job} SET state = %(state)s, cause = %(cause)s, spent = spent + %(spends)
     WHEN %(kind)s = 'released' THEN fingerprint END,
   failed_at = CASE WHEN %(kind)s IN {failing} THEN %(now)s
     WHEN %(kind)s = 'released' THEN failed_at END
-WHERE id = %(job)s
+WHERE id {each:job}
 """
 )
 _ADD: Final = "INSERT INTO {settle} (parent_id) VALUES (%(parent)s)"
@@ -99,7 +99,7 @@ def apply(
             if outcome.lease_id in held
         }
         executor.execute(_RELEASE, {"leases": list(held)})
-        executor.execute_many(_APPLY, list(changes.values()))
+        session.update_each(_APPLY, list(changes.values()))
         executor.execute_many(APPEND, list(changes.values()))
         queued = {
             lease_id: executor.fetch(_QUEUE, {"parent": held[lease_id].job_id})[0][0]

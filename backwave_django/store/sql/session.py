@@ -175,6 +175,20 @@ class Session:
         with self.executor.transaction():
             return self.executor.fetch(statement, parameters)
 
+    def update_each(self, statement: Statement[Any], rows: Sequence[Mapping[str, object]]) -> None:
+        """Run an UPDATE with ``WHERE id {each:job}`` for each of ``rows``.
+
+        SQLite sets up the job table's constraints for each statement, which takes longer than a
+        row does. So rows that differ only in ``job`` share one statement there.
+        """
+        if self.database.has_one_writer:
+            names = [name for name in statement.on(self.database).names if name != "job"]
+            alike: dict[tuple[object, ...], list[object]] = {}
+            for row in rows:
+                alike.setdefault(tuple([row[name] for name in names]), []).append(row["job"])
+            rows = [dict(zip(names, each, strict=True), job=jobs) for each, jobs in alike.items()]
+        self.executor.execute_many(statement, rows)
+
     def close(self) -> None:
         """Close the connection for good."""
         self.executor.close()

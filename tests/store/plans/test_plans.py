@@ -1,11 +1,14 @@
 """The hot statements never walk over the backlog."""
 
+import re
+import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 import pytest
 from django.db import connection
 
+from backwave_django import store as store_package
 from backwave_django.jobs.ids import new_id
 from backwave_django.monitor.failures import PARTS, SAMPLES
 from backwave_django.store import PumpStore, default_store
@@ -267,6 +270,44 @@ def test_sqlite_uses_the_partial_indexes(
     steps = sqlite_steps(store, statement)
     assert [step for step in steps if step in {"SCAN j", "SCAN l", "SCAN backwave_job"}] == []
     assert any(f"INDEX {index} " in f"{step} " for step in steps)
+
+
+def statements_of_the_store() -> dict[str, Statement[Any]]:
+    modules = [
+        each for name, each in sys.modules.items() if name.startswith(store_package.__name__)
+    ]
+    return {
+        f"{module.__name__}.{name}": value
+        for module in modules
+        if not re.search("mysql|postgresql", module.__name__)
+        for name, value in vars(module).items()
+        if isinstance(value, Statement) and not value.text.startswith("SET ")
+    }
+
+
+@pytest.mark.vendor("sqlite")
+def test_sqlite_reads_neither_the_backlog_nor_all_ended_jobs(fresh_backlog: PumpStore) -> None:
+    wasteful = re.compile(r"SEARCH (j|backwave_job) USING (AUTOMATIC|INDEX \w+ \(state=\?\))")
+    statements = statements_of_the_store()
+    assert PLAIN in statements.values()
+
+    def wasteful_steps() -> list[tuple[str, str]]:
+        return [
+            (name, step)
+            for name, statement in statements.items()
+            for step in sqlite_steps(fresh_backlog, statement)
+            if wasteful.match(step)
+        ]
+
+    assert wasteful_steps() == []
+    with connection.cursor() as cursor:
+        cursor.execute("ANALYZE")
+        fresh_backlog.drop()  # Only a new connection reads the statistics.
+        try:
+            assert wasteful_steps() == []
+        finally:
+            cursor.execute("DELETE FROM sqlite_stat1")
+            cursor.execute("ANALYZE sqlite_master")
 
 
 @postgres

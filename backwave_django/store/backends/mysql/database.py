@@ -48,6 +48,7 @@ class MySQL(Database):
         "skip_locked_no_key": Word("FOR UPDATE SKIP LOCKED"),
         "lock": Word("FOR UPDATE"),
         "any": Word("IN %(?)s"),
+        "each": Word("= %(?)s"),
         "texts": Word(_json_table("?", f"value varchar(255) {_EXACT} PATH '$'") + " AS s"),
         "ids": Word(_json_table("?", _IDS) + " AS o"),
         "key_of": Word(f"CONCAT('{queue_key('')}', ?)"),

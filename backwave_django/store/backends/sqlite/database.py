@@ -12,6 +12,17 @@ from backwave_django.store.sql.statements import Delete, Statement, Word
 from backwave_django.store.sql.values import Values
 
 
+class _IndexedBy(Word):
+    """``{index:name}`` for the job table. The indexes of constraints have other names on SQLite.
+
+    Left to itself, SQLite may read all ended jobs. After ``ANALYZE``, it may even build a temporary
+    index of the whole table for each claim.
+    """
+
+    def __format__(self, argument: str) -> str:
+        return super().__format__(argument) if argument.startswith("backwave_job_") else ""
+
+
 class SQLite(Database):
     """SQLite has one writer at a time. It has no network, so more statements cost it little."""
 
@@ -20,7 +31,9 @@ class SQLite(Database):
         "skip_locked": Word(""),
         "skip_locked_no_key": Word(""),
         "lock": Word(""),
+        "index": _IndexedBy(" INDEXED BY ?"),
         "any": Word("IN (SELECT value FROM json_each(%(?)s))"),
+        "each": Word("IN (SELECT value FROM json_each(%(?)s))"),
         "delete": Delete(
             "DELETE FROM {table} WHERE id IN (SELECT value FROM json_each(%({ids})s))"
         ),
