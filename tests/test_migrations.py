@@ -29,6 +29,10 @@ BEFORE, AFTER = "0010_settings", "0011_one_kind_of_limit"
 @pytest.fixture(autouse=True)
 def _newest_tables(transactional_db: None) -> Iterator[None]:
     yield
+    migrate_to_newest()
+
+
+def migrate_to_newest() -> None:
     executor = MigrationExecutor(connection)
     executor.migrate(executor.loader.graph.leaf_nodes("backwave"))
 
@@ -87,7 +91,7 @@ def test_jobs_that_have_failed_for_good_are_failures() -> None:
     try:
         migrated("0012_actions_on_many_jobs")
     finally:
-        migrated("0013_failures")
+        migrate_to_newest()
     found = [(row.error, row.dead.number, row.first_at) for row in worst_failures()]
     assert found == [("TimeoutError", 2, T0), ("lost with its process", 1, T0)]
 

@@ -115,10 +115,11 @@ class EndedJob(NamedTuple):
     workflow: UUID | None
 
 
-# Locked and looked at once more: an operator may have requeued one meanwhile.
+# Locked and looked at once more: an operator may have requeued one meanwhile. Asked for ended
+# states, SQLite would read all ended jobs.
 _LOCK: Final = Statement(
     "SELECT j.id, j.workflow FROM {job} j{index:PRIMARY}"
-    " WHERE j.id {any:jobs} AND j.state IN {terminal} ORDER BY j.id {skip_locked:j}",
+    " WHERE j.id {any:jobs} AND j.terminal_at IS NOT NULL ORDER BY j.id {skip_locked:j}",
     EndedJob,
 )
 

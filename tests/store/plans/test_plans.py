@@ -1,8 +1,9 @@
 """The hot statements never walk over the backlog."""
 
+import pkgutil
 import re
-import sys
 from collections.abc import Iterator, Mapping
+from importlib import import_module
 from typing import Any
 
 import pytest
@@ -273,14 +274,12 @@ def test_sqlite_uses_the_partial_indexes(
 
 
 def statements_of_the_store() -> dict[str, Statement[Any]]:
-    modules = [
-        each for name, each in sys.modules.items() if name.startswith(store_package.__name__)
-    ]
+    modules = pkgutil.walk_packages(store_package.__path__, f"{store_package.__name__}.")
     return {
-        f"{module.__name__}.{name}": value
+        f"{module.name}.{name}": value
         for module in modules
-        if not re.search("mysql|postgresql", module.__name__)
-        for name, value in vars(module).items()
+        if not re.search("mysql|postgresql", module.name)
+        for name, value in vars(import_module(module.name)).items()
         if isinstance(value, Statement) and not value.text.startswith("SET ")
     }
 
