@@ -3,8 +3,7 @@
 It starts the servers, and runs pytest on each. Arguments are handed to pytest, except these:
 
 - ``--database sqlite|postgresql|mariadb|mysql`` uses only one database.
-- ``--quick`` leaves out more tests, to end within a minute. It uses SQLite unless you name a
-  database.
+- ``--quick`` leaves out the slower tests. It uses SQLite unless you name a database.
 - ``--long`` runs only most tests with real processes, and the searches through many cases. Other
   runs leave them out.
 - ``--field`` runs only the tests of faults, which other runs leave out. Each of its tests puts real
@@ -33,6 +32,7 @@ from testproject.devpostgres import PrivatePostgres
 ROOT = Path(__file__).resolve().parent.parent
 TITLES = {"sqlite": "SQLite", "postgresql": "PostgreSQL", "mariadb": "MariaDB", "mysql": "MySQL"}
 DATABASES = ("sqlite", "postgresql")
+FAULTS = "tests/processes/faults"
 TIMEOUT_SECONDS = 180
 WORKERS = 3
 
@@ -57,6 +57,8 @@ def main(arguments: Sequence[str]) -> int:
     )
     if set(databases) == set(DATABASES) and not is_unabridged:
         flags.append("--share-databases")
+    if options.field and not is_unabridged:
+        flags.append(FAULTS)  # Collecting the other tests would take longer than many faults do.
     if options.quick:
         flags += ["--without=long", "--without=field", "--without=not_quick"]
     results: dict[str, tuple[int, float]] = {}

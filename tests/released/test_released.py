@@ -40,6 +40,7 @@ def test_public_surface_has_lost_nothing_and_is_recorded(tmp_path):
     assert now - released == set(), "main counts as released: run python -m tests.released.record"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.parametrize(
     "vendor",

@@ -7,7 +7,7 @@ import pytest
 from tests.waits.comparing import compare
 from tests.waits.programs import generate
 
-pytestmark = pytest.mark.not_quick
+pytestmark = pytest.mark.long
 
 
 @pytest.mark.django_db

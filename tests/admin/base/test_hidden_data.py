@@ -144,6 +144,7 @@ def test_every_marker_is_shown_to_a_user_with_all_permissions(person, pages):
     assert set(shown(without(person, ""), pages)) == {n for ns in PROTECTED.values() for n in ns}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("permission", PROTECTED)
 def test_no_page_shows_what_a_missing_permission_protects(person, pages, permission):
     found = shown(without(person, permission), pages)

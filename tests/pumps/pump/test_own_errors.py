@@ -130,6 +130,7 @@ def attempt(job_type, injector, processes, *, seconds=60):
 @pytest.mark.filterwarnings(
     "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"
 )
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_attempt_ends_or_pump_halts_whichever_call_fails(kind, processes, caplog):
     tracer = Injector(kind)
