@@ -3,6 +3,7 @@
 Without it that is SQLite, in a fresh file. ``python -m tests`` makes a run on each database.
 """
 
+import logging
 import os
 import shutil
 import signal
@@ -133,6 +134,19 @@ def _flushed_quickly() -> Iterator[None]:
 def _fresh_content_types() -> None:
     """Forget the content types of earlier tests, whose rows may have been rolled back."""
     ContentType.objects.clear_cache()
+
+
+@pytest.fixture(scope="session")
+def _first_handlers() -> dict[logging.Logger, list[logging.Handler]]:
+    loggers = [logging.getLogger(), logging.getLogger("backwave")]
+    return {logger: logger.handlers.copy() for logger in loggers}
+
+
+@pytest.fixture(autouse=True)
+def _fresh_handlers(_first_handlers: dict[logging.Logger, list[logging.Handler]]) -> None:
+    """Forget the log handlers of earlier tests, whose streams may have been closed."""
+    for logger, handlers in _first_handlers.items():
+        logger.handlers = handlers.copy()
 
 
 @pytest.fixture(scope="session", autouse=True)
