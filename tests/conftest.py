@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 import sys
+import warnings
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from urllib.parse import quote
@@ -21,6 +22,7 @@ from django.db import connection
 from django.test import TransactionTestCase, override_settings
 from hypothesis import HealthCheck
 from hypothesis import settings as hypothesis_settings
+from pytest_django import DjangoDbBlocker
 
 from backwave_django.checks.tasks import check_celery_bridge
 from testproject.devpostgres import PrivatePostgres
@@ -120,6 +122,29 @@ def django_db_modify_db_settings(
     if connection.vendor == "sqlite":
         fresh = tmp_path_factory.mktemp("database") / "test.sqlite3"
         settings.DATABASES["default"]["TEST"]["NAME"] = str(fresh)
+
+
+@pytest.fixture(scope="session")
+def django_db_setup(django_db_setup: None, django_db_blocker: DjangoDbBlocker) -> Iterator[None]:
+    """End and name the sessions that tests have left, because PostgreSQL would refuse the drop.
+
+    ``tests/processes/features/test_attempt_sessions.py`` checks that pumps close theirs.
+    """
+    yield
+    if connection.vendor != "postgresql" or not connection.settings_dict["NAME"].startswith(
+        "test_"
+    ):
+        return
+    with django_db_blocker.unblock(), connection.cursor() as cursor:
+        cursor.execute(
+            "SELECT pg_terminate_backend(pid), application_name, backend_start::text, query"
+            " FROM pg_stat_activity WHERE datname = current_database()"
+            " AND pid <> pg_backend_pid() AND backend_type = 'client backend'"
+        )
+        left = cursor.fetchall()
+    with warnings.catch_warnings(action="always"):
+        for _ended, *session in left:
+            warnings.warn(f"a test has left a session open: {session}", stacklevel=1)
 
 
 @pytest.fixture(scope="session", autouse=True)
