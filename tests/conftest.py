@@ -131,9 +131,9 @@ def django_db_setup(django_db_setup: None, django_db_blocker: DjangoDbBlocker) -
     ``tests/processes/features/test_attempt_sessions.py`` checks that pumps close theirs.
     """
     yield
-    if connection.vendor != "postgresql" or not connection.settings_dict["NAME"].startswith(
-        "test_"
-    ):
+    # Without a test database, the connection leads to the database that DATABASE_URL names.
+    name = connection.settings_dict["NAME"]
+    if connection.vendor != "postgresql" or not name.startswith("test_"):
         return
     with django_db_blocker.unblock(), connection.cursor() as cursor:
         cursor.execute(
