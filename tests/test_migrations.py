@@ -109,7 +109,7 @@ def test_preflight_reads_the_tables_of_the_release_before() -> None:
 
 
 @pytest.mark.vendor("postgresql")
-def test_f125_indexes_are_built_beside_writers_and_again_after_an_interruption() -> None:
+def test_indexes_are_built_beside_writers_and_again_after_an_interruption() -> None:
     migrated("0022_last_lines_and_former_pumps")
     invalid = "SELECT count(*) FROM pg_index WHERE NOT indisvalid"
     with closing(connection.copy()) as other, other.cursor() as writer:

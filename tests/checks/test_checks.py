@@ -88,7 +88,7 @@ def test_heartbeat_as_long_as_the_lease_is_an_error():
     assert "LEASE_DURATION (1 min)" in (found.hint or "")
 
 
-def test_f086_project_without_time_zones_is_an_error():
+def test_project_without_time_zones_is_an_error():
     with override_settings(USE_TZ=False):
         (found,) = check_settings()
     assert (found.id, found.hint) == ("backwave.E030", "Set USE_TZ = True.")

@@ -28,26 +28,26 @@ def between(expression, zone, *, after, until):
 # Where clocks are set back
 
 
-def test_f070_fixed_time_that_is_shown_twice_runs_the_first_time():
+def test_fixed_time_that_is_shown_twice_runs_the_first_time():
     span = {"after": at("10-30 22:00"), "until": at("10-31 23:00")}
     assert between("30 2 * * *", "Europe/Berlin", **span) == [at("10-31 00:30")]
 
 
-def test_f070_hourly_rule_runs_once_each_real_hour():
+def test_hourly_rule_runs_once_each_real_hour():
     # The local day begins at 22:00 UTC and has 25 hours.
     span = {"after": at("10-30 21:59"), "until": at("10-31 22:59")}
     found = between("0 * * * *", "Europe/Berlin", **span)
     assert found == [at("10-30 22:00") + n * 60 * MINUTE for n in range(25)]
 
 
-def test_f070_quarter_hourly_rule_keeps_its_gaps():
+def test_quarter_hourly_rule_keeps_its_gaps():
     span = {"after": at("10-30 22:00"), "until": at("10-31 23:00")}
     found = between("*/15 * * * *", "Europe/Berlin", **span)
     assert found == [at("10-30 22:15") + n * QUARTER for n in range(100)]
 
 
 @pytest.mark.parametrize("start", ["11-07 05:50", "11-07 06:10", "11-07 06:50"])
-def test_f073_a_start_around_the_repeated_hour_goes_on_every_five_minutes(start):
+def test_a_start_around_the_repeated_hour_goes_on_every_five_minutes(start):
     found = ticks("*/5 * * * *", "America/New_York", after=at(start), count=30)
     assert found == [at(start) + 5 * n * MINUTE for n in range(1, 31)]
 
@@ -117,7 +117,7 @@ def test_starred_minute_within_a_skipped_hour_does_not_run_that_day():
     ]
 
 
-def test_f071_missing_midnight_is_no_trap():
+def test_missing_midnight_is_no_trap():
     assert ticks("0 0 * * 0", "America/Santiago", after=at("08-30 12:00"), count=5) == [
         at("09-05 04:00"),  # 01:00 local: midnight was skipped
         at("09-12 03:00"),
@@ -127,7 +127,7 @@ def test_f071_missing_midnight_is_no_trap():
     ]
 
 
-def test_f071_half_an_hour_is_skipped():
+def test_half_an_hour_is_skipped():
     assert ticks("0 2 * * *", "Australia/Lord_Howe", after=at("10-01 12:00"), count=3) == [
         at("10-01 15:30"),
         at("10-02 15:30"),  # 02:30 local, the end of the gap
@@ -145,7 +145,7 @@ def test_missing_midnight_does_not_make_a_starred_rule_run_at_one():
 # Days
 
 
-def test_f074_either_day_is_enough_when_both_are_restricted():
+def test_either_day_is_enough_when_both_are_restricted():
     found = ticks("0 0 13 * 5", after=at("08-01 00:00"), count=6)
     assert [f"{tick:%m-%d}" for tick in found] == [
         "08-06", "08-13", "08-20", "08-27", "09-03", "09-10",
@@ -157,7 +157,7 @@ def test_both_days_have_to_fit_when_one_begins_with_a_star():
     assert [f"{tick:%m-%d}" for tick in found] == ["08-13", "08-27", "09-03"]
 
 
-def test_f076_29_february():
+def test_rules_find_29_february_and_go_on_after_it():
     leap = Cron("0 9 29 2 *")
     for year, following in ((2024, 2028), (2096, 2104)):
         tick = leap.next_after(datetime(year, 2, 29, 9, tzinfo=UTC))
@@ -182,7 +182,7 @@ def test_f076_29_february():
         ("mon,wed-thu", ["Mon", "Wed", "Thu"]),
     ],
 )
-def test_f079_days_of_the_week(days, names):
+def test_days_of_the_week_are_read_as_numbers_names_and_ranges(days, names):
     found = between(f"0 0 * * {days}", "UTC", after=at("08-01 12:00"), until=at("08-08 12:00"))
     assert sorted(f"{tick:%a}" for tick in found) == sorted(names)
 
@@ -237,7 +237,7 @@ def test_documented_forms(expression, first):
         (",".join("12345") * 60 + " * * * *", "at most 200 characters"),
     ],
 )  # fmt: skip
-def test_f077_what_cannot_be_is_refused_by_the_name_of_its_field(expression, named):
+def test_what_cannot_be_is_refused_by_the_name_of_its_field(expression, named):
     with pytest.raises(InvalidOption) as refusal:
         Cron(expression)
     assert refusal.value.option == "cron"

@@ -242,7 +242,7 @@ def test_people_schedule_job_types_that_are_open_to_them():
         "",
     ],
 )
-def test_f155_nothing_else_can_be_scheduled_by_people(wire_name):
+def test_nothing_else_can_be_scheduled_by_people(wire_name):
     with pytest.raises(UnknownJobType):
         person(wire_name=wire_name)
 
@@ -258,7 +258,7 @@ def test_f155_nothing_else_can_be_scheduled_by_people(wire_name):
         (7, InvalidOption),
     ],
 )
-def test_f155_arguments_are_json_that_fits_the_signature(arguments, error):
+def test_arguments_are_json_that_fits_the_signature(arguments, error):
     with pytest.raises(error):
         person(arguments=arguments)
 

@@ -51,7 +51,7 @@ def test_a_daily_job_runs_on_each_day_that_passes() -> None:
 
 
 @pytest.mark.parametrize("zone", ["UTC", "Asia/Shanghai", "America/Los_Angeles"])
-def test_f085_each_slot_fires_once(zone: str) -> None:
+def test_each_slot_fires_once(zone: str) -> None:
     start = datetime(2027, 6, 1, 9, 58, 30, tzinfo=UTC)
     with override_settings(TIME_ZONE=zone):
         backwave.add_schedule("daily", "0 0 * * *", job=note)

@@ -217,7 +217,7 @@ def test_join_reads_the_outputs_of_its_parents(harness):
     assert answer.refresh().output == 12
 
 
-def test_f137_a_join_starts_once_after_the_last_success(harness):
+def test_a_join_starts_once_after_the_last_success(harness):
     plan(slow=["fail", "fail"])
     with backwave.workflow("join") as flow:
         parents = [flow.add(patient, name) for name in ("quick", "slow", "third")]

@@ -42,7 +42,7 @@ def test_alerts_report_schedules_that_do_not_run():
         ({"timezone": "Mars/Olympus"}, "timezone"),
     ],
 )
-def test_f077_a_row_refuses_a_rule_that_cannot_work_by_the_name_of_its_field(values, field):
+def test_a_row_refuses_a_rule_that_cannot_work_by_the_name_of_its_field(values, field):
     row = Schedule(**{"name": "s", "cron": "0 2 * * *", **values})
     with pytest.raises(ValidationError) as refusal:
         row.clean()

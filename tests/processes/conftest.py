@@ -35,5 +35,5 @@ def field(
 
 @pytest.fixture(scope="session")
 def number_of_jobs() -> int:
-    """How many jobs the race for them has: 4,000, or what ``FIELD_JOBS`` says (20,000 is F020)."""
+    """How many jobs the race for them has: 4,000, or what ``FIELD_JOBS`` says."""
     return int(os.environ.get("FIELD_JOBS", "4000"))

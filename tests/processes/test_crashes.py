@@ -21,7 +21,7 @@ def kinds(job_id):
     )
 
 
-def test_f001_f008_a_job_of_a_killed_process_runs_again_at_once_on_its_host(field, ledger):
+def test_a_job_of_a_killed_process_runs_again_at_once_on_its_host(field, ledger):
     handle = jobs.until.enqueue(str(field.gate))
     first = field.runpumps(LEASE_DURATION=600)
     field.until(lambda: ledger.of("start"))
@@ -34,7 +34,7 @@ def test_f001_f008_a_job_of_a_killed_process_runs_again_at_once_on_its_host(fiel
     assert not Lease.objects.exists()
 
 
-def test_f001_a_job_of_a_lost_process_is_inherited_when_its_lease_lapses(field, ledger):
+def test_a_job_of_a_lost_process_is_inherited_when_its_lease_lapses(field, ledger):
     handle = jobs.until.enqueue(str(field.gate))
     first = field.runpumps(**SHORT_LEASE)
     field.until(lambda: ledger.of("start"))
@@ -71,7 +71,7 @@ def test_async_jobs_of_a_killed_process_wait_together_again(field, ledger):
     assert Counter(Job.objects.values_list("state", "spent")) == {("succeeded", 0): 150}
 
 
-def test_f004_what_had_not_begun_has_spent_nothing(field, ledger):
+def test_what_had_not_begun_has_spent_nothing(field, ledger):
     jobs.until.enqueue_many([(str(field.gate),)] * 6)
     first = field.runpumps(POOL_SIZE=2)
     field.until(lambda: len(ledger.of("start")) == 2)
@@ -83,7 +83,7 @@ def test_f004_what_had_not_begun_has_spent_nothing(field, ledger):
     assert len({entry.job_id for entry in finished}) == 6
 
 
-def test_f013_f016_a_job_longer_than_its_lease_runs_once(field, ledger):
+def test_a_job_longer_than_its_lease_runs_once(field, ledger):
     settings = {"LEASE_DURATION": 3, "HEARTBEAT_INTERVAL": 0.3, "MAINTENANCE_INTERVAL": 0.2}
     processes = [field.runpumps(**settings) for _ in range(2)]
     field.until(lambda: Pump.objects.count() == 2)
@@ -96,7 +96,7 @@ def test_f013_f016_a_job_longer_than_its_lease_runs_once(field, ledger):
 
 
 @pytest.mark.vendor("postgresql")
-def test_f010_connections_that_are_cut_cost_no_outcome(field, ledger):
+def test_connections_that_are_cut_cost_no_outcome(field, ledger):
     handles = jobs.until.enqueue_many([(str(field.gate),)] * 4)
     process = field.runpumps(**SHORT_LEASE)
     field.until(lambda: len(ledger.of("start")) == 4)
@@ -112,7 +112,7 @@ def test_f010_connections_that_are_cut_cost_no_outcome(field, ledger):
 
 
 @pytest.mark.vendor("postgresql")
-def test_f041_hints_come_back_after_their_connection_was_cut(field, ledger):
+def test_hints_come_back_after_their_connection_was_cut(field, ledger):
     process = field.runpumps(POLL_INTERVAL=600, HEARTBEAT_INTERVAL=19)
     field.until(lambda: cut("backwave:hints:%"), what="somebody listens")
     field.until(lambda: sessions("backwave:hints:%"), what="somebody listens again")
@@ -123,7 +123,7 @@ def test_f041_hints_come_back_after_their_connection_was_cut(field, ledger):
     assert process.log.count("lost the connection for wake-up notifications") == 1
 
 
-def test_f020_two_claimers_never_take_the_same_job(field, ledger, number_of_jobs):
+def test_two_claimers_never_take_the_same_job(field, ledger, number_of_jobs):
     jobs.noop.enqueue_many([()] * number_of_jobs)
     process = field.runpumps("--processes", "4", "--drain", POOL_SIZE=8)
     assert process.wait(seconds=60 + number_of_jobs / 100) == 0

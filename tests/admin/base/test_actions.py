@@ -119,7 +119,7 @@ def test_new_row_that_another_user_made_meanwhile_stays_as_it_is(django_user_mod
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("kind", ["queue", "limit", "schedule"])
-def test_f115_of_two_who_confirm_at_the_same_time_one_wins(django_user_model, kind):
+def test_of_two_who_confirm_at_the_same_time_one_wins(django_user_model, kind):
     name = ScheduleFactory.create(wire_name="shop.nightly").pk
     Schedule.objects.update(next_at=timezone.now() + timedelta(hours=1))
     url, values = {

@@ -113,7 +113,7 @@ def test_payload_that_cannot_be_decoded_says_so(admin_client):
     assert "This value cannot be decoded:" in text
 
 
-def test_f113_large_payload_is_cut(admin_client):
+def test_large_payload_is_cut(admin_client):
     job = JobFactory.create(payload='{"args": [], "kwargs": {"x": "%s"}}' % ("y" * 100_000))
     response = admin_client.get(page(job))
     assert "more characters" in text_of(response)

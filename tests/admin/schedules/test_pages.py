@@ -134,7 +134,7 @@ def test_page_of_a_broken_schedule_opens(person):
     assert "the minute field" in text
 
 
-def test_f157_arguments_are_hidden_from_those_who_may_not_see_them(person):
+def test_arguments_are_hidden_from_those_who_may_not_see_them(person):
     planned(payload='{"args":[],"kwargs":{"user":"ann@example.com","password":"hunter2"}}')
     assert "ann@example.com" not in text_of(person(*VIEW).get(url("change", "nightly")))
     text = text_of(person(*VIEW, "view_job_sensitive").get(url("change", "nightly")))
@@ -236,7 +236,7 @@ def test_delete_asks_then_deletes(person):
 
 
 @pytest.mark.parametrize("action", sorted(ACTIONS))
-def test_f158_each_action_needs_its_own_permission(person, action):
+def test_each_action_needs_its_own_permission(person, action):
     planned()
     others = set(ACTIONS.values()) - {ACTIONS[action]}
     client = person(*VIEW, *others, "add_schedule", "change_schedule")
@@ -250,7 +250,7 @@ def test_f158_each_action_needs_its_own_permission(person, action):
 
 
 @pytest.mark.parametrize("action", sorted(ACTIONS))
-def test_f158_a_get_changes_nothing_and_a_post_needs_its_token(person, action):
+def test_a_get_changes_nothing_and_a_post_needs_its_token(person, action):
     planned()
     client = person(*VIEW, *ACTIONS.values())
     client.get(url(action, "nightly"), {"reason": "x"})
@@ -261,7 +261,7 @@ def test_f158_a_get_changes_nothing_and_a_post_needs_its_token(person, action):
     assert not Job.objects.exists()
 
 
-def test_f158_who_may_look_may_not_act(person):
+def test_who_may_look_may_not_act(person):
     planned()
     client = person(*VIEW)
     text = text_of(client.get(url("change", "nightly")))
@@ -362,7 +362,7 @@ def test_an_interval_is_written_as_users_write_it(person):
         ({"name": ""}, "This field is required"),
     ],
 )
-def test_f155_what_cannot_be_is_refused_beside_its_field(person, values, words):
+def test_what_cannot_be_is_refused_beside_its_field(person, values, words):
     planned("taken")
     client = person(*VIEW, "add_schedule")
     assert words in text_of(confirm(client, ADD, **{**FORM, **values}))

@@ -163,7 +163,7 @@ def test_operator_whose_transaction_stays_open_holds_up_no_job(store: Store, key
     assert (numbers(answer.jobs), answer.next_due) == ((1, 2), T0)
 
 
-def test_f136_slot_of_a_lost_job_is_free_once_its_lease_has_expired(store: Store) -> None:
+def test_slot_of_a_lost_job_is_free_once_its_lease_has_expired(store: Store) -> None:
     for key in ("lost", "other"):
         store.set_limit(key, number=1, actor=ACTOR, now=T0)
     store.enqueue([new_job(1, limit_key="lost", unique_key="k")])

@@ -199,9 +199,7 @@ def test_holder_stands_in_for_a_parent_of_the_batch(store: Store, observe: Obser
     assert set(observe().edges) == {(uid(1), uid(3))}
 
 
-def test_f133_lost_job_comes_back_beside_an_enqueue_of_its_key(
-    store: Store, observe: Observe
-) -> None:
+def test_lost_job_comes_back_beside_an_enqueue_of_its_key(store: Store, observe: Observe) -> None:
     store.enqueue([keyed(1), *(new_job(number) for number in range(2, 12))])
     store.claim(claim_request(limit=11), now=T0)
     # While it is lost and nobody knows, its key is taken: it answers for the newer one.

@@ -72,7 +72,7 @@ def test_a_due_run_becomes_a_job(store: Store, observe: Observe) -> None:
     assert (row(observe()).cursor, row(observe()).next_at) == (T0 + HOUR, T0 + 2 * HOUR)
 
 
-def test_f083_a_claim_carries_the_scheduled_time(store: Store) -> None:
+def test_a_claim_carries_the_scheduled_time(store: Store) -> None:
     declare(store)
     for late in (T0 + HOUR + 100 * SECOND, T0 + 2 * HOUR + 100 * SECOND):
         turn(store, now=late)
@@ -141,7 +141,7 @@ def test_runs_of_many_schedules_are_enqueued_together(store: Store, observe: Obs
     assert sorted(str(job["schedule"]) for job in observe().jobs.values()) == names
 
 
-def test_f082_missed_runs_are_counted(store: Store, observe: Observe) -> None:
+def test_missed_runs_are_counted(store: Store, observe: Observe) -> None:
     declare(store, schedule_spec("a"), schedule_spec("b", catch_up="coalesce"))
     now = T0 + 3 * DAY + 30 * MINUTE
     assert turn(store, now=now) == [("a", NOTED), ("b", MINTED)]
@@ -153,7 +153,7 @@ def test_f082_missed_runs_are_counted(store: Store, observe: Observe) -> None:
     assert turn(store, now=last + HOUR) == [("a", MINTED), ("b", MINTED)]
 
 
-def test_f134_no_overlap_skips_the_run_and_says_so(store: Store, observe: Observe) -> None:
+def test_no_overlap_skips_the_run_and_says_so(store: Store, observe: Observe) -> None:
     declare(store, schedule_spec(no_overlap=True))
     assert turn(store, now=T0 + HOUR) == [("nightly", MINTED)]
     (job,) = store.claim(claim_request(lease_duration=DAY), now=T0 + HOUR).jobs
@@ -183,7 +183,7 @@ def test_overlap_is_fine_unless_it_is_forbidden(store: Store, observe: Observe) 
     assert len(observe().jobs) == 3
 
 
-def test_f088_no_run_gets_a_second_job_even_when_the_cursor_goes_back(
+def test_no_run_gets_a_second_job_even_when_the_cursor_goes_back(
     store: Store, observe: Observe
 ) -> None:
     declare(store)

@@ -152,7 +152,7 @@ def test_intervals_below_a_minute_run_on_the_second() -> None:
     assert {at - tick for (_, tick), at in world.minted_at.items()} == {timedelta(0)}
 
 
-def test_f088_a_clock_that_is_set_back_for_a_while_doubles_nothing() -> None:
+def test_a_clock_that_is_set_back_for_a_while_doubles_nothing() -> None:
     start = datetime(2027, 1, 1, tzinfo=UTC)
     world = World(start, spec("m", Rule(cron="* * * * *")), spec("s", Rule(every_seconds=10.0)))
     world.run_until(start + 2 * HOUR)

@@ -24,7 +24,7 @@ def test_failures_spend_an_attempt_and_nothing_else_does(kind):
     assert outcome.spends is (kind not in UNSPENT)
 
 
-def test_f157_texts_of_jobs_and_outcomes_hold_no_payload_and_no_output():
+def test_texts_of_jobs_and_outcomes_hold_no_payload_and_no_output():
     new = new_job(1, payload='"hunter2"')
     leased = LeasedJob(
         *(uid(1), uid(2), "shop.pay", "default", 1, 0, '"hunter2"', 1, "{}", T0),

@@ -140,7 +140,7 @@ def test_an_interval_in_words(seconds, words):
 # Missed ticks
 
 
-def test_f082_after_a_pause_a_frequent_schedule_goes_on_with_its_last_run():
+def test_after_a_pause_a_frequent_schedule_goes_on_with_its_last_run():
     row = schedule(Rule(cron="* * * * *"))
     back = T0 + 30 * MINUTE + 20 * SECOND
     assert decide(row, now=back) == Decision(
@@ -153,7 +153,7 @@ def test_f082_after_a_pause_a_frequent_schedule_goes_on_with_its_last_run():
     )
 
 
-def test_f082_skip_passes_over_a_run_that_was_missed():
+def test_skip_passes_over_a_run_that_was_missed():
     row = schedule(Rule(cron="0 2 * * *"))
     assert decide(row, now=T0 + 3 * DAY) == Decision(
         seen=row,
@@ -164,7 +164,7 @@ def test_f082_skip_passes_over_a_run_that_was_missed():
     )
 
 
-def test_f082_coalesce_makes_up_for_all_of_them_with_one_job():
+def test_coalesce_makes_up_for_all_of_them_with_one_job():
     row = schedule(Rule(cron="0 2 * * *"), catch_up="coalesce")
     assert decide(row, now=T0 + 3 * DAY) == Decision(
         seen=row,
@@ -202,7 +202,7 @@ def test_every_missed_run_of_an_interval_is_counted_up_to_the_bound():
 # Clocks and edits
 
 
-def test_f088_a_clock_set_back_enqueues_nothing_twice():
+def test_a_clock_set_back_enqueues_nothing_twice():
     row = schedule(Rule(cron="* * * * *"))
     row = applied(decided(row, now=T0 + 90 * MINUTE))
     assert row.cursor == T0 + 90 * MINUTE
@@ -227,7 +227,7 @@ def test_a_new_row_is_planned_from_now_on():
     assert decide(row, now=now) == Decision(seen=row, cursor=now, next_at=T0 + 3 * DAY + HOUR)
 
 
-def test_f080_an_edited_rule_holds_from_now_on():
+def test_an_edited_rule_holds_from_now_on():
     row = applied(decided(schedule(Rule(cron="0 2 * * *")), now=T0 + 2 * HOUR))
     edited = replace(row, spec=replace(row.spec, rule=Rule(cron="0 14 * * *")))
     at_noon = decided(edited, now=T0 + 12 * HOUR)
@@ -236,7 +236,7 @@ def test_f080_an_edited_rule_holds_from_now_on():
     assert at_four == Decision(seen=edited, cursor=T0 + 16 * HOUR, next_at=T0 + DAY + 14 * HOUR)
 
 
-def test_f080_an_edited_zone_holds_from_now_on():
+def test_an_edited_zone_holds_from_now_on():
     row = schedule(Rule(cron="0 2 * * *"))
     zone = Rule(cron="0 2 * * *", timezone="Asia/Kathmandu")
     moved = replace(row, spec=replace(row.spec, rule=zone))
@@ -274,7 +274,7 @@ def test_a_rule_without_any_more_runs_is_idle():
         ({"catch_up": "all"}, "'all' is not a valid CatchUp"),
     ],
 )
-def test_f077_what_cannot_work_is_said_once_and_changes_nothing(values, problem):
+def test_what_cannot_work_is_said_once_and_changes_nothing(values, problem):
     row = schedule()
     row = replace(row, spec=replace(row.spec, **values))
     told = decided(row, now=T0 + DAY)

@@ -179,7 +179,7 @@ def test_a_name_derived_before_the_apps_are_ready_has_the_apps_own_label(project
         ),
     ],
 )
-def test_f151_error_in_a_jobs_module_ends_the_process_with_the_traceback(project, modules, trace):
+def test_error_in_a_jobs_module_ends_the_process_with_the_traceback(project, modules, trace):
     answer = project({"orders": modules})("-m", "django", "check")
     assert answer.returncode != 0
     assert "Traceback" in answer.stderr

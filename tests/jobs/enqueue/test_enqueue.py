@@ -125,7 +125,7 @@ def test_options_are_stored():
         datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC),
     ],
 )
-def test_f068_far_due_times_are_stored_exactly(due_at):
+def test_far_due_times_are_stored_exactly(due_at):
     handle = send.options(due_at=due_at).enqueue(1)
     assert Job.objects.get(pk=handle.id).due_at == due_at
     assert handle.refresh().record.due_at == due_at
@@ -216,7 +216,7 @@ class Anything:
         (Order(), "argument 'order_id'.*primary key"),
     ],
 )
-def test_f058_f061_f064_unstorable_value_is_refused_and_the_transaction_continues(value, problem):
+def test_unstorable_value_is_refused_and_the_transaction_continues(value, problem):
     with transaction.atomic():
         with pytest.raises(UnserializableValue, match=problem):
             send.enqueue(value)
@@ -246,7 +246,7 @@ def test_wrong_arguments_are_refused_where_they_are_passed():
     assert not Job.objects.exists()
 
 
-def test_f049_f053_a_job_has_its_id_immediately_and_is_seen_at_the_commit(in_another_thread):
+def test_a_job_has_its_id_immediately_and_is_seen_at_the_commit(in_another_thread):
     with transaction.atomic():
         handle = send.enqueue(1)
         assert Job.objects.get(pk=handle.id).state == "scheduled"
@@ -254,7 +254,7 @@ def test_f049_f053_a_job_has_its_id_immediately_and_is_seen_at_the_commit(in_ano
     assert in_another_thread(lambda: Job.objects.get().pk) == handle.id
 
 
-def test_f050_a_rollback_leaves_nothing_behind(in_another_thread):
+def test_a_rollback_leaves_nothing_behind(in_another_thread):
     def fail():
         with transaction.atomic():
             for number in range(3):
@@ -266,7 +266,7 @@ def test_f050_a_rollback_leaves_nothing_behind(in_another_thread):
     assert in_another_thread(Job.objects.count) == 0
 
 
-def test_f052_a_failing_enqueue_fails_the_transaction_it_is_part_of(transactional_db):
+def test_a_failing_enqueue_fails_the_transaction_it_is_part_of(transactional_db):
     def notify():
         with transaction.atomic():
             pack.enqueue(1)
@@ -307,7 +307,7 @@ def test_on_commit_takes_the_arguments_immediately(transactional_db):
     assert json.loads(Job.objects.get().payload)["kwargs"]["note"] == ["now"]
 
 
-def test_f148_direct_enqueue_from_async_code_is_refused_with_a_hint():
+def test_direct_enqueue_from_async_code_is_refused_with_a_hint():
     async def view():
         with pytest.raises(SynchronousOnlyOperation, match=r"await job.aenqueue\("):
             send.enqueue(1)
@@ -318,7 +318,7 @@ def test_f148_direct_enqueue_from_async_code_is_refused_with_a_hint():
     assert not Job.objects.exists()
 
 
-def test_f148_async_enqueues_store_jobs():
+def test_async_enqueues_store_jobs():
     def in_a_transaction():
         with transaction.atomic():
             send.enqueue(5)

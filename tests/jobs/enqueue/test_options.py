@@ -54,12 +54,12 @@ def test_by_default_a_job_is_due_by_the_databases_clock():
         ),
     ],
 )
-def test_f068_due_times_become_instants_in_utc(given, expected):
+def test_due_times_become_instants_in_utc(given, expected):
     found = due_at(**given)
     assert (found, found.tzinfo) == (expected, UTC)
 
 
-def test_f068_naive_due_time_is_refused_by_name_with_a_hint():
+def test_naive_due_time_is_refused_by_name_with_a_hint():
     message = refusal(due_at=datetime(2040, 1, 1))  # noqa: DTZ001 - what is refused
     assert message.startswith("due_at=")
     assert "timezone.now()" in message

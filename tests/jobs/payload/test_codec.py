@@ -141,7 +141,7 @@ def test_every_call_comes_back(args, kwargs):
     ],
     ids=repr,
 )
-def test_f062_types_that_json_lacks_keep_type_and_value(value):
+def test_types_that_json_lacks_keep_type_and_value(value):
     assert shape(round_trip(value)) == shape(value)
 
 
@@ -153,7 +153,7 @@ def test_f062_types_that_json_lacks_keep_type_and_value(value):
     ],
     ids=repr,
 )
-def test_f065_plain_values_keep_type_and_value(value):
+def test_plain_values_keep_type_and_value(value):
     assert shape(round_trip(value)) == shape(value)
 
 
@@ -252,6 +252,6 @@ def test_a_call_is_stored_as_its_arguments():
         '{"$tuple":[]}',
     ],
 )
-def test_f067_json_that_is_no_call_is_undecodable(text):
+def test_json_that_is_no_call_is_undecodable(text):
     with pytest.raises(UndecodablePayload, match='expected an object of "args"'):
         decode_call(text)

@@ -34,7 +34,7 @@ def test_positions_find_their_names():
 
 
 @pytest.mark.parametrize("payload", ["", "3", "null", "{}", '{"args":1,"kwargs":{}}', "[", None])
-def test_f067_invalid_payload_is_undecodable(payload):
+def test_invalid_payload_is_undecodable(payload):
     def body():
         """Any."""
 
@@ -42,7 +42,7 @@ def test_f067_invalid_payload_is_undecodable(payload):
         job_type(body).decode(payload, 1)
 
 
-def test_f154_new_parameter_is_named_and_a_default_fixes_it():
+def test_new_parameter_is_named_and_a_default_fixes_it():
     def before(a, b):
         """What the jobs were stored for."""
 

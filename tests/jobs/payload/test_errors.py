@@ -140,7 +140,7 @@ def test_a_signalling_nan_is_refused():
         (mark_safe("a\0b"), "argument 'x'"),
     ],
 )
-def test_f058_nul_is_refused_by_its_place(value, path):
+def test_nul_is_refused_by_its_place(value, path):
     error = refusal(value)
     assert error.path == path
     assert "a NUL character at index 1" in error.problem
@@ -155,7 +155,7 @@ def test_f058_nul_is_refused_by_its_place(value, path):
         ({"a": {"k\ud800": 1}}, "argument 'x' -> .a"),
     ],
 )
-def test_f061_a_lone_surrogate_is_refused_by_its_place(value, path):
+def test_a_lone_surrogate_is_refused_by_its_place(value, path):
     error = refusal(value)
     assert error.path == path
     assert "a lone surrogate at index 1" in error.problem
@@ -197,7 +197,7 @@ def test_a_path_shortens_a_long_key():
         ((), {1: 1}, "keyword arguments"),
     ],
 )
-def test_f064_a_refused_argument_is_named_by_its_parameter(args, kwargs, path):
+def test_a_refused_argument_is_named_by_its_parameter(args, kwargs, path):
     with pytest.raises(UnserializableValue) as caught:
         encode_call(args, kwargs, names=("user", "order"))
     assert caught.value.path == path
@@ -221,14 +221,14 @@ def test_the_deepest_value_comes_back(wrap):
 
 
 @pytest.mark.parametrize("depth", [MAX_DEPTH + 1, 2_000, 10_000])
-def test_f110_a_deeper_value_is_refused(depth):
+def test_a_deeper_value_is_refused(depth):
     error = refusal(nested(depth))
     assert "nested deeper than 200 levels" in error.problem
     assert error.path == "argument 'x' -> [0][0][0][0][0][0] ... [0][0][0][0][0][0]"
 
 
 @pytest.mark.parametrize("depth", [2_000, 10_000])
-def test_f110_a_deep_dict_or_tuple_is_refused(depth):
+def test_a_deep_dict_or_tuple_is_refused(depth):
     assert "nested deeper" in refusal(nested(depth, wrap=lambda inner: {"k": inner})).problem
     assert "nested deeper" in refusal(nested(depth, wrap=lambda inner: (inner,))).problem
 

@@ -34,7 +34,7 @@ pytestmark = pytest.mark.long
     ],
     ids=lambda value: repr(value)[:20],
 )
-def test_f067_damaged_text_is_undecodable_with_a_reason(text, problem):
+def test_damaged_text_is_undecodable_with_a_reason(text, problem):
     with pytest.raises(UndecodablePayload) as caught:
         decode(text)
     assert problem in caught.value.problem

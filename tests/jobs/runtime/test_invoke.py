@@ -96,7 +96,7 @@ def test_async_services_close_when_the_job_function_raises():
     assert [gateway.is_open for gateway in seen] == [False]
 
 
-def test_f106_context_variables_of_an_async_job_function_end_with_it():
+def test_context_variables_of_an_async_job_function_end_with_it():
     async def body() -> int:
         request_id.set(request_id.get() + 1)
         await asyncio.sleep(0)

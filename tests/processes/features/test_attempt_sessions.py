@@ -30,7 +30,7 @@ def advisory_locks() -> int:
 
 
 @kinds
-def test_f130_what_a_body_sets_in_its_session_does_not_reach_the_next(field, connections, environ):
+def test_what_a_body_sets_in_its_session_does_not_reach_the_next(field, connections, environ):
     before = jobs.tell_session.enqueue()
     process = field.runpumps(POOL_SIZE=1, CONNECTIONS=connections, environ=environ)
     field.until(lambda: before.refresh().state == "succeeded")
@@ -44,7 +44,7 @@ def test_f130_what_a_body_sets_in_its_session_does_not_reach_the_next(field, con
     assert process.wait() == 0
 
 
-def test_f032_a_pool_smaller_than_the_workers_only_makes_them_wait(field):
+def test_a_pool_smaller_than_the_workers_only_makes_them_wait(field):
     jobs.hold.enqueue_many([(0.05,)] * 40)
     process = field.runpumps("--drain", POOL_SIZE=8, environ=POOLED)
     assert process.wait() == 0
@@ -60,7 +60,7 @@ def test_sessions_that_bodies_close_themselves_are_not_missing_later(field, conn
     assert Job.objects.filter(state="succeeded").count() == 12
 
 
-def test_f031_no_session_outlives_its_attempt(field):
+def test_no_session_outlives_its_attempt(field):
     jobs.hold.enqueue_many([(0,)] * 100)
     process = field.runpumps(POOL_SIZE=8)
     field.until(lambda: Job.objects.filter(state="succeeded").count() == 100)

@@ -51,7 +51,7 @@ def manage(field, tmp_path):
     return run
 
 
-def test_f128_only_the_transaction_of_the_jobs_database_takes_an_enqueue_back(manage):
+def test_only_the_transaction_of_the_jobs_database_takes_an_enqueue_back(manage):
     manage("shell", "-c", ENQUEUE)
     assert set(Job.objects.values_list("unique_key", flat=True)) == {
         "default enqueue True",
@@ -61,7 +61,7 @@ def test_f128_only_the_transaction_of_the_jobs_database_takes_an_enqueue_back(ma
     }
 
 
-def test_f127_pumps_and_commands_use_the_jobs_database(manage):
+def test_pumps_and_commands_use_the_jobs_database(manage):
     handle = noop.enqueue()
     ScheduleFactory.create(wire_name=noop.wire_name, owner=None)
     manage("backwave_why", str(handle.id))
@@ -72,7 +72,7 @@ def test_f127_pumps_and_commands_use_the_jobs_database(manage):
         manage(f"backwave_{command}")
 
 
-def test_f127_staff_use_every_page_of_the_admin(manage):
+def test_staff_use_every_page_of_the_admin(manage):
     Incident()
     shown = pages.lists() | pages.details() | pages.searches() | pages.questions()
     del shown["order"]

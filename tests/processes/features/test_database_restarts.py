@@ -9,7 +9,7 @@ import pytest
 ENQUEUE = "from tests.processes.app import jobs; jobs.until.enqueue_many([({gate!r},)] * 2)"
 
 
-def test_f022_an_outage_costs_no_outcome_and_one_line_each_way(field, ledger, postgres_server):
+def test_an_outage_costs_no_outcome_and_one_line_each_way(field, ledger, postgres_server):
     url = postgres_server.create_database("outage")
     environ = {"DATABASE_URL": url}
     assert field.manage("migrate", "-v0", environ=environ).wait() == 0
@@ -43,7 +43,7 @@ def test_a_process_that_is_started_before_its_database_says_so(field, postgres_s
 
 
 @pytest.mark.vendor("sqlite")
-def test_f095_after_a_fault_that_time_does_not_heal_pumps_start_again_five_times_at_most(
+def test_after_a_fault_that_time_does_not_heal_pumps_start_again_five_times_at_most(
     field, ledger, tmp_path
 ):
     path = tmp_path / "own.sqlite3"

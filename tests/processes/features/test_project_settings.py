@@ -40,7 +40,7 @@ def manage(field, tmp_path):
 
 
 @pytest.mark.parametrize("disable", [True, False])
-def test_f103_each_line_goes_once_to_the_handler_of_the_project(manage, disable):
+def test_each_line_goes_once_to_the_handler_of_the_project(manage, disable):
     job_id = str(noop.enqueue().id)
     settings = f"{LOGGING}LOGGING['disable_existing_loggers'] = {disable}"
     log = manage(settings, "runpumps", "--group", "field", "--drain")
@@ -48,7 +48,7 @@ def test_f103_each_line_goes_once_to_the_handler_of_the_project(manage, disable)
     assert lines == [{"logger": "backwave.job", "job": job_id}]
 
 
-def test_f124_default_for_primary_keys_needs_no_migration(manage):
+def test_default_for_primary_keys_needs_no_migration(manage):
     settings = "DEFAULT_AUTO_FIELD = 'django.db.models.AutoField'"
     manage(settings, "makemigrations", "backwave", "--check", "--dry-run")
 

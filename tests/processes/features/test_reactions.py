@@ -5,7 +5,7 @@ from tests.processes.app import jobs, reactions
 from tests.support.waiting import until
 
 
-def test_f139_a_job_lost_by_a_crash_frees_who_waits_and_is_told_once(field, ledger):
+def test_a_job_lost_by_a_crash_frees_who_waits_and_is_told_once(field, ledger):
     lost = reactions.kill_for_good.enqueue()
     child = jobs.noop.options(after=lost, after_mode="on_any").enqueue()
     doomed = jobs.noop.options(after=lost).enqueue()

@@ -17,7 +17,7 @@ from tests.processes.processes import ROOT, children_of, descendants_of, enqueue
 
 
 @pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT], ids=["TERM", "INT"])
-def test_f089_a_deploy_lets_running_jobs_finish_and_begins_none(field, ledger, signum):
+def test_a_deploy_lets_running_jobs_finish_and_begins_none(field, ledger, signum):
     jobs.until.enqueue_many([(str(field.gate),)] * 30)
     process = field.runpumps(POOL_SIZE=20)
     field.until(lambda: len(ledger.of("start")) == 20)
@@ -31,7 +31,7 @@ def test_f089_a_deploy_lets_running_jobs_finish_and_begins_none(field, ledger, s
     assert {entry.attempt for entry in ledger.entries()} == {1}
 
 
-def test_f091_a_job_that_outlives_the_grace_is_free_at_once(field, ledger):
+def test_a_job_that_outlives_the_grace_is_free_at_once(field, ledger):
     handle = jobs.stubborn.enqueue()
     process = field.runpumps(SHUTDOWN_TIMEOUT=1)
     field.until(lambda: ledger.of("start"))
@@ -53,7 +53,7 @@ def test_every_attempt_is_a_line_without_any_configuration(field):
 @pytest.mark.parametrize(
     ("signum", "code"), [(signal.SIGTERM, 143), (signal.SIGINT, 130)], ids=["TERM", "INT"]
 )
-def test_f092_a_second_signal_ends_it_now(field, ledger, signum, code):
+def test_a_second_signal_ends_it_now(field, ledger, signum, code):
     jobs.stubborn.enqueue()
     process = field.runpumps(SHUTDOWN_TIMEOUT=300)
     field.until(lambda: ledger.of("start"))
@@ -65,13 +65,13 @@ def test_f092_a_second_signal_ends_it_now(field, ledger, signum, code):
     assert [entry.run for entry in ledger.of("finish")] == [2]
 
 
-def test_f097_children_of_bodies_can_be_stopped(field):
+def test_children_of_bodies_can_be_stopped(field):
     handle = jobs.child_signals.enqueue()
     assert field.runpumps("--drain").wait() == 0
     assert handle.refresh().output == {"code": -15, "blocked": "0" * 16}
 
 
-def test_f098_threads_that_bodies_leave_behind_do_not_keep_the_process(field, ledger):
+def test_threads_that_bodies_leave_behind_do_not_keep_the_process(field, ledger):
     jobs.leave_behind.enqueue()
     process = field.runpumps(SHUTDOWN_TIMEOUT=300)
     field.until(lambda: ledger.of("finish"))
@@ -79,7 +79,7 @@ def test_f098_threads_that_bodies_leave_behind_do_not_keep_the_process(field, le
     assert process.wait() == 0
 
 
-def test_f095_jobs_that_fail_are_a_clean_end(field, ledger):
+def test_jobs_that_fail_are_a_clean_end(field, ledger):
     jobs.fail.enqueue()
     assert field.runpumps("--once").wait() == 0
     assert not Job.objects.exclude(state="dead_lettered").exists()
@@ -97,7 +97,7 @@ WRONG = {
 }
 
 
-def test_f095_what_cannot_work_is_refused_with_a_sentence(field):
+def test_what_cannot_work_is_refused_with_a_sentence(field):
     started = {
         name: field.runpumps(*options, environ=environ)
         for name, (options, environ, _) in WRONG.items()

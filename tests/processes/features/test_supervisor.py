@@ -145,7 +145,7 @@ def version():
 """
 
 
-def test_f149_changed_code_runs_next_and_a_syntax_error_is_survived(field, ledger, tmp_path):
+def test_changed_code_runs_next_and_a_syntax_error_is_survived(field, ledger, tmp_path):
     app = tmp_path / "reloaded"
     app.mkdir()
     (app / "__init__.py").touch()

@@ -18,7 +18,7 @@ SHORT_LEASE = {"LEASE_DURATION": 2, "HEARTBEAT_INTERVAL": 0.4, "MAINTENANCE_INTE
 
 
 @pytest.mark.vendor("postgresql", "mysql")
-def test_f019_nodes_whose_clocks_differ_agree_on_the_databases(field, ledger, need_program):
+def test_nodes_whose_clocks_differ_agree_on_the_databases(field, ledger, need_program):
     nodes = [
         field.runpumps(environ=environ, POOL_SIZE=4, **SHORT_LEASE)
         for environ in ({}, shifted("+10m", need_program), shifted("-10m", need_program))
@@ -74,7 +74,7 @@ def listens() -> bool:
         return bool(cursor.fetchone()[0])
 
 
-def test_f094_process_one_of_a_container_drains_like_any_other(field, ledger, need_program):
+def test_process_one_of_a_container_drains_like_any_other(field, ledger, need_program):
     unshare = need_program("unshare")
     jobs.until.enqueue(str(field.gate))
     process = field.runpumps(prefix=(unshare, "--pid", "--fork", "--mount-proc", "--kill-child"))

@@ -173,7 +173,7 @@ def test_timeout_before_the_function_begins_is_raised_at_its_start(body):
 
 @pytest.mark.usefixtures("_restless_threads")
 @pytest.mark.parametrize(("body", "maximum"), [(brief, 4_000), (abrief, 20)])
-def test_f143_job_that_ends_at_its_timeout_never_affects_later_jobs(body, maximum):
+def test_job_that_ends_at_its_timeout_never_affects_later_jobs(body, maximum):
     bench, chance = Bench(), Random(7)  # noqa: S311 - no secret
     targets: SimpleQueue[tuple[Assignment, int] | None] = SimpleQueue()
 

@@ -194,7 +194,7 @@ def test_return_value_is_the_output(bench):
 
 
 @pytest.mark.parametrize("what", ODD)
-def test_f109_every_odd_exception_is_a_failure_with_clean_text(bench, what, caplog):
+def test_every_odd_exception_is_a_failure_with_clean_text(bench, what, caplog):
     ended = bench.run(raises, what)
     assert isinstance(ended, e.AttemptFailed)
     failure = ended.failure
@@ -210,7 +210,7 @@ def test_f109_every_odd_exception_is_a_failure_with_clean_text(bench, what, capl
     logging.Formatter().format(record).encode("utf-8")
 
 
-def test_f109_readable_text_survives(bench):
+def test_readable_text_survives(bench):
     assert bench.run(raises, "unicode").failure.message == "žīš 🐟"
     assert bench.run(raises, "nul").failure.message == "bad \\x00 byte"
     assert bench.run(raises, "surrogate").failure.message == "\\udcff"
@@ -218,14 +218,14 @@ def test_f109_readable_text_survives(bench):
     assert bench.run(raises, "str of bytes").failure.message == "StrOfBytes()"
 
 
-def test_f110_endless_recursion_is_a_failure_with_a_short_traceback(bench):
+def test_endless_recursion_is_a_failure_with_a_short_traceback(bench):
     ended = bench.run(recursion)
     assert isinstance(ended, e.AttemptFailed)
     assert ended.failure.error_class == "RecursionError"
     assert len(ended.failure.traceback) < 5_000
 
 
-def test_f110_an_output_nested_too_deeply_is_refused(bench):
+def test_an_output_nested_too_deeply_is_refused(bench):
     ended = bench.run(returns_deep, 10_000)
     assert isinstance(ended, e.AttemptOutputRefused)
     assert "output" in ended.failure.message

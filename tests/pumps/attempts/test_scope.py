@@ -85,7 +85,7 @@ def output(ended: e.AttemptEnded) -> object:
 
 
 @pytest.mark.parametrize("how", ["return", "raise", "exit", "off"])
-def test_f104_language_and_time_zone_do_not_leak(how):
+def test_language_and_time_zone_do_not_leak(how):
     def attempts():
         bench = Bench()
         bench.run(leave_language, how)
@@ -94,7 +94,7 @@ def test_f104_language_and_time_zone_do_not_leak(how):
     assert on_a_thread(attempts) == ["en", "Yes", "UTC"]
 
 
-def test_f106_context_variables_do_not_leak():
+def test_context_variables_do_not_leak():
     SHARED.set({})
 
     def attempts():
@@ -107,7 +107,7 @@ def test_f106_context_variables_do_not_leak():
     assert SHARED.get() == {}
 
 
-def test_f106_parallel_attempts_do_not_see_each_other():
+def test_parallel_attempts_do_not_see_each_other():
     bench = Bench()
     answers: list[object] = []
     threads = [

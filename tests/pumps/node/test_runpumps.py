@@ -27,7 +27,7 @@ def alone() -> None: ...
 
 
 @pytest.mark.django_db
-def test_f055_inside_a_test_case_it_refuses_with_a_hint():
+def test_inside_a_test_case_it_refuses_with_a_hint():
     note.enqueue()
     with pytest.raises(CommandError) as caught:
         call_command("runpumps", "--drain")

@@ -144,7 +144,7 @@ class Unbuildable(Exception):
         self.held = threading.Lock(), Job()
 
 
-def test_f107_exception_that_cannot_be_pickled_or_rebuilt_is_recorded(monkeypatch):
+def test_exception_that_cannot_be_pickled_or_rebuilt_is_recorded(monkeypatch):
     error = Unbuildable(1, 2)
     error.__cause__ = ValueError(Unbuildable(3, 4))
     monkeypatch.setitem(CASES, "unbuildable", (lambda _: throw(error), "failed"))

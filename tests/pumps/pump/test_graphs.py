@@ -65,7 +65,7 @@ def ended(*handles: backwave.JobHandle) -> bool:
     return all(handle.refresh().record.terminal_at is not None for handle in handles)
 
 
-def test_f065_every_output_comes_back_as_it_was_returned():
+def test_every_output_comes_back_as_it_was_returned():
     handles = value.enqueue_many([(number,) for number in range(len(VALUES))])
     with RunningNode():
         until(lambda: ended(*handles))
@@ -87,7 +87,7 @@ def test_output_over_the_limit_is_refused_and_not_cut():
     assert handle.record.run == 1
 
 
-def test_f140_child_runs_once_though_its_parents_end_at_the_same_moment():
+def test_child_runs_once_though_its_parents_end_at_the_same_moment():
     with RunningNode(POOL_SIZE=16):
         for _ in range(5):
             parents = parent.enqueue_many([(number,) for number in range(30)])

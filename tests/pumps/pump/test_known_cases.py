@@ -31,7 +31,7 @@ def fine(number: int) -> int:
     return number
 
 
-def test_f059_nul_in_an_output_or_in_an_error_does_not_leave_a_job_running():
+def test_nul_in_an_output_or_in_an_error_does_not_leave_a_job_running():
     with Harness(raises=False) as harness:
         output, error = nul.enqueue("output"), nul.enqueue("error")
         harness.advance(hours=1)
@@ -41,7 +41,7 @@ def test_f059_nul_in_an_output_or_in_an_error_does_not_leave_a_job_running():
     assert list(messages) == [r"a \x00 byte"] * 3
 
 
-def test_f116_requeue_of_many_jobs_passes_over_those_whose_key_is_taken():
+def test_requeue_of_many_jobs_passes_over_those_whose_key_is_taken():
     with Harness(raises=False) as harness:
         fine.options(unique="one", delay=60).enqueue(0)
         same = f.JobFactory.create_batch(4, state="dead_lettered", unique_key="one")
@@ -51,7 +51,7 @@ def test_f116_requeue_of_many_jobs_passes_over_those_whose_key_is_taken():
     assert Counter(answer.result for answer in answers) == {"done": 16, "conflict": 4}
 
 
-def test_f119_every_ended_state_is_purged_and_no_other():
+def test_every_ended_state_is_purged_and_no_other():
     with Harness(raises=False) as harness:
         then = harness.now - timedelta(days=60)
         for state in TERMINAL:
@@ -65,7 +65,7 @@ def test_f119_every_ended_state_is_purged_and_no_other():
     assert set(Job.objects.values_list("pk", flat=True)) == live
 
 
-def test_f122_purged_job_is_refused_as_a_parent_and_reported_as_gone():
+def test_purged_job_is_refused_as_a_parent_and_reported_as_gone():
     with Harness(raises=False) as harness:
         parent = fine.enqueue(1)
         harness.advance(days=10)
@@ -76,7 +76,7 @@ def test_f122_purged_job_is_refused_as_a_parent_and_reported_as_gone():
             parent.refresh()
 
 
-def test_f152_job_of_an_unknown_type_waits_without_attempts_and_can_be_requeued():
+def test_job_of_an_unknown_type_waits_without_attempts_and_can_be_requeued():
     with Harness(raises=False) as harness:
         unknown = f.JobFactory.create(wire_name="shop.tasks.gone")
         good = fine.enqueue_many([(number,) for number in range(10)])

@@ -182,7 +182,7 @@ def test_a_waiting_job_function_is_released_when_the_pump_shuts_down():
     assert RAN == []
 
 
-def test_f091_job_that_outlives_the_grace_is_released_without_using_an_attempt():
+def test_job_that_outlives_the_grace_is_released_without_using_an_attempt():
     handle = block.enqueue()
     with RunningNode(SHUTDOWN_TIMEOUT=0.5) as running:
         BEGUN.wait(30)
@@ -206,7 +206,7 @@ def test_a_job_without_a_timeout_has_that_of_the_settings():
     assert "0.2" in (outcome.message or "")
 
 
-def test_f142_f145_a_time_out_is_final_and_its_slot_is_usable_again():
+def test_a_time_out_is_final_and_its_slot_is_usable_again():
     handles = [hang.enqueue() for _ in range(4)]
     with RunningNode(POOL_SIZE=4):
         until(lambda: {state(handle) for handle in handles} == {"dead_lettered"})
@@ -216,7 +216,7 @@ def test_f142_f145_a_time_out_is_final_and_its_slot_is_usable_again():
     assert {Job.objects.get(pk=handle.id).cause for handle in handles} == {"timed_out"}
 
 
-def test_f146_cancelling_a_running_job_reaches_its_job_function():
+def test_cancelling_a_running_job_reaches_its_job_function():
     handle = polite.enqueue()
     with RunningNode():
         BEGUN.wait(30)
@@ -255,7 +255,7 @@ def test_pumps_register_and_retire():
 
 
 @pytest.mark.vendor("postgresql")
-def test_f056_no_session_is_left_when_a_node_has_ended():
+def test_no_session_is_left_when_a_node_has_ended():
     query.enqueue_many([()] * 10)
     began = database_clock()
     with RunningNode(stop=DRAIN, PUMPS=2) as running:

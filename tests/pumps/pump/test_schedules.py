@@ -80,7 +80,7 @@ def test_job_made_by_hand_runs_and_has_no_scheduled_time() -> None:
         until(lambda: NOMINAL == [None])
 
 
-def test_f077_a_row_that_cannot_work_stops_no_other() -> None:
+def test_a_row_that_cannot_work_stops_no_other() -> None:
     backwave.add_schedule("often", every=SECOND, job=tick)
     Schedule.objects.create(
         name="a bad one",
@@ -96,7 +96,7 @@ def test_f077_a_row_that_cannot_work_stops_no_other() -> None:
     assert rows()["often"].problem == ""
 
 
-def test_f155_a_row_that_names_other_code_never_runs_it() -> None:
+def test_a_row_that_names_other_code_never_runs_it() -> None:
     before = timezone.now().replace(microsecond=0) - timedelta(hours=1)
     Schedule.objects.create(
         name="evil",
@@ -115,7 +115,7 @@ def test_f155_a_row_that_names_other_code_never_runs_it() -> None:
 
 
 @pytest.mark.parametrize("how", ["save", "update", "sql"])
-def test_f080_an_edit_is_picked_up_however_it_is_made(how: str) -> None:
+def test_an_edit_is_picked_up_however_it_is_made(how: str) -> None:
     backwave.add_schedule("often", every=timedelta(hours=1), job=tick)
     with RunningNode():
         until(Schedule.objects.exists)

@@ -44,7 +44,7 @@ def any_slot(request, transactional_db, sessions):
 
 
 @pytest.mark.parametrize("body", [swallow_integrity_error, no_commit, open_atomic])
-def test_f029_a_broken_or_open_transaction_ends_with_its_attempt(any_slot, body):
+def test_a_broken_or_open_transaction_ends_with_its_attempt(any_slot, body):
     any_slot.ended(body)
     assert any_slot.output(Group.objects.count) == 0
     assert any_slot.output(count_groups) == 0
@@ -58,7 +58,7 @@ def test_mark_on_a_connection_that_was_never_opened_ends_with_its_attempt(any_sl
     assert any_slot.output(lambda: getattr(connection, "tenant", None)) is None
 
 
-def test_f101_the_query_log_does_not_grow(any_slot, settings):
+def test_the_query_log_does_not_grow(any_slot, settings):
     settings.DEBUG = True
     for _ in range(3):
         any_slot.output(Group.objects.count)

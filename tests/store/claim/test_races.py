@@ -123,7 +123,7 @@ def test_saturated_limit_hides_no_other_work(store: PumpStore) -> None:
     assert (again.jobs, again.next_due) == ((), T0)
 
 
-def test_f131_one_key_goes_to_one_of_many_enqueuers(transactional_db: None) -> None:
+def test_one_key_goes_to_one_of_many_enqueuers(transactional_db: None) -> None:
     together = threading.Barrier(ENQUEUERS)
     answers: dict[int, list[Enqueued]] = {turn: [] for turn in range(ROUNDS)}
 

@@ -114,7 +114,7 @@ class Storm:
 
 
 @pytest.mark.vendor("postgresql", "mysql")
-def test_f038_enqueuers_operators_pumps_and_purges_never_deadlock(
+def test_enqueuers_operators_pumps_and_purges_never_deadlock(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     storm = Storm()
@@ -184,7 +184,7 @@ def _lapsed_leases() -> None:
 
 
 @pytest.mark.usefixtures("_lapsed_leases")
-def test_f040_leases_that_lapse_together_are_swept_while_new_jobs_run() -> None:
+def test_leases_that_lapse_together_are_swept_while_new_jobs_run() -> None:
     with RunningNode(MAINTENANCE_INTERVAL=0.2, HEARTBEAT_INTERVAL=0.3, LEASE_DURATION=20):
         number = 0
         left = LAPSED

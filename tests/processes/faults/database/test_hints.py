@@ -22,9 +22,7 @@ def _started(ledger: Ledger, count: int) -> bool:
 
 
 @pytest.mark.vendor("postgresql")
-def test_f041_jobs_are_hinted_at_again_soon_after_a_cut_and_polled_for_meanwhile(
-    field, ledger, closed
-):
+def test_jobs_are_hinted_at_again_soon_after_a_cut_and_polled_for_meanwhile(field, ledger, closed):
     process = field.ready()
     with Background(lambda: cut(LISTENERS), every_seconds=0.05):
         # Nobody listens for longer than a moment: polls find everything.
@@ -39,7 +37,7 @@ def test_f041_jobs_are_hinted_at_again_soon_after_a_cut_and_polled_for_meanwhile
 
 
 @pytest.mark.vendor("postgresql", "sqlite")
-def test_f043_whatever_is_enqueued_wakes_a_pump(field, ledger, closed):
+def test_whatever_is_enqueued_wakes_a_pump(field, ledger, closed):
     longest = "q" * MAX_QUEUE_CHARS
     process = field.ready(QUEUES=["default", longest], **HINTED)
     large = jobs.say.enqueue("x" * 1_000_000)

@@ -55,7 +55,7 @@ def test_a_transaction_that_holds_rows_holds_up_those_rows_only(field, ledger, c
 
 
 @pytest.mark.vendor("sqlite")
-def test_f047_a_body_that_holds_the_only_lock_past_the_lease_runs_once(field, ledger, closed):
+def test_a_body_that_holds_the_only_lock_past_the_lease_runs_once(field, ledger, closed):
     processes = [field.ready(), field.ready()]
     handle = jobs.hold_lock.enqueue("held", str(field.gate))
     until(lambda: ledger.of("holds"))
@@ -75,7 +75,7 @@ def test_f047_a_body_that_holds_the_only_lock_past_the_lease_runs_once(field, le
 @pytest.mark.parametrize(
     "count", [150, pytest.param(1000, marks=pytest.mark.slow)], ids=["quick", "slow"]
 )
-def test_f046_another_writer_costs_no_outcome(field, closed, advised, count):
+def test_another_writer_costs_no_outcome(field, closed, advised, count):
     options = {} if advised else {"transaction_mode": None, "timeout": 5, "init_command": None}
     jobs.write.enqueue_many([(f"row {number}",) for number in range(count)])
     writer = field.manage("shell", "-v0", "-c", WRITER.format(gate=str(field.gate)))

@@ -95,7 +95,7 @@ def test_a_row_that_is_refused_as_data_ends_alone_and_says_why(field, ledger, cl
 @pytest.mark.parametrize(
     "rounds", [1, pytest.param(20, marks=pytest.mark.slow)], ids=["quick", "slow"]
 )
-def test_f010_sessions_that_are_cut_again_and_again_cost_no_outcome(field, ledger, closed, rounds):
+def test_sessions_that_are_cut_again_and_again_cost_no_outcome(field, ledger, closed, rounds):
     process = field.ready(POOL_SIZE=8)
     for number in range(1, rounds + 1):
         handles = jobs.work.enqueue_many([(0.05 * n,) for n in range(12)])
@@ -109,7 +109,7 @@ def test_f010_sessions_that_are_cut_again_and_again_cost_no_outcome(field, ledge
     assert not Lease.objects.exists()
 
 
-def test_f010_a_wire_that_hangs_is_given_up_in_time(field, ledger, closed, wire):
+def test_a_wire_that_hangs_is_given_up_in_time(field, ledger, closed, wire):
     handle = field_jobs.until.enqueue(str(field.gate))
     process = field.ready(environ={"DATABASE_URL": wire.url}, LEASE_DURATION=6)
     until(lambda: ledger.of("start"))

@@ -72,7 +72,7 @@ def test_no_lease_of_a_healthy_pump_is_taken_after_an_outage_longer_than_it(
     assert not Outcome.objects.exclude(kind="succeeded").exists()
 
 
-def test_f022_outcomes_wait_for_the_database_in_silence(field, ledger, closed, own_server):
+def test_outcomes_wait_for_the_database_in_silence(field, ledger, closed, own_server):
     field_jobs.until.enqueue_many([(str(field.gate),)] * 4)
     later = field_jobs.noop.options(priority=-1).enqueue_many([()] * 3)
     process = field.ready()
@@ -92,7 +92,7 @@ def test_f022_outcomes_wait_for_the_database_in_silence(field, ledger, closed, o
     assert {entry.attempt for entry in ledger.entries()} == {1}
 
 
-def test_f025_sessions_that_are_read_only_are_given_up(field, ledger, closed, own_server):
+def test_sessions_that_are_read_only_are_given_up(field, ledger, closed, own_server):
     handle = field_jobs.until.enqueue(str(field.gate))
     process = field.ready()
     until(lambda: ledger.of("start"))
@@ -102,7 +102,7 @@ def test_f025_sessions_that_are_read_only_are_given_up(field, ledger, closed, ow
         lines, used, began = lines_of(process.log_path), cpu_seconds(process), now()
         passes(LEASE + 1)
         spent = now() - began
-        # F026: a standby is asked again patiently.
+        # A standby is asked again patiently.
         assert lines_of(process.log_path) - lines <= 2 * spent
         assert cpu_seconds(process) - used < 0.2 * spent
         assert queued.refresh().state == "scheduled"
@@ -116,7 +116,7 @@ def test_f025_sessions_that_are_read_only_are_given_up(field, ledger, closed, ow
     ]
 
 
-def test_f025_djangos_pool_gives_up_sessions_that_are_read_only(field, ledger, closed, own_server):
+def test_djangos_pool_gives_up_sessions_that_are_read_only(field, ledger, closed, own_server):
     pool = {"OPTIONS": {"pool": {"min_size": 1, "max_size": 1, "timeout": 20}}}
     first = jobs.write_when.enqueue("first", str(field.gate))
     process = field.ready(database=pool, environ={"PGAPPNAME": BODIES})
@@ -134,9 +134,7 @@ def test_f025_djangos_pool_gives_up_sessions_that_are_read_only(field, ledger, c
 @pytest.mark.parametrize(
     "purges", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["quick", "slow"]
 )
-def test_f023_every_duty_goes_on_after_the_tables_were_locked(
-    field, ledger, closed, own_server, purges
-):
+def test_every_duty_goes_on_after_the_tables_were_locked(field, ledger, closed, own_server, purges):
     own_server.set(idle_in_transaction_session_timeout="1s", statement_timeout="300ms")
     connection.cursor().execute("SET statement_timeout = 0")  # The test's own queries may wait.
     every_second()
@@ -160,9 +158,7 @@ def test_f023_every_duty_goes_on_after_the_tables_were_locked(
     assert field.stop(process) == [0]
 
 
-def test_f091_a_shutdown_under_a_hanging_server_is_in_time_and_names_the_jobs(
-    field, ledger, own_server
-):
+def test_a_shutdown_under_a_hanging_server_is_in_time_and_names_the_jobs(field, ledger, own_server):
     running = field_jobs.stubborn.enqueue()
     ended = field_jobs.until.enqueue(str(field.gate))
     process = field.ready(LEASE_DURATION=30, HEARTBEAT_INTERVAL=10, SHUTDOWN_TIMEOUT=2)

@@ -34,9 +34,7 @@ def pooler(database_url, need_program):
     shutil.rmtree(directory)
 
 
-def test_f028_all_works_through_a_pooler_with_hints_past_it(
-    field, ledger, closed, pooler, database_url
-):
+def test_all_works_through_a_pooler_with_hints_past_it(field, ledger, closed, pooler, database_url):
     every_second()
     process = field.ready(
         top={"DIRECT_DATABASE": "direct"},

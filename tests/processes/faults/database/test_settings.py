@@ -15,7 +15,7 @@ TIME_ZONE = "Asia/Shanghai"
 
 
 @pytest.mark.parametrize("command", ["check", "migrate", "runpumps"])
-def test_f086_a_project_without_time_zones_is_told_to_have_them(field, tmp_path, command):
+def test_a_project_without_time_zones_is_told_to_have_them(field, tmp_path, command):
     (tmp_path / "without_zones.py").write_text(WITHOUT_ZONES)
     environ = {
         "DJANGO_SETTINGS_MODULE": "without_zones",

@@ -24,7 +24,7 @@ def after(handle, *states):
 
 
 @pytest.mark.parametrize("way", list(WAYS))
-def test_f029_f130_what_a_body_does_to_its_connection_ends_with_it(field, ledger, closed, way):
+def test_what_a_body_does_to_its_connection_ends_with_it(field, ledger, closed, way):
     process = field.ready(POOL_SIZE=1, **WAYS[way])
     spoil: list[Any] = [jobs.swallow, jobs.leave_open, jobs.leave_broken]
     if connection.vendor == "postgresql":

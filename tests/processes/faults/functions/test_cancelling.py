@@ -33,7 +33,7 @@ def starts(ledger, handle):
     return [entry.attempt for entry in ledger.of("start") if entry.job_id == handle.id]
 
 
-def test_f146_what_does_not_run_when_it_is_cancelled_never_starts_again(field, ledger, closed):
+def test_what_does_not_run_when_it_is_cancelled_never_starts_again(field, ledger, closed):
     process = field.ready()
     retried = jobs.fail_first.enqueue()
     until(lambda: Outcome.objects.filter(job_id=retried.id, kind="failed"))
@@ -52,9 +52,7 @@ def test_f146_what_does_not_run_when_it_is_cancelled_never_starts_again(field, l
         assert starts(ledger, handle) == begun
 
 
-def test_f146_a_body_that_looks_is_stopped_and_one_that_does_not_ends_as_it_likes(
-    field, ledger, closed
-):
+def test_a_body_that_looks_is_stopped_and_one_that_does_not_ends_as_it_likes(field, ledger, closed):
     process = field.ready()
     heeds = jobs.heed.enqueue()
     gate = str(field.gate)
@@ -74,7 +72,7 @@ def test_f146_a_body_that_looks_is_stopped_and_one_that_does_not_ends_as_it_like
     assert [starts(ledger, handle) for handle in running] == [[1]] * 3
 
 
-def test_f146_what_has_ended_stays_as_it_is_and_nobody_is_made_up(field, ledger, closed):
+def test_what_has_ended_stays_as_it_is_and_nobody_is_made_up(field, ledger, closed):
     finished, failed = field_jobs.noop.enqueue(), field_jobs.fail.enqueue()
     process = field.ready()
     until(lambda: finished.refresh().state == "succeeded")

@@ -24,9 +24,7 @@ def kinds(handle):
 
 
 @pytest.mark.parametrize("first", ["lost", "waits for its retry"])
-def test_f133_lost_jobs_come_back_though_the_key_of_one_is_asked_for_again(
-    field, ledger, closed, first
-):
+def test_lost_jobs_come_back_though_the_key_of_one_is_asked_for_again(field, ledger, closed, first):
     others = jobs.first_waits.enqueue_many([(str(field.gate),)] * 10)
     keyed: backwave.JobHandle[Any]
     if first == "lost":
@@ -62,7 +60,7 @@ def turns(ledger, handles):
     return sorted(spans)
 
 
-def test_f136_a_killed_jobs_limit_is_free_after_its_lease_and_anothers_is_never_passed(
+def test_a_killed_jobs_limit_is_free_after_its_lease_and_anothers_is_never_passed(
     field, ledger, closed
 ):
     lost = jobs.alone.options(unique="k").enqueue(str(field.gate))

@@ -17,7 +17,7 @@ def begun(ledger, handles):
 
 
 @pytest.mark.parametrize("order", [BY_QUEUE, BY_PRIORITY], ids=["queues", "priorities"])
-def test_f163_strict_order_lets_nothing_less_urgent_by(field, ledger, closed, order):
+def test_strict_order_lets_nothing_less_urgent_by(field, ledger, closed, order):
     high, low, served = order
     patient = [field_jobs.noop.options(queue=low).enqueue() for _ in range(5)]
     for _ in range(4):
@@ -31,7 +31,7 @@ def test_f163_strict_order_lets_nothing_less_urgent_by(field, ledger, closed, or
     assert field.stop(process) == [0]
 
 
-def test_f163_a_pump_for_the_less_urgent_queue_runs_it_at_once(field, ledger, closed):
+def test_a_pump_for_the_less_urgent_queue_runs_it_at_once(field, ledger, closed):
     gate = str(field.gate)
     urgent = [field_jobs.until.options(queue="high").enqueue(gate) for _ in range(12)]
     process = field.ready(QUEUES=["high", "low", "default"], POOL_SIZE=2)

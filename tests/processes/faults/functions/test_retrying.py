@@ -29,7 +29,7 @@ def has_ended(handle, *, times):
 
 
 @pytest.mark.parametrize(("job_type", "attempts"), [(jobs.hang, 1), (jobs.hang_thrice, 3)])
-def test_f145_a_time_out_is_final_after_the_last_attempt(field, ledger, closed, job_type, attempts):
+def test_a_time_out_is_final_after_the_last_attempt(field, ledger, closed, job_type, attempts):
     process = field.ready()
     handle = job_type.enqueue()
     until(lambda: handle.refresh().state == "dead_lettered")
@@ -41,7 +41,7 @@ def test_f145_a_time_out_is_final_after_the_last_attempt(field, ledger, closed, 
     assert starts == list(range(1, attempts + 1))
 
 
-def test_f160_a_restart_neither_shortens_a_wait_nor_begins_it_again(field, ledger, closed, client):
+def test_a_restart_neither_shortens_a_wait_nor_begins_it_again(field, ledger, closed, client):
     client.force_login(User.objects.create_superuser("ada"))
     handle = jobs.fail_always.enqueue()
     process = field.ready()
@@ -77,9 +77,7 @@ def test_f160_a_restart_neither_shortens_a_wait_nor_begins_it_again(field, ledge
     ]
 
 
-def test_f161_a_thousand_failures_come_back_spread_out_and_hold_up_no_other_queue(
-    field, ledger, closed
-):
+def test_a_thousand_failures_come_back_spread_out_and_hold_up_no_other_queue(field, ledger, closed):
     jobs.fail_together.enqueue_many([(str(field.gate),)] * WAVE)
     # The wave comes first in its order, and has all of its slots but one.
     process = field.ready(QUEUES=["default", "other"], POOL_SIZE=4)

@@ -36,9 +36,7 @@ def clock(tmp_path, need_program):
     return WrongClock(tmp_path)
 
 
-def test_f019_a_delay_counts_from_the_databases_clock_whoever_enqueues(
-    field, ledger, closed, clock
-):
+def test_a_delay_counts_from_the_databases_clock_whoever_enqueues(field, ledger, closed, clock):
     for offset in ("+10m", "-10m"):
         known = set(Job.objects.values_list("id", flat=True))
         clock.set(offset)
@@ -64,7 +62,7 @@ def test_f019_a_delay_counts_from_the_databases_clock_whoever_enqueues(
     assert field.stop(process) == [0]
 
 
-def test_f088_a_clock_that_is_set_while_pumps_run_changes_nothing(field, ledger, closed, clock):
+def test_a_clock_that_is_set_while_pumps_run_changes_nothing(field, ledger, closed, clock):
     every_second()
     wrong, right = field.ready(environ=clock.environ), field.ready()
     handle = field_jobs.until.enqueue_many([(str(field.gate),)] * 4)[0]

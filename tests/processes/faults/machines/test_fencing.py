@@ -17,9 +17,7 @@ LEASE = QUICK["LEASE_DURATION"]
 HINTED = {"POLL_INTERVAL": 600}
 
 
-def test_f017_a_pump_that_slept_through_its_lease_changes_nothing_and_goes_on(
-    field, ledger, closed
-):
+def test_a_pump_that_slept_through_its_lease_changes_nothing_and_goes_on(field, ledger, closed):
     every_second()
     first = field.ready(**HINTED)
     handle = jobs.first_waits.enqueue(str(field.gate))
@@ -49,7 +47,7 @@ def test_f017_a_pump_that_slept_through_its_lease_changes_nothing_and_goes_on(
     ) == ["lapsed", "succeeded"]
 
 
-def test_f011_a_lonely_pump_that_slept_goes_on_where_it_was(field, ledger, closed):
+def test_a_lonely_pump_that_slept_goes_on_where_it_was(field, ledger, closed):
     every_second()
     process = field.ready()
     handle = field_jobs.until.enqueue(str(field.gate))
@@ -75,7 +73,7 @@ def test_f011_a_lonely_pump_that_slept_goes_on_where_it_was(field, ledger, close
 @pytest.mark.parametrize(
     "count", [40, pytest.param(500, marks=pytest.mark.slow)], ids=["quick", "slow"]
 )
-def test_f017_bodies_about_as_long_as_the_lease_have_one_accepted_outcome_each(
+def test_bodies_about_as_long_as_the_lease_have_one_accepted_outcome_each(
     field, ledger, closed, count
 ):
     lease = 2.0

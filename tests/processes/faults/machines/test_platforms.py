@@ -18,7 +18,7 @@ multiprocessing.set_start_method("spawn")
 """
 
 
-def test_f100_pumps_need_neither_alarms_nor_forks(field, ledger, closed, tmp_path):
+def test_pumps_need_neither_alarms_nor_forks(field, ledger, closed, tmp_path):
     (tmp_path / "sitecustomize.py").write_text(WITHOUT)
     path = f"{tmp_path}:{field.environ['PYTHONPATH']}"
     process = field.ready(environ={"PYTHONPATH": path}, SHUTDOWN_TIMEOUT=1)
@@ -32,7 +32,7 @@ def test_f100_pumps_need_neither_alarms_nor_forks(field, ledger, closed, tmp_pat
     assert process.wait() in {0, 4}
 
 
-def test_f094_a_shell_in_front_passes_the_signal_on_by_exec(field, ledger, closed):
+def test_a_shell_in_front_passes_the_signal_on_by_exec(field, ledger, closed):
     process = field.ready(prefix=("/bin/sh", "-c", 'exec "$@"', "sh"))
     field_jobs.noop.enqueue()
     until(lambda: ledger.of("start"))

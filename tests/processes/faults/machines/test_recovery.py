@@ -33,7 +33,7 @@ def from_elsewhere():
     Pump.objects.update(boot_id="another boot of another host")
 
 
-def test_f001_a_job_of_another_hosts_dead_process_waits_for_its_lease_and_no_longer(
+def test_a_job_of_another_hosts_dead_process_waits_for_its_lease_and_no_longer(
     field, ledger, closed
 ):
     handle = field_jobs.until.enqueue(str(field.gate))
@@ -56,7 +56,7 @@ def test_f001_a_job_of_another_hosts_dead_process_waits_for_its_lease_and_no_lon
     assert [entry.run for entry in ledger.of("finish")] == [2]
 
 
-def test_f002_jobs_are_recovered_although_the_rows_of_their_pump_are_gone(field, ledger, closed):
+def test_jobs_are_recovered_although_the_rows_of_their_pump_are_gone(field, ledger, closed):
     handles = field_jobs.until.enqueue_many([(str(field.gate),)] * 2)
     first = field.ready()
     until(lambda: len(ledger.of("start")) == 2)
@@ -74,7 +74,7 @@ def test_f002_jobs_are_recovered_although_the_rows_of_their_pump_are_gone(field,
     assert [Job.objects.get(pk=handle.id).spent for handle in handles] == [0, 0]
 
 
-def test_f005_f014_a_job_of_the_future_belongs_to_nobody_and_runs_once(field, ledger, closed):
+def test_a_job_of_the_future_belongs_to_nobody_and_runs_once(field, ledger, closed):
     later = field_jobs.noop.options(delay=timedelta(seconds=LEASE + 1)).enqueue()
     first, *others = (field.ready() for _ in range(3))
     first.kill()
@@ -87,9 +87,7 @@ def test_f005_f014_a_job_of_the_future_belongs_to_nobody_and_runs_once(field, le
     assert [entry.attempt for entry in ledger.of("start") if entry.job_id == later.id] == [1]
 
 
-def test_f007_the_only_attempt_survives_a_deploy_and_the_death_of_its_process(
-    field, ledger, closed
-):
+def test_the_only_attempt_survives_a_deploy_and_the_death_of_its_process(field, ledger, closed):
     handle = jobs.only_once.enqueue(str(field.gate))
     first = field.ready(SHUTDOWN_TIMEOUT=0.5)
     until(lambda: ledger.of("start"))
@@ -122,7 +120,7 @@ def begun_again(ledger, handle):
     return first.pid, again.pid
 
 
-def test_f001_a_killed_job_does_not_wait_for_its_back_off(field, ledger, closed):
+def test_a_killed_job_does_not_wait_for_its_back_off(field, ledger, closed):
     handle = jobs.patient.enqueue(str(field.gate))
     first = field.ready(**ENDLESS)
     until(lambda: ledger.of("start"))
@@ -133,7 +131,7 @@ def test_f001_a_killed_job_does_not_wait_for_its_back_off(field, ledger, closed)
     assert field.stop(second) == [0]
 
 
-def test_f001_a_lapsed_job_of_another_host_does_not_wait_any_longer(field, ledger, closed):
+def test_a_lapsed_job_of_another_host_does_not_wait_any_longer(field, ledger, closed):
     handle = jobs.patient.enqueue(str(field.gate))
     first = field.ready()
     until(lambda: ledger.of("start"))
@@ -185,7 +183,7 @@ def test_a_wrong_guess_about_who_is_dead_is_harmless(field, ledger, closed):
 @pytest.mark.parametrize(
     "count", [600, pytest.param(100_000, marks=pytest.mark.slow)], ids=["quick", "slow"]
 )
-def test_f040_many_leases_that_lapse_at_once_hold_up_nobody(field, ledger, closed, count):
+def test_many_leases_that_lapse_at_once_hold_up_nobody(field, ledger, closed, count):
     jobs.query.options(queue="elsewhere").enqueue_many([()] * count)
     while (left := Job.objects.filter(queue="elsewhere", state="scheduled").count()) > 0:
         strand("elsewhere", limit=min(left, 100))

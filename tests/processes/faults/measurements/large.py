@@ -1,4 +1,4 @@
-"""How fast pumps work on large tables: the cases F034, F035, F037 and F118."""
+"""How fast pumps work on large tables."""
 
 import os
 from contextlib import closing
