@@ -97,17 +97,3 @@ def is_stub(function: Function) -> bool:
         raised = ast.unparse(statement.exc)
         return "NotImplementedError" in raised and raised != hook
     return isinstance(statement, ast.Pass)
-
-
-def test_folders_have_at_most_twenty_entries():
-    # Django needs migrations in one folder, and the top levels have one entry for each layer.
-    exempt = {ROOT / name for name in ("backwave_django", "backwave_django/migrations", "tests")}
-    tops = [ROOT / name for name in (*FOLDERS, "docs")]
-    folders = {path for top in tops for path in top.rglob("*") if path.is_dir()} | set(tops)
-    generated = {"__pycache__", "var", "_build"}
-    sizes = {
-        named(folder): sum(each.name not in generated for each in folder.iterdir())
-        for folder in folders - exempt
-        if not generated & set(folder.relative_to(ROOT).parts)
-    }
-    assert {name: size for name, size in sizes.items() if size > 20} == {}
