@@ -5,7 +5,8 @@ from datetime import UTC, datetime
 import pytest
 from django.urls import reverse
 
-from backwave_django.models import Job
+import backwave_django as backwave
+from backwave_django.models import Job, Outcome
 from backwave_django.monitor import database_clock
 from backwave_django.testing import Harness
 from tests.pumps.any_values import INSTANTS, RUNNABLE
@@ -45,3 +46,20 @@ def test_counts_that_no_sum_holds_are_left_out(admin_client, model):
     for kind in ("failed", "gave_up"):
         f.AttemptCountFactory.create(kind=kind, number=2**63 - 1)
     assert admin_client.get(reverse(f"admin:backwave_{model}_changelist")).status_code == 200
+
+
+@backwave.job("extremes.nul", retry=backwave.Retry(max_attempts=3))
+def nul(where: str) -> str:
+    if where == "error":
+        raise ValueError("a \0 byte")
+    return "a \0 byte"
+
+
+def test_nul_in_an_output_or_in_an_error_does_not_leave_a_job_running():
+    with Harness(raises=False) as harness:
+        output, error = nul.enqueue("output"), nul.enqueue("error")
+        harness.advance(hours=1)
+    assert (output.refresh().state, output.cause) == ("dead_lettered", "output_refused")
+    assert (error.refresh().state, error.cause) == ("dead_lettered", "failed")
+    messages = Outcome.objects.filter(job_id=error.id).values_list("message", flat=True)
+    assert list(messages) == [r"a \x00 byte"] * 3

@@ -1,4 +1,7 @@
-"""Faults that users of other queues have reported about requeues, progress and cancellation."""
+"""What a requeue does to dependents, progress and cancellations.
+
+Each test names the reports of its fault in other queues.
+"""
 
 from datetime import timedelta
 
@@ -12,11 +15,11 @@ from backwave_django.testing import Harness
 pytestmark = pytest.mark.django_db
 
 
-@backwave.job("reported.step", retry=backwave.Retry(max_attempts=1))
+@backwave.job("requeues.step", retry=backwave.Retry(max_attempts=1))
 def step() -> None: ...
 
 
-@backwave.job("reported.rows", retry=backwave.Retry(max_attempts=2))
+@backwave.job("requeues.rows", retry=backwave.Retry(max_attempts=2))
 def rows(*, cancel: bool = False, ctx: backwave.JobContext = backwave.context()) -> None:
     if ctx.lease_token > 2 - cancel:
         return

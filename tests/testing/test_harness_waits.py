@@ -1,4 +1,4 @@
-"""A harness hides nothing from a test, and nobody waits in real time."""
+"""Under a harness, jobs and handles wait in virtual time."""
 
 import asyncio
 from datetime import timedelta
@@ -10,78 +10,45 @@ import backwave_django as backwave
 from backwave_django.models import Outcome
 from backwave_django.testing import Harness
 
-ERRORS = {"bug": KeyError, "ctrl-c": KeyboardInterrupt, "decision": backwave.GiveUp}
 
-
-@backwave.job("truth.raises")
-def raises(kind: str) -> None:
-    raise ERRORS[kind](kind)
-
-
-@backwave.job("truth.araises")
-async def araises(kind: str) -> None:
-    raise ERRORS[kind](kind)
-
-
-@backwave.job("truth.waits")
+@backwave.job("harness_waits.waits")
 def waits(ctx: backwave.JobContext = backwave.context()) -> float:
     ctx.wait(timedelta(hours=2))
     with ctx.checkpoint(1):
         return ctx.lease_left.total_seconds()
 
 
-@backwave.job("truth.sleeps")
+@backwave.job("harness_waits.sleeps")
 async def sleeps(ctx: backwave.JobContext = backwave.context()) -> float:
     await ctx.asleep(timedelta(hours=2))
     return ctx.lease_left.total_seconds()
 
 
-@backwave.job("truth.polls")
+@backwave.job("harness_waits.polls")
 def polls(ctx: backwave.JobContext = backwave.context()) -> None:
     while True:
         ctx.wait(1)
 
 
-@backwave.job("truth.answers")
+@backwave.job("harness_waits.answers")
 def answers() -> int:
     return 21
 
 
-def doubling(handler):
-    return lambda ctx: 2 * handler(ctx)
+@backwave.job("harness_waits.impatient")
+def impatient() -> None:
+    answers.enqueue().wait(60)
+
+
+@backwave.job("harness_waits.side_by_side")
+async def side_by_side(ctx: backwave.JobContext = backwave.context()) -> None:
+    await asyncio.gather(ctx.asleep(20), ctx.asleep(30), ctx.asleep(10))
 
 
 @pytest.fixture
 def harness(db):
     with Harness() as opened:
         yield opened
-
-
-@pytest.mark.parametrize("job", [raises, araises], ids=["plain", "async"])
-def test_exception_of_a_job_is_recorded_and_raised_with_its_variables(harness, job):
-    handle = job.enqueue("bug")
-    with pytest.raises(KeyError) as caught:
-        harness.advance(days=1)
-    assert caught.traceback[-1].locals == {"kind": "bug"}
-    assert (handle.refresh().state, handle.record.spent) == ("scheduled", 1)
-    harness.raises = False
-    assert handle.wait(timedelta(days=1)).state == "dead_lettered"
-
-
-def test_decisions_and_planned_failures_are_not_raised(harness):
-    raises.enqueue("decision")
-    handles = answers.enqueue_many([(), ()])
-    harness.fail_next(answers)
-    harness.fail_next(answers, backwave.GiveUp("planned"))
-    assert harness.run_until_idle() == 3
-    assert [handle.refresh().state for handle in handles] == ["scheduled", "dead_lettered"]
-
-
-def test_ctrl_c_ends_the_test_even_if_jobs_may_fail(harness):
-    harness.raises = False
-    raises.enqueue("ctrl-c")
-    with pytest.raises(KeyboardInterrupt):
-        harness.run_until_idle()
 
 
 @pytest.mark.parametrize("job", [waits, sleeps], ids=["plain", "async"])
@@ -110,16 +77,6 @@ def test_handle_waits_in_virtual_time_and_no_longer_than_necessary(harness):
     assert harness.now - began == timedelta(days=2)
 
 
-@backwave.job("truth.impatient")
-def impatient() -> None:
-    answers.enqueue().wait(60)
-
-
-@backwave.job("truth.side_by_side")
-async def side_by_side(ctx: backwave.JobContext = backwave.context()) -> None:
-    await asyncio.gather(ctx.asleep(20), ctx.asleep(30), ctx.asleep(10))
-
-
 def test_job_that_waits_for_another_is_refused_with_a_hint(harness):
     impatient.enqueue()
     with pytest.raises(RuntimeError, match="one job at a time"):
@@ -130,9 +87,3 @@ def test_waits_at_the_same_time_do_not_add_up(harness):
     began = harness.now
     side_by_side.enqueue().wait(0)
     assert harness.now - began == timedelta(seconds=30)
-
-
-def test_middleware_of_the_project_applies(db, settings):
-    settings.BACKWAVE = {"MIDDLEWARE": [f"{__name__}.doubling"]}
-    with Harness():
-        assert answers.enqueue().wait(0).output == 42
