@@ -1,6 +1,13 @@
 import pytest
 
-from backwave_django.core.texts import flaw, is_storable, make_storable, without_passwords
+from backwave_django.core.texts import (
+    flaw,
+    is_storable,
+    make_storable,
+    names_in,
+    object_in,
+    without_passwords,
+)
 
 
 @pytest.mark.parametrize("text", ["", "plain", "\x01\x7f", "häß 🜂", "\ue000"])
@@ -32,3 +39,14 @@ def test_what_databases_refuse_is_found_and_spelled_out(text, problem, spelled):
 )
 def test_a_drivers_message_loses_only_its_passwords(text, shown):
     assert without_passwords(text) == shown
+
+
+@pytest.mark.parametrize("value", [None, 3, "text", ["a"], True])
+def test_what_is_no_object_reads_as_an_empty_one(value):
+    assert object_in(value) == {}
+
+
+def test_only_texts_are_names():
+    assert names_in(["a", 1, None, ["b"], "c"]) == ["a", "c"]
+    assert names_in({"a": 1}) == names_in("abc") == names_in(None) == []
+    assert object_in({"a": 1}) == {"a": 1}

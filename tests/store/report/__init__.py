@@ -1,0 +1,1 @@
+"""What the store writes when attempts end."""

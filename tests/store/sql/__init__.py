@@ -1,0 +1,1 @@
+"""Statements, their values and their faults."""

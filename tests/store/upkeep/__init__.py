@@ -1,0 +1,1 @@
+"""What pumps write to keep their leases."""
