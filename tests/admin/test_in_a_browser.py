@@ -11,8 +11,8 @@ from django.utils import timezone
 from backwave_django.models import Job, Lease, Queue
 from backwave_django.testing import Harness
 from tests.admin.jobs.test_waits import order
-from tests.console import pages, visits
-from tests.console.incident import Incident
+from tests.admin_tour import pages, visits
+from tests.admin_tour.incident import Incident
 from tests.pumps.attempting import body_of
 from tests.support.browser import browser
 from tests.support.factories import (

@@ -11,8 +11,8 @@ from django.utils import timezone
 from backwave_django.jobs.observers import MARK
 from backwave_django.models import Checkpoint, Job, OperatorAction, Outcome
 from tests.admin.conftest import text_of
-from tests.console import pages, times
-from tests.console.incident import Incident
+from tests.admin_tour import pages, times
+from tests.admin_tour.incident import Incident
 from tests.support import factories as f
 
 pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]

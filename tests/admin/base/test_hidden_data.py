@@ -14,7 +14,7 @@ from backwave_django.core.errors import StoreError
 from backwave_django.store.sql.faults import translate_errors
 from testproject.shop.models import Customer, Order
 from tests.admin.conftest import text_of
-from tests.console.pages import lists, url
+from tests.admin_tour.pages import lists, url
 from tests.support import factories as f
 
 pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]

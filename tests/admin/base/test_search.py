@@ -8,7 +8,7 @@ from backwave_django import operations
 from backwave_django.models import FormerPump, Pump
 from backwave_django.monitor.jobs import selection
 from tests.admin.conftest import text_of
-from tests.console.pages import url
+from tests.admin_tour.pages import url
 from tests.support.factories import (
     MINUTE,
     T0,

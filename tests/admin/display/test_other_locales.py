@@ -7,8 +7,8 @@ import pytest
 from django.utils import numberformat
 
 from backwave_django.models import Pump
-from tests.console import pages
-from tests.console.incident import Incident
+from tests.admin_tour import pages
+from tests.admin_tour.incident import Incident
 
 pytestmark = pytest.mark.not_quick
 

@@ -19,7 +19,7 @@ from aiosmtpd.controller import Controller
 from aiosmtpd.handlers import Mailbox
 
 from testproject.devpostgres import PrivatePostgres, free_port
-from tests.broker.brokers import Redis
+from tests.taking_messages.brokers import Redis
 
 ROOT = Path(__file__).resolve().parents[3]
 GUIDE = (ROOT / "docs/how-to/integrate/come-from-celery.md").read_text()

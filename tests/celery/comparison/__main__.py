@@ -7,9 +7,9 @@ from contextlib import closing
 from importlib.metadata import version
 from pathlib import Path
 
-from tests.broker.brokers import Redis
 from tests.celery.comparison import sides
 from tests.celery.comparison.differences import unexplained
+from tests.taking_messages.brokers import Redis
 
 
 def main() -> int:

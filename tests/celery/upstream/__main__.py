@@ -15,7 +15,7 @@ from importlib.metadata import version
 from pathlib import Path
 
 from testproject.devpostgres import PrivatePostgres
-from tests.broker.brokers import Redis
+from tests.taking_messages.brokers import Redis
 
 ROOT = Path(__file__).resolve().parents[3]
 FILES = ("t/integration/test_tasks.py", "t/integration/test_canvas.py")

@@ -1,4 +1,4 @@
-"""The guide with kombu's broker in memory. tests/broker/ runs the same code with real ones."""
+"""The guide with kombu's broker in memory. tests/taking_messages/ runs it with real ones."""
 
 import sys
 

@@ -3,8 +3,8 @@
 import pytest
 
 from backwave_django.models import Job, OperatorAction, Outcome
-from tests.console import pages
-from tests.console.incident import Incident
+from tests.admin_tour import pages
+from tests.admin_tour.incident import Incident
 from tests.processes.app.jobs import noop
 from tests.support.factories import ScheduleFactory
 

@@ -19,8 +19,8 @@ pytest.importorskip("kombu")
 from kombu import Producer, Queue
 
 from backwave_django.models import Job
-from tests.broker.brokers import Broker, RabbitMQ, Redis
 from tests.support.waiting import until
+from tests.taking_messages.brokers import Broker, RabbitMQ, Redis
 
 ORDERS = Queue("orders")
 MESSAGES = int(os.environ.get("BROKER_MESSAGES", "300"))

@@ -11,9 +11,9 @@ from django.db import connection, reset_queries
 from django.test import Client
 from django.test.utils import CaptureQueriesContext
 
-from tests.console import pages
-from tests.console.history import add_history
-from tests.console.incident import Incident
+from tests.admin_tour import pages
+from tests.admin_tour.history import add_history
+from tests.admin_tour.incident import Incident
 
 REPEATS = 7
 _NOT_COUNTED = re.compile(r"^(BEGIN|COMMIT|SAVEPOINT|RELEASE)|FROM .(django_session|auth_user).")

@@ -7,7 +7,7 @@ from django.db.backends.utils import CursorWrapper
 from django.utils import timezone
 
 from testproject.devmysql import LONG_RECURSION
-from tests.console.incident import TYPES
+from tests.admin_tour.incident import TYPES
 from tests.support.factories import current_period
 
 WEEK_SECONDS = 7 * 24 * 3_600

@@ -9,9 +9,9 @@ from pathlib import Path
 from django.test import Client
 from pytest_django.live_server_helper import LiveServer
 
-from tests.console import pages
-from tests.console.history import add_history
-from tests.console.incident import Incident
+from tests.admin_tour import pages
+from tests.admin_tour.history import add_history
+from tests.admin_tour.incident import Incident
 from tests.support.browser import Browser, browser
 
 LOOKS = {"light": (1280, "light"), "dark": (1280, "dark"), "phone": (390, "light")}

@@ -21,7 +21,7 @@ _MYSQL = {**WITHOUT_SYNC, "innodb-buffer-pool-size": "1G"}
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.console", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.admin_tour", description=__doc__)
     parser.add_argument("task", choices=("pictures", "times"))
     parser.add_argument("--database", choices=(*DATABASES, *PROGRAMS), default="sqlite")
     parser.add_argument("--jobs", type=int, default=200_000, help="Default: 200,000.")
@@ -44,7 +44,7 @@ def main() -> None:
 
 
 def _run(options: argparse.Namespace, home: Path) -> Iterator[str]:
-    from tests.console import times, visits  # noqa: PLC0415 - after Django's setup
+    from tests.admin_tour import times, visits  # noqa: PLC0415 - after Django's setup
 
     call_command("migrate", verbosity=0)
     client = Client()

@@ -1,1 +1,0 @@
-"""The admin on a bad day, for tests, screenshots and measurements: ``python -m tests.console``."""
