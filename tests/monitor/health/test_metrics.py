@@ -26,7 +26,7 @@ from tests.support.factories import (
     QueueFactory,
 )
 
-DOCS = Path(__file__).parent.parent.parent / "docs" / "monitoring"
+DOCS = Path(__file__).parents[3] / "docs" / "monitoring"
 NAME = re.compile(r"\bbackwave_\w+")
 
 pytestmark = pytest.mark.django_db
