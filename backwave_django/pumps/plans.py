@@ -16,6 +16,7 @@ from backwave_django.core.bounds import NEWS_INTERVAL
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.errors import ConfigurationError, JobTimedOut
 from backwave_django.core.groups import StopRule
+from backwave_django.jobs.declare.options import has_claim_option
 from backwave_django.jobs.declare.registry import Prefork, declared_limits, registry
 
 #: How long a pool of Celery's tasks waits for them at a shutdown. Celery's own has no limit.
@@ -104,9 +105,7 @@ def config_with(wire_name: str, config: DriverConfig) -> DriverConfig | None:
     job_type = registry.find(wire_name)
     if job_type is None or job_type.wire_name in registry.built_in:
         return None
-    options = (job_type.retry, job_type.timeout, job_type.limit)
-    flags = (job_type.at_most_once, job_type.own_process, job_type.is_async)
-    if options == (None, None, None) and not any(flags) and job_type.retries(JobTimedOut):
+    if not (has_claim_option(job_type) or job_type.is_async) and job_type.retries(JobTimedOut):
         return None  # The worker applies all other options itself.
     registry.add_alias(wire_name, job_type)
     return replace(config, **_job_type_tables(config))

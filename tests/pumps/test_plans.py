@@ -1,11 +1,16 @@
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
 
 from backwave_django import conf
 from backwave_django.core.errors import ConfigurationError
+from backwave_django.core.groups import StopRule
+from backwave_django.jobs.declare.options import OPTIONS
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import new_id
-from backwave_django.pumps.plans import driver_config, plan_node
+from backwave_django.pumps.plans import config_with, driver_config, plan_node
+from tests.jobs.pairs.options import ROWS
 
 GROUPS = {
     "web": {"QUEUES": ["critical", "default"], "POOL_SIZE": 5, "PUMPS": 2},
@@ -54,3 +59,17 @@ def test_a_driver_gets_the_settings_of_its_group(config):
     assert (driver.name, driver.pump_id, driver.pool_size) == ("bulk", pump_id, 3)
     assert driver.weights == {"imports": 6, "reports": 1}
     assert driver.heartbeat_interval == timedelta(seconds=20)
+
+
+@pytest.mark.parametrize("option", OPTIONS)
+def test_newly_imported_type_renews_the_config_if_its_option_changes_it(
+    config, monkeypatch, option
+):
+    monkeypatch.setattr(registry, "_by_name", {})
+    monkeypatch.setattr(registry, "limited", set())
+    group, row = config.group("web"), ROWS[option]
+    before = driver_config(group, pump_id=new_id(), stop=StopRule())
+    row.declare()
+    after = driver_config(group, pump_id=before.pump_id, stop=StopRule())
+    is_changed = replace(after, job_versions=before.job_versions) != before
+    assert config_with(row.wire_name, before) == (after if is_changed else None)

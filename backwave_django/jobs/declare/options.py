@@ -14,7 +14,7 @@ from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.settings.fields import settings_of
 from backwave_django.core.settings.validators import flag, optional, whole
 from backwave_django.core.texts import trim
-from backwave_django.jobs.declare.job_type import Declaration, RetryDelay, TimeoutMode
+from backwave_django.jobs.declare.job_type import Declaration, JobType, RetryDelay, TimeoutMode
 from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.enqueue.options import check_priority, check_timeout, unique_rule
@@ -67,10 +67,14 @@ class JobOptions(TaskOptions, total=False):
 
 
 class Option(NamedTuple):
-    """The check of an option. ``in_settings`` reads it from ``JOB_OPTIONS``, if it may be there."""
+    """The check of an option. ``in_settings`` reads it from ``JOB_OPTIONS``, if it may be there.
+
+    ``in_claim`` says that a pump must know the option when it claims a job.
+    """
 
     check: Check
     in_settings: Check | None = None
+    in_claim: bool = False
 
 
 def _optional(check: Callable[[Any], object]) -> Check:
@@ -140,15 +144,16 @@ OPTIONS: Final[Mapping[str, Option]] = {
     "priority": Option(
         lambda value, _name: check_priority(value), whole(minimum=-100, maximum=100)
     ),
-    "retry": Option(_optional(check_retry), _retry_of_dict),
+    "retry": Option(_optional(check_retry), _retry_of_dict, in_claim=True),
     "retry_on": Option(_optional(lambda value: check_exceptions("retry_on", value)), _imported),
     "give_up_on": Option(lambda value, name: check_exceptions(name, value), _imported),
     "retry_delay": Option(_accepting(callable, "a function(attempt, error)")),
-    "timeout": Option(_optional(check_timeout), _as_given),
+    "timeout": Option(_optional(check_timeout), _as_given, in_claim=True),
     "timeout_mode": Option(_timeout_mode, _as_given),
     "limit": Option(
         _accepting(lambda value: isinstance(value, Limit), "a backwave.Limit(key, number)"),
         _as_given,
+        in_claim=True,
     ),
     "share": Option(_as_given),
     "aliases": Option(_aliases),
@@ -160,8 +165,8 @@ OPTIONS: Final[Mapping[str, Option]] = {
     ),
     "schedulable": Option(_FLAG),
     "atomic": Option(_FLAG),
-    "at_most_once": Option(_FLAG, flag),
-    "own_process": Option(_FLAG, flag),
+    "at_most_once": Option(_FLAG, flag, in_claim=True),
+    "own_process": Option(_FLAG, flag, in_claim=True),
     "memory_limit": Option(
         _accepting(
             lambda value: type(value) is int and 1 <= value < 2**63,
@@ -179,6 +184,13 @@ OPTIONS: Final[Mapping[str, Option]] = {
     "secret": Option(_secret),
 }
 IN_SETTINGS: Final = {name: each.in_settings for name, each in OPTIONS.items() if each.in_settings}
+
+
+def has_claim_option(job_type: JobType[Any, Any]) -> bool:
+    """Return whether ``job_type`` sets an option that a pump must know when it claims a job."""
+    defaults = Declaration()
+    names = (name for name, option in OPTIONS.items() if option.in_claim)
+    return any(job_type.option(name) != getattr(defaults, name) for name in names)
 
 
 def build_declaration(wire_name: str | None, /, **options: object) -> Declaration:
