@@ -47,7 +47,8 @@ def wire(app: AppConfig) -> None:
     ports.wire(ports.Ports(store=default_store, operations=operations, monitor=monitor))
     registry.built_in[REQUEUE_REST.wire_name] = REQUEUE_REST
     registry.uses_django_tasks = _stores_tasks()
-    registry.finders[1:] = [_find_mail_job, *([task_at] if registry.uses_django_tasks else [])]
+    registry.finders["mail"] = _find_mail_job
+    registry.finders["tasks"] = task_at if registry.uses_django_tasks else None
     import_job_modules(besides=app)
     pre_migrate.connect(_migrate_first, sender=app)
     post_migrate.connect(_fit_tables, sender=app)

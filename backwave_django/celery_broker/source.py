@@ -49,7 +49,7 @@ def install() -> None:
     registry.built_in[settle.wire_name] = settle
     observers.add(DeclaredObserver(REQUEUEABLE, (f"{PREFIX}*",), settle, _is_unseen))
     tasks = registry.source = Tasks()
-    registry.finders.insert(1, tasks.find)
+    registry.finders["celery"] = tasks.find
     if router.routers:
         router.routers = [_OwnResults(), *router.routers]
 

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from datetime import timedelta
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Literal, Protocol, TypeAlias
 
 from django.apps import apps
 from msgspec import Struct
@@ -29,6 +29,8 @@ from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.runtime.parameters import Call
 
 AnyJobType: TypeAlias = JobType[Any, Any]
+#: Looks up a name that is not declared, and may import a module for that.
+Finder: TypeAlias = Callable[[str], AnyJobType | None]
 #: Announces that a shutdown has begun. Further calls do nothing.
 Notice: TypeAlias = "Callable[[], object]"
 #: Backwave's job type for mail, which a process declares when it first needs it.
@@ -68,8 +70,13 @@ class Registry:
         self._unnamed: list[AnyJobType] = []
         #: Backwave's own job types. Every process has them, so no list of a project names them.
         self.built_in: dict[str, AnyJobType] = {}
-        #: Each looks up a name that is not declared, and may import a module for that.
-        self.finders: list[Callable[[str], AnyJobType | None]] = [self._find_built_in]
+        #: The finder of each integration that is in use, in the order of the search. Django's tasks
+        #: come last, because their finder imports any name that looks like a dotted path.
+        self.finders: dict[Literal["celery", "mail", "tasks"], Finder | None] = {
+            "celery": None,
+            "mail": None,
+            "tasks": None,
+        }
         #: Whether ``TASKS`` names Backwave's backend.
         self.uses_django_tasks = False
         #: The names of all job types that have had a limit. Jobs of the others need no check.
@@ -131,10 +138,8 @@ class Registry:
 
     def resolve(self, wire_name: str) -> AnyJobType | None:
         """Return the job type that any process finds by this name alone, or ``None``."""
-        return next(filter(None, (find(wire_name) for find in self.finders)), None)
-
-    def _find_built_in(self, wire_name: str) -> AnyJobType | None:
-        return self.built_in.get(wire_name)
+        found = (find(wire_name) for find in self.finders.values() if find is not None)
+        return self.built_in.get(wire_name) or next(filter(None, found), None)
 
     def declared(self, wire_name: str) -> AnyJobType | None:
         """Return the job type that was declared under this wire name or alias, or ``None``."""
