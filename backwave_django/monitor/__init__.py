@@ -13,7 +13,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from backwave_django.monitor.queries import *  # noqa: F403 - It has __all__.
+    from backwave_django.monitor.queries import *  # noqa: F403 - It imports only what it exports.
 else:
 
     @cache
