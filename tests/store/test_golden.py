@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from backwave_django.store.backends import DATABASES
-from backwave_django.store.claim.postgresql import CLAIM, CLAIM_IN_ONE, LEASE
+from backwave_django.store.claim.postgresql import CLAIM, LEASE
 from backwave_django.store.claim.survey import PLAIN
 from backwave_django.store.report.postgresql import REPORT
 from backwave_django.store.upkeep.heartbeat import NEWS, OWNED, RENEW, SEEN
@@ -18,7 +18,6 @@ from backwave_django.store.upkeep.heartbeat import NEWS, OWNED, RENEW, SEEN
 GOLDEN = Path(__file__).parent / "golden"
 HOT = {
     "claim": (CLAIM,),
-    "claim_in_one_lane": (CLAIM_IN_ONE,),
     "claim_under_limits": (LEASE,),
     "heartbeat": (RENEW, SEEN, OWNED, NEWS),
     "report": (REPORT,),

@@ -54,20 +54,6 @@ pick AS MATERIALIZED (
       AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
     ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED) j LIMIT %(size)s),
 """
-#: The same for one lane, which most claims have. Without arrays, a job starts sooner.
-_PICK_IN_ONE: Final = """
-WITH pick AS MATERIALIZED (
-  SELECT b.id, 1 AS ord, gen_random_uuid() AS lease_id FROM {job} b
-  WHERE b.state = 'scheduled' AND b.limit_key IS NULL AND b.queue = %(queue)s::text
-    AND b.priority = %(priority)s::smallint AND b.due_at <= %(now)s
-    AND (b.due_at, b.id) >= (%(floor)s::timestamptz, %(floor_id)s::uuid)
-    AND (b.deadline IS NULL OR b.deadline > %(now)s)
-    AND (b.wire_name || ' ' || b.payload_version = ANY (%(others)s::text[])) IS NOT TRUE
-    AND NOT EXISTS (SELECT FROM {queue} q WHERE q.name = %(queue)s::text AND (q."window" IS NULL
-      AND (NOT q.paused OR q.paused_until <= %(now)s)) IS NOT TRUE)
-    AND NOT EXISTS (SELECT FROM {limit} c WHERE c.key = {key_of:%(queue)s::text})
-  ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED),
-"""
 #: For jobs under limits, which were picked and locked one lane at a time.
 _PICKED: Final = """
 WITH pick AS MATERIALIZED (
@@ -99,7 +85,6 @@ SELECT lease_id, id AS job_id, wire_name, queue, run, spent, payload, payload_ve
 FROM claimed ORDER BY ord, due_at, id
 """
 CLAIM: Final = Statement(_PICK + _LEASE, ClaimedRow)
-CLAIM_IN_ONE: Final = Statement(_PICK_IN_ONE + _LEASE, ClaimedRow)
 LEASE: Final = Statement(_PICKED + _LEASE, ClaimedRow)
 
 
@@ -124,23 +109,15 @@ def claim_query(
 ) -> Query:
     """Return the statement for ``lanes``, with its parameters."""
     memory = session.memory(LaneMemory)
-    parameters = {
-        "size": limit,
-        "others": session.memory(LeftToOthers).by(request.pump_id, now=now) or None,
-        **_lease_parameters(request, now=now),
-    }
-    if len(lanes) == 1:
-        (lane,) = lanes
-        due, job_id = memory.floor(lane)
-        parameters.update(queue=lane.queue, priority=lane.priority, floor=due, floor_id=job_id)
-        return CLAIM_IN_ONE, parameters
     floors = [memory.floor(lane) for lane in lanes]
     return CLAIM, {
         "queues": [lane.queue for lane in lanes],
         "priorities": [lane.priority for lane in lanes],
         "floors": [due for due, _ in floors],
         "floor_ids": [job_id for _, job_id in floors],
-        **parameters,
+        "size": limit,
+        "others": session.memory(LeftToOthers).by(request.pump_id, now=now) or None,
+        **_lease_parameters(request, now=now),
     }
 
 
