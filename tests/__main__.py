@@ -1,40 +1,26 @@
-"""``python -m tests``: the suite, on SQLite and on PostgreSQL.
+"""Run the everyday tests on SQLite and on PostgreSQL. Other arguments go to pytest.
 
-It starts the servers, and runs pytest on each. Arguments are handed to pytest, except these:
-
-- ``--database sqlite|postgresql|mariadb|mysql`` uses only one database.
-- ``--quick`` leaves out the slower tests. It uses SQLite unless you name a database.
-- ``--long`` runs only most tests with real processes, and the searches through many cases. Other
-  runs leave them out.
-- ``--field`` runs only the tests of faults, which other runs leave out. Each of its tests puts real
-  processes through one fault, and mostly waits.
-- ``--all`` runs each test on both, those of ``--long`` and ``--field`` too. Otherwise, only the
-  tests of the store and of the pumps run on both, and each of the others runs on one of them.
-
-PostgreSQL is a private server out of a wheel, and MariaDB and MySQL are private servers from
-installed programs, unless ``DATABASE_URL`` names one. If it names MySQL, that is the default.
+Each server is a private one, unless DATABASE_URL names a server of that kind. PostgreSQL comes
+with the packages. MariaDB and MySQL must be installed.
 """
 
 import argparse
 import os
+import secrets
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
-from testproject.devmysql import PROGRAMS, WITHOUT_SYNC, PrivateMySQL
-from testproject.devpostgres import PrivatePostgres
+from tests.replays import LOGS
+from tests.support.databases import INCLUDED, TITLES, server_of
 
 ROOT = Path(__file__).resolve().parent.parent
-TITLES = {"sqlite": "SQLite", "postgresql": "PostgreSQL", "mariadb": "MariaDB", "mysql": "MySQL"}
-DATABASES = ("sqlite", "postgresql")
-FAULTS = "tests/processes/faults"
-TIMEOUT_SECONDS = 180
-WORKERS = 3
+#: One more than there are cores, because many tests wait for something.
+WORKERS = min((os.cpu_count() or 2) + 1, 6)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -42,43 +28,25 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m tests", description=__doc__, allow_abbrev=False
     )
-    parser.add_argument("--database", choices=TITLES, action="append")
-    parser.add_argument("--quick", action="store_true")
-    parser.add_argument("--field", action="store_true")
-    parser.add_argument("--long", action="store_true")
-    parser.add_argument("--all", action="store_true")
-    options, rest = parser.parse_known_args(arguments)
-    databases = options.database or _default_databases(quick=options.quick)
-    # Named tests run on both, for whoever works on them.
-    is_unabridged = options.all or any(map(_names_tests, rest))
-    chosen = "field" if options.field else "long" if options.long else ""
-    flags = (
-        ["-m", f"{chosen} and not slow" if chosen else "not slow"] if chosen or options.all else []
+    parser.add_argument("--database", choices=TITLES, action="append", help="use only this one")
+    parser.add_argument(
+        "--seed", type=int, default=secrets.randbits(32), help="repeat the run with this seed"
     )
-    if set(databases) == set(DATABASES) and not is_unabridged:
-        flags.append("--share-databases")
-    if options.field and not is_unabridged:
-        flags.append(FAULTS)  # Collecting the other tests would take longer than many faults do.
-    if options.quick:
-        flags += ["--without=long", "--without=field", "--without=not_quick"]
+    options, rest = parser.parse_known_args(arguments)
+    is_mysql_given = os.environ.get("DATABASE_URL", "").startswith("mysql://")
     results: dict[str, tuple[int, float]] = {}
-    for database in databases:
+    for database in options.database or (["mysql"] if is_mysql_given else INCLUDED):
         started = time.perf_counter()
-        _say(f"\n{TITLES[database]}\n{'=' * len(TITLES[database])}")
-        again = ["--without=no_database"] if results else []
-        with _url_of(database) as url:
-            code = _pytest([*flags, *again, *rest], url=url)
+        _say(f"\n=== {TITLES[database]}, with --seed {options.seed}")
+        with server_of(database) as server:
+            code = _pytest(rest, url=server.url, seed=options.seed)
+            if code not in {0, pytest.ExitCode.NO_TESTS_COLLECTED}:
+                server.keep_log(LOGS / f"server-{database}-{options.seed}.log")
         results[database] = (code, time.perf_counter() - started)
     _say("")
     for database, (code, seconds) in results.items():
         _say(f"{TITLES[database]}: {_verdict(code)} in {seconds:.0f} s")
     return _worst([code for code, _ in results.values()])
-
-
-def _default_databases(*, quick: bool) -> tuple[str, ...]:
-    if os.environ.get("DATABASE_URL", "").startswith("mysql://"):
-        return ("mysql",)
-    return ("sqlite",) if quick else DATABASES
 
 
 def _verdict(code: int) -> str:
@@ -88,41 +56,20 @@ def _verdict(code: int) -> str:
 
 
 def _worst(codes: Sequence[int]) -> int:
-    """The exit code of it all. A choice of tests may leave one database without any, not both."""
+    """Return the exit code of all runs. Some databases may have no test to run, but not all."""
     of_tests = [abs(code) for code in codes if code != pytest.ExitCode.NO_TESTS_COLLECTED]
     return max(of_tests, default=int(pytest.ExitCode.NO_TESTS_COLLECTED))
 
 
-@contextmanager
-def _url_of(database: str) -> Iterator[str]:
-    """The ``DATABASE_URL`` of a run; empty for the default, which is SQLite."""
-    given = os.environ.get("DATABASE_URL", "")
-    if database == "sqlite":
-        yield ""
-    elif given.startswith("mysql://" if database in PROGRAMS else ("postgres://", "postgresql://")):
-        yield given
-    elif database in PROGRAMS:
-        with PrivateMySQL(database, settings=WITHOUT_SYNC) as mysql:
-            yield mysql.create_database("shop")
-    else:
-        # Without autovacuum, a test's plans do not depend on when it runs.
-        with PrivatePostgres(settings={"fsync": "off", "autovacuum": "off"}) as server:
-            yield server.create_database("shop")
-
-
-def _names_tests(argument: str) -> bool:
-    return argument.startswith("tests")
-
-
-def _pytest(arguments: Sequence[str], *, url: str) -> int:
+def _pytest(arguments: Sequence[str], *, url: str, seed: int) -> int:
     unwanted = {"DATABASE_URL", "PYTHONDONTWRITEBYTECODE"}
     environ = {key: value for key, value in os.environ.items() if key not in unwanted}
     # Tests start hundreds of processes. None should compile what another one has compiled.
     environ["PYTHONPYCACHEPREFIX"] = str(ROOT / ".pytest_cache" / "bytecode")
+    environ["PYTHONHASHSEED"] = str(seed)
     if url:
         environ["DATABASE_URL"] = url
-    # One more than there are cores, since many tests wait for something.
-    defaults = [f"--timeout={TIMEOUT_SECONDS}", f"-n{WORKERS}", "--dist=worksteal", "-q"]
+    defaults = [f"-n{WORKERS}", "--dist=worksteal", "-q", f"--randomly-seed={seed}"]
     command = [sys.executable, "-m", "pytest", *defaults, *arguments]
     return subprocess.run(command, cwd=ROOT, env=environ, check=False).returncode
 

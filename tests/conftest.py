@@ -3,16 +3,15 @@
 Without it that is SQLite, in a fresh file. ``python -m tests`` makes a run on each database.
 """
 
+import gc
 import logging
 import os
 import shutil
 import signal
-import sys
 import warnings
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from urllib.parse import quote
-from zlib import crc32
 
 import pytest
 from django.conf import settings
@@ -28,9 +27,7 @@ from backwave_django.checks.tasks import check_celery_bridge
 from testproject.devpostgres import PrivatePostgres
 from tests.support.flushing import empty_databases
 
-#: The selection in ``pyproject.toml``, which also explains the marks.
-EVERYDAY = "not slow and not long and not field"
-POSTGRES_ONLY_FIXTURES = {"postgres_server"}
+pytest_plugins = ["tests.replays", "tests.tiers"]
 
 # How long an example takes says something about the machine, not about what is tested.
 hypothesis_settings.register_profile(
@@ -39,23 +36,20 @@ hypothesis_settings.register_profile(
 hypothesis_settings.load_profile("any machine")
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Declare the options that ``python -m tests`` passes."""
-    parser.addoption(
-        "--without", action="append", default=[], metavar="MARK", help="leave these tests out"
-    )
-    parser.addoption(
-        "--share-databases",
-        action="store_true",
-        help="run about half of the tests, because a run on the other database has the rest",
-    )
-
-
-def pytest_configure(config: pytest.Config) -> None:
+def pytest_configure() -> None:
     """Make the suite independent of how it was started."""
     _obey_signals()
-    if config.args_source is config.ArgsSource.ARGS and config.option.markexpr == EVERYDAY:
-        config.option.markexpr = "not slow"  # Whoever names a path wants its long tests too.
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Spare the garbage collector the millions of objects that last as long as the run."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def _obey_signals() -> None:
@@ -66,48 +60,6 @@ def _obey_signals() -> None:
         if hasattr(signal, name) and signal.getsignal(getattr(signal, name)) is signal.SIG_IGN:
             # A handler, unlike SIG_IGN, is not passed on to the programs that a test starts.
             signal.signal(getattr(signal, name), lambda *_: None)
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Give a test the ``pytestmark`` of the packages around it, which pytest itself ignores."""
-    package = item.module.__name__
-    while package := package.rpartition(".")[0]:
-        marks = getattr(sys.modules[package], "pytestmark", [])
-        for mark in marks if isinstance(marks, list) else [marks]:
-            item.add_marker(mark)
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out what belongs to another database's run."""
-    left_out = [item for item in items if not _belongs_here(item)]
-    if left_out:
-        config.hook.pytest_deselected(items=left_out)
-        items[:] = [item for item in items if _belongs_here(item)]
-
-
-def _belongs_here(item: pytest.Item) -> bool:
-    if any(map(item.get_closest_marker, item.config.option.without)):
-        return False
-    marks = list(item.iter_markers("vendor"))
-    # Several marks of one name each add up. A mark of several names yields to a closer one.
-    vendors = {
-        name for mark in marks if mark is marks[0] or len(mark.args) == 1 for name in mark.args
-    }
-    if POSTGRES_ONLY_FIXTURES & set(getattr(item, "fixturenames", ())):
-        vendors.add("postgresql")
-    if vendors or not item.config.option.share_databases:
-        return not vendors or connection.vendor in vendors
-    return _is_in_share(item)
-
-
-def _is_in_share(item: pytest.Item) -> bool:
-    """Tell whether a test runs on this database, where SQLite and PostgreSQL share the tests."""
-    has, is_first = item.get_closest_marker, connection.vendor == "sqlite"
-    if has("each_database") and "[memory" in item.name:
-        return is_first
-    if has("no_database") or (has("each_database") and not has("long")):
-        return True
-    return crc32(item.nodeid.encode()) % 2 != is_first
 
 
 @pytest.fixture(scope="session")

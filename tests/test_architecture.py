@@ -7,13 +7,12 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.no_database
-
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = ROOT / "backwave_django"
 PAGES = ROOT / "docs" / "explanation"
 
 
+@pytest.mark.ci
 def test_pictures_show_the_imports_of_today(tmp_path):
     subprocess.run([sys.executable, ROOT / "docs" / "diagram.py", tmp_path], check=True)
     drawn = {path.name: path.read_text() for path in tmp_path.iterdir()}

@@ -21,7 +21,8 @@ from tests.support.factories import (
     ScheduleFactory,
 )
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.each_database]
+pytestmark = pytest.mark.ci
+
 
 BEFORE, AFTER = "0010_settings", "0011_one_kind_of_limit"
 

@@ -9,8 +9,6 @@ import pytest
 
 import backwave_django as backwave
 
-pytestmark = pytest.mark.no_database
-
 PUBLIC = {
     # declaring
     *("job", "context", "service", "Limit", "Retry", "schedule", "add_schedule", "Signature"),

@@ -9,6 +9,8 @@ from backwave_django.conf.reference import listing
 from tests.reference import PAGES, ROOT, TABLE, renewed
 from tests.released.test_released import CONTRADICTIONS
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_tables_are_those_of_the_code(page):

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from packaging.version import Version
 
-pytestmark = [pytest.mark.no_database, pytest.mark.long]
+pytestmark = pytest.mark.ci
 
 ROOT = Path(__file__).resolve().parent.parent
 RELEASED = ("README.md", "LICENSE", ".ci/release.py", "hatch_version.py", ".gitattributes")
@@ -83,7 +83,6 @@ def project(tmp_path: Path, need_program: Callable[[str], str]) -> Project:
     return copy
 
 
-@pytest.mark.slow
 def test_release_is_dated_built_committed_and_tagged(project):
     answer = project.release("7.1.0")
     assert answer.returncode == 0, answer.stdout + answer.stderr
@@ -92,6 +91,7 @@ def test_release_is_dated_built_committed_and_tagged(project):
     assert [each for each in shown if not each.endswith(("mariadb.txt", "mysql.txt"))] == [
         *("Release", "7.1.0"),
         *("docs/changelog.md", "hatch_version.py"),
+        "tests/released/code/7.1.0.tar.xz",
         *(f"tests/released/data/7.1.0.{end}" for end in ("json", "postgresql.txt", "sqlite.txt")),
     ]
     assert 'RELEASE = "7.1.0"' in (project.root / "hatch_version.py").read_text()
@@ -197,7 +197,6 @@ def test_copies_that_know_no_commit_differ_by_their_code(project):
     assert version_of(project.root) != before
 
 
-@pytest.mark.slow
 def test_upgrade_from_a_git_url_brings_the_new_code(project, tmp_path_factory):
     environment = tmp_path_factory.mktemp("environment")
     python("-m", "venv", "--without-pip", environment)

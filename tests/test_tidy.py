@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.no_database, pytest.mark.not_quick]
+pytestmark = pytest.mark.ci
+
 
 ROOT = Path(__file__).resolve().parent.parent
 FOLDERS = ("backwave_django", "tests", "testproject")

@@ -15,7 +15,7 @@ from tests.admin.conftest import confirm, text_of, told
 from tests.support.browser import browser
 from tests.support.factories import FailureGroupFactory, JobFactory, OutcomeFactory, uuid7
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 PAGE = reverse("admin:backwave_failuregroup_changelist")
 VIEW = ("view_failuregroup", "view_job")
@@ -143,6 +143,7 @@ def test_page_takes_as_many_queries_for_one_failure_as_for_many(person):
 
 
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.ci
 def test_user_with_a_phone_requeues_what_failed(live_server, admin_client, need_program, tmp_path):
     fail("mail.send_" + "a_very_long_name_" * 10)
     with browser(need_program("chromium"), tmp_path) as page:

@@ -23,7 +23,7 @@ from tests.support.factories import (
     ScheduleFactory,
 )
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 PAGE = reverse("admin:app_list", args=["backwave"])
 EVERYTHING = (*VIEW, "view_schedule", "view_failuregroup")

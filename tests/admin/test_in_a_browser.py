@@ -27,7 +27,7 @@ from tests.support.factories import (
     WorkflowFactory,
 )
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 PAGE = reverse("admin:app_list", args=["backwave"])
 #: Somebody comes back to the tab, which refreshes it without a wait.
@@ -134,7 +134,6 @@ def test_refresh_moves_the_progress_and_keeps_the_focus(page, live_server):
     assert page.complaints == []
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.vendor("sqlite")
 def test_every_page_fits_and_keeps_nobody_out_with_extreme_values(page, live_server):
@@ -154,7 +153,6 @@ def test_every_page_fits_and_keeps_nobody_out_with_extreme_values(page, live_ser
     assert page.complaints == []
 
 
-@pytest.mark.slow
 @pytest.mark.vendor("sqlite")
 def test_questions_are_answered_and_jobs_requeued_without_scripts(page, live_server):
     Incident(dead=12)
@@ -171,7 +169,6 @@ def test_questions_are_answered_and_jobs_requeued_without_scripts(page, live_ser
     assert "Cancelled 12 jobs." in page.run("document.body.innerText")
 
 
-@pytest.mark.slow
 def test_one_of_two_racing_operators_wins(page, live_server, need_program, tmp_path, person):
     with browser(need_program("chromium"), tmp_path / "other") as other:
         other.log_in(person("view_queue", "pause_queue").cookies, live_server.url)

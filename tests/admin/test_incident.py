@@ -15,7 +15,7 @@ from tests.admin_tour import pages, times
 from tests.admin_tour.incident import Incident
 from tests.support import factories as f
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 @pytest.mark.django_db(transaction=True)

@@ -20,7 +20,7 @@ from testproject.shop.models import Order
 from tests.admin.conftest import confirm, text_of, told
 from tests.support.factories import AttemptCountFactory
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 VIEW = "view_jobtype"
 LIST = reverse("admin:backwave_jobtype_changelist")

@@ -13,7 +13,7 @@ from backwave_django.models import Limit, OperatorAction, Queue
 from tests.admin.conftest import VIEW, confirm, text_of, told
 from tests.support.factories import BucketFactory, LeaseFactory, LimitFactory, QueueFactory
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 QUEUES = reverse("admin:backwave_queue_changelist")
 WINDOW = reverse("admin:backwave_queue_window", args=["mail"])

@@ -23,7 +23,7 @@ from tests.support.factories import (
 )
 from tests.support.tables import analyze
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 JOBS = reverse("admin:backwave_job_changelist")
 HEADING = "Background jobs</h2>"

@@ -15,7 +15,7 @@ from backwave_django.models import OperatorAction, Pump
 from tests.admin.conftest import VIEW, confirm, text_of, told
 from tests.support.factories import JobFactory, OperatorActionFactory, PumpFactory
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 PUMPS = reverse("admin:backwave_pump_changelist")
 LOG = reverse("admin:backwave_operatoraction_changelist")

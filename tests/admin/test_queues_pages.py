@@ -23,7 +23,7 @@ from tests.support.factories import (
 )
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 LIST = reverse("admin:backwave_queue_changelist")
 PAUSE = reverse("admin:backwave_queue_pause", args=["mail"])

@@ -11,7 +11,7 @@ from backwave_django.testing import Harness
 from tests.admin.conftest import VIEW, confirm, text_of, told
 from tests.jobs.flowing import plan, work
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 LIST = reverse("admin:backwave_workflow_changelist")
 LOOK = (*VIEW, "view_workflow")

@@ -7,7 +7,7 @@ from tests.celery.comparison import sides
 from tests.celery.comparison.differences import DIFFERENCES, unexplained
 
 GUIDE = sides.ROOT / "docs/how-to/integrate/come-from-celery.md"
-#: ``python -m tests.celery.comparison check`` also runs the others, which each need a new process.
+#: The long tier also runs the others, which each need a new process.
 CASES = (
     *("*", "!end:*killed*", "!end:*_limit:*", "!end:terminated:*", "!end:*:own_process"),
     *("end:killed:own_process", "end:retry_killed_retry:retry_on_worker_lost"),
@@ -15,11 +15,15 @@ CASES = (
 )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.vendor("sqlite")
-def test_a_pump_answers_as_a_worker_on_redis(tmp_path):
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    "cases", [CASES, pytest.param(("*",), marks=pytest.mark.long)], ids=["most", "all"]
+)
+def test_a_pump_answers_as_a_worker_on_redis(tmp_path, cases):
     assert celery.VERSION[:2] == (5, 7), "run: python -m tests.celery.comparison record"
-    ours = sides.answers("backwave://", tmp_path, CASES)
+    ours = sides.answers("backwave://", tmp_path, cases)
     assert unexplained(sides.recorded(), ours) == []
     assert {"end:killed:own_process", "end:success:default", "call:00"} <= ours.keys()
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.projects.projects import ROOT, run
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 # Without dependencies, because django-celery-beat would install a Django of its own choice.
 PACKAGES = (
@@ -121,6 +121,7 @@ def test_post_office_results_and_beat_run_unedited(tmp_path, postgres_server):
 
 @pytest.mark.vendor("sqlite")
 @pytest.mark.parametrize("version", ["5.5", "5.6"])
+@pytest.mark.long
 def test_each_older_version_of_celery_passes(tmp_path, version):
     install(tmp_path, f"celery=={version}.*")
     environ = {name: value for name, value in os.environ.items() if not name.startswith("TESTS_")}

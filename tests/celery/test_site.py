@@ -11,7 +11,7 @@ import pytest
 from tests.projects.projects import ROOT, run
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SETTINGS = """
 import environ

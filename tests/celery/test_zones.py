@@ -4,6 +4,7 @@ from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import celery
+import pytest
 from celery.schedules import crontab
 
 from backwave_django.jobs.declare.registry import registry
@@ -11,6 +12,8 @@ from backwave_django.models import Job
 from backwave_django.store import default_store
 from backwave_django.store.declared_schedules import sync_schedules
 from backwave_django.testing import Harness
+
+pytestmark = pytest.mark.ci
 
 SUNDAY = datetime(2026, 11, 1, 12, tzinfo=UTC)
 

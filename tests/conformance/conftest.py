@@ -18,6 +18,8 @@ MakeSubject = Callable[[StoreSettings], Subject]
 
 ON_A_DATABASE = pytest.mark.django_db(transaction=True)
 SUBJECTS = {"memory": memory_subject, "django": django_subject, "pump": pump_subject}
+#: A pump's own connection and Django's run the same statements, so one of them can wait for CI.
+MARKS = {"memory": [], "django": [ON_A_DATABASE, pytest.mark.ci], "pump": [ON_A_DATABASE]}
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -36,10 +38,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     about_databases = metafunc.definition.get_closest_marker("on_databases") is not None
     names = [] if about_databases else ["memory"]
     if not (about_locks and connection.vendor == "sqlite"):
-        names += ["pump"] if "not_quick" in metafunc.config.option.without else ["django", "pump"]
-    kinds = [
-        pytest.param(name, marks=[] if name == "memory" else [ON_A_DATABASE]) for name in names
-    ]
+        names += ["django", "pump"]
+    kinds = [pytest.param(name, marks=MARKS[name]) for name in names]
     metafunc.parametrize("make_subject", kinds, indirect=True)
 
 

@@ -1,5 +1,1 @@
-"""Tests of the room that decides; nothing here touches a database, a thread or a clock."""
-
-import pytest
-
-pytestmark = pytest.mark.no_database
+"""Tests of the package that decides. Nothing here touches a database, a thread or a clock."""

@@ -11,7 +11,7 @@ import pytest
 
 from backwave_django.core.cron import Cron
 
-pytestmark = [pytest.mark.long, pytest.mark.slow]
+pytestmark = pytest.mark.long
 
 DOCS = Path(__file__).resolve().parent.parent.parent / "docs"
 QUARTER = timedelta(minutes=15)

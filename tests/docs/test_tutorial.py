@@ -20,7 +20,7 @@ FENCE = re.compile(r"^```(console|python)\n(.*?)^```$", re.MULTILINE | re.DOTALL
 #: These run until somebody stops them.
 ENDLESS = re.compile(r"manage\.py (runserver|runpumps$)")
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def commands(block: str) -> Iterator[tuple[str, str]]:

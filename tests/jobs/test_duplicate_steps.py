@@ -1,16 +1,16 @@
 """A workflow keeps its order, whichever of its steps are duplicates."""
 
-import os
 from random import Random  # noqa: TID251 - Each test has its seed.
 
 import pytest
 
 import backwave_django as backwave
 from backwave_django.testing import Harness
+from tests.support.scale import SCALE
 
 pytestmark = pytest.mark.django_db
 
-COUNT = int(os.environ.get("GENERATED_WORKFLOWS", "60"))
+COUNT = 60 * SCALE
 ran = []
 
 
@@ -79,6 +79,7 @@ def draw_workflow(random):
 
 
 @pytest.mark.parametrize("seed", range(COUNT))
+@pytest.mark.ci
 def test_no_step_starts_before_those_that_it_comes_after(seed):
     steps, holders = draw_workflow(Random(seed))  # noqa: S311 - no secret
     ran.clear()

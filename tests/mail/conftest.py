@@ -3,7 +3,6 @@
 import email
 import email.policy
 import json
-import os
 import socket
 import threading
 from contextlib import contextmanager
@@ -16,6 +15,7 @@ from hypothesis import HealthCheck
 from hypothesis import settings as hypothesis_settings
 
 from backwave_django.testing import Harness
+from tests.support.scale import IS_SCALED, SCALE
 from tests.tasks.conftest import run  # noqa: F401 - a fixture
 
 OURS = "backwave_django.mail.EmailBackend"
@@ -24,10 +24,10 @@ DROP = "drop"
 
 
 def examples(number):
-    """Generate the same few examples in each run, or ``MAIL_EXAMPLES`` new ones."""
+    """Generate the same few examples in each run, or new ones in a scaled search."""
     return hypothesis_settings(
-        max_examples=int(os.environ.get("MAIL_EXAMPLES", number)),
-        derandomize="MAIL_EXAMPLES" not in os.environ,
+        max_examples=number * SCALE,
+        derandomize=not IS_SCALED,
         database=None,
         report_multiple_bugs=False,
         suppress_health_check=list(HealthCheck),

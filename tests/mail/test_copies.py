@@ -18,7 +18,10 @@ from backwave_django.models import Job, Outcome
 from tests.mail.conftest import Server, examples, send_through_jobs, serving
 from tests.mail.generated import LikeDjoser, messages
 
-pytestmark = pytest.mark.filterwarnings("ignore:MIMEBase attachments are deprecated")
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.filterwarnings("ignore:MIMEBase attachments are deprecated"),
+]
 #: What Django makes up for each send.
 MADE_UP = re.compile(
     rb"={15}\d+==(\.\d+)?|Message-ID:\s+<\d+\.\d+\.\d+@.*>|Date: \w+, \d+ \w+ 20(?!40).*"

@@ -1,6 +1,5 @@
-"""Health names the one cause of a generated incident, and no other. ``INCIDENTS`` sets how many."""
+"""Health names the one cause of a generated incident, and no other."""
 
-import os
 import threading
 from contextlib import contextmanager
 from datetime import timedelta
@@ -27,12 +26,13 @@ from backwave_django.monitor.queues import QueueView
 from tests.monitor.incidents import FAULTS, build
 from tests.pumps.running import RunningNode
 from tests.support import factories as f
+from tests.support.scale import SCALE
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 BATCH = 120
-INCIDENTS = int(os.environ.get("INCIDENTS", BATCH))
+INCIDENTS = BATCH * SCALE
 PAGE = reverse("admin:app_list", args=["backwave"])
 
 

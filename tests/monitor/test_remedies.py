@@ -33,7 +33,7 @@ from tests.admin.conftest import confirm, text_of, told
 from tests.support import factories as f
 from tests.support.waiting import PATIENCE_SECONDS
 
-pytestmark = [pytest.mark.long, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
 
 ONCE = backwave.Retry(max_attempts=1)
 HOUR = timedelta(hours=1)

@@ -1,6 +1,5 @@
 """A field for each case, with nothing left of it afterwards."""
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -8,6 +7,7 @@ import pytest
 
 from tests.processes.app.ledger import VARIABLE, Ledger
 from tests.processes.processes import Field
+from tests.support.scale import SCALE
 
 
 @pytest.fixture
@@ -35,5 +35,5 @@ def field(
 
 @pytest.fixture(scope="session")
 def number_of_jobs() -> int:
-    """How many jobs the race for them has: 4,000, or what ``FIELD_JOBS`` says."""
-    return int(os.environ.get("FIELD_JOBS", "4000"))
+    """How many jobs the race for them has."""
+    return 4000 * SCALE

@@ -10,7 +10,8 @@ from tests.processes.app import jobs
 from tests.processes.app.ledger import now
 from tests.processes.faults.passing import freeze, thaw
 
-pytestmark = pytest.mark.not_quick
+pytestmark = pytest.mark.ci
+
 
 SHORT_LEASE = {"LEASE_DURATION": 2, "HEARTBEAT_INTERVAL": 0.4, "MAINTENANCE_INTERVAL": 0.5}
 

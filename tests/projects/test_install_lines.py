@@ -1,12 +1,10 @@
 """Each install line of the docs gives what its section needs, with only the extras that it names.
 
-By default, this takes the installed Django and leaves out the extras that take long to install.
-``INSTALL_LINES=all`` takes each line on each supported Django, and needs Python 3.12, MariaDB
-and its driver.
+CI takes the installed Django, and leaves out the extras that take long to install. The long tier
+takes the rest, and needs Python 3.12, MariaDB and its driver.
 """
 
 import ast
-import os
 import re
 import shlex
 import sys
@@ -16,16 +14,19 @@ import environ
 import pytest
 from django.core.management import call_command
 
-from tests.__main__ import _url_of
 from tests.projects.projects import ROOT, Project, run
+from tests.support.databases import server_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.vendor("sqlite"), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.ci, pytest.mark.vendor("sqlite"), pytest.mark.timeout(900)]
 
-IS_ALL = os.environ.get("INSTALL_LINES") == "all"
 SUPPORTED = re.findall(r"Framework :: Django :: ([\d.]+)", (ROOT / "pyproject.toml").read_text())
-DJANGOS = SUPPORTED if IS_ALL else ["{}.{}".format(*django.VERSION)]
+INSTALLED = "{}.{}".format(*django.VERSION)
+DJANGOS = [
+    pytest.param(version, marks=[] if version == INSTALLED else [pytest.mark.long])
+    for version in SUPPORTED
+]
 #: Each needs a compiler or a library of the system, or brings very many packages.
-LONG = re.compile(r"mysql|psycopg|bench|dev|demo")
+LONG = re.compile(r"mysql|psycopg|bench|dev|demo|docs|test")
 OURS = re.compile(r"(?:\.|backwave-django|\$BACKWAVE_CHECKOUT)(\[.*\])?")
 #: A command, or the two short forms of the prose.
 LINE = re.compile(
@@ -50,8 +51,8 @@ def lines():
                 words = shlex.split(command or short or f".[{extra}]")
                 if any(map(OURS.fullmatch, words)) and (line := " ".join(words)) not in seen:
                     seen.add(line)
-                    if IS_ALL or not LONG.search(line):
-                        yield pytest.param(path, section, words, id=f"{path.stem}: {line}")
+                    marks = [pytest.mark.long] if LONG.search(line) else []
+                    yield pytest.param(path, section, words, id=f"{path.stem}: {line}", marks=marks)
 
 
 def code_of(section):
@@ -92,8 +93,8 @@ def install(request, tmp_path_factory, wheel):
 @pytest.fixture(scope="module")
 def mariadb():
     """A private server, because the checks of Django 6.1 ask MySQL for its version."""
-    with _url_of("mariadb") as url:
-        yield environ.Env.db_url_config(url)
+    with server_of("mariadb") as server:
+        yield environ.Env.db_url_config(server.url)
 
 
 @pytest.fixture

@@ -9,7 +9,11 @@ from django.db import connection
 
 from tests.projects.projects import Project, create_environment, run
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [
+    pytest.mark.vendor("sqlite", "postgresql", "mysql"),
+    pytest.mark.ci,
+    pytest.mark.timeout(600),
+]
 
 GROUPS = "print(*Group.objects.order_by('name'))"
 

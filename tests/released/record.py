@@ -1,8 +1,9 @@
 """Record a release: ``python -m tests.released.record [NAME [FOLDER]]``.
 
 The code in FOLDER, or that of this checkout, stores jobs in every state. Its rows go to
-``data/NAME.json``, and its public surface is added to ``surface.txt``. Without a name, only the
-surface is added. The tables of MariaDB and MySQL are recorded if their servers are installed.
+``data/NAME.json``, its code goes to ``code/``, and its public surface is added to ``surface.txt``.
+Without a name, only the surface is added.
+The tables of MariaDB and MySQL are recorded if their servers are installed.
 """
 
 import json
@@ -17,6 +18,7 @@ from tempfile import TemporaryDirectory
 
 from testproject.devmysql import PROGRAMS, MySQLUnavailable, PrivateMySQL
 from testproject.devpostgres import PrivatePostgres
+from tests.released.archives import pack
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -77,3 +79,4 @@ if __name__ == "__main__":
     record_surface(code)
     if sys.argv[1:]:
         record_data(sys.argv[1], code)
+        pack(sys.argv[1], code)

@@ -8,8 +8,6 @@ from django.db import connection
 from testproject.devmysql import GivenMySQL
 from tests.released.record import HERE, ROOT, SURFACE, run
 
-pytestmark = pytest.mark.not_quick
-
 RELEASES = sorted(path.stem for path in (HERE / "data").glob("*.json"))
 BEFORE_MYSQL = ("956c0f3", "ffc2410")
 #: Where two releases contradict each other. The upgrade notes give each edit.
@@ -40,7 +38,7 @@ def test_public_surface_has_lost_nothing_and_is_recorded(tmp_path):
     assert now - released == set(), "main counts as released: run python -m tests.released.record"
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.parametrize(
     "vendor",

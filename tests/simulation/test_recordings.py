@@ -11,7 +11,7 @@ from tests.simulation.recordings import replay
 from tests.simulation.scenarios import draw
 
 
-@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 30), marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 30), marks=pytest.mark.long)])
 def test_recordings_of_simulated_pumps_are_replayed(seeds, monkeypatch):
     recorders = []
 

@@ -14,7 +14,7 @@ from tests.support.values import replace
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 BLOCK = 20
 FORGETFUL = DRIVER[0]
-LATER = [pytest.param(block * BLOCK, marks=pytest.mark.slow) for block in range(2, 8)]
+LATER = [pytest.param(block * BLOCK, marks=pytest.mark.long) for block in range(2, 8)]
 
 
 @pytest.mark.parametrize("first", [0, BLOCK, *LATER])

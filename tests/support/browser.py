@@ -22,7 +22,6 @@ _FLAGS = (
     # Chromium refuses to start its sandbox as root.
     *(["--no-sandbox"] if os.geteuid() == 0 else []),
 )
-_AXE = (files("axe_core_python") / "axe.min.js").read_text()
 _LOOK = """
 axe.run(%s, {resultTypes: ["violations"]}).then(found => found.violations.flatMap(
   rule => rule.nodes.map(node => `${rule.id}: ${node.html}`)))
@@ -105,7 +104,7 @@ class Browser:
     def barriers(self, within: str = "html") -> list[str]:
         """Return what keeps people out of the page, as far as axe can tell."""
         if self.run("typeof axe") == "undefined":
-            self.run(f"{_AXE}; null")
+            self.run(f"{(files('axe_core_python') / 'axe.min.js').read_text()}; null")
         found: list[str] = self.run(_LOOK % json.dumps(within))
         return found
 

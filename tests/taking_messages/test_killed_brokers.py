@@ -1,11 +1,9 @@
 """The example of the guide to taking messages, with brokers that are killed as they deliver.
 
 They are tested where they are installed, with kombu: ``apt-get install redis-server
-rabbitmq-server``, ``pip install kombu[redis]``. ``BROKER_MESSAGES`` and ``BROKER_KILLS`` make the
-test longer.
+rabbitmq-server``, ``pip install kombu[redis]``.
 """
 
-import os
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
@@ -19,18 +17,19 @@ pytest.importorskip("kombu")
 from kombu import Producer, Queue
 
 from backwave_django.models import Job
+from tests.support.scale import SCALE
 from tests.support.waiting import until
 from tests.taking_messages.brokers import Broker, RabbitMQ, Redis
 
 ORDERS = Queue("orders")
-MESSAGES = int(os.environ.get("BROKER_MESSAGES", "300"))
-KILLS = int(os.environ.get("BROKER_KILLS", "1"))
+MESSAGES = 300 * SCALE
+KILLS = SCALE
 
 
 @pytest.fixture(
     params=[
         pytest.param(kind, marks=marks, id=kind.__name__)
-        for kind, marks in ((Redis, ()), (RabbitMQ, pytest.mark.slow))
+        for kind, marks in ((Redis, ()), (RabbitMQ, pytest.mark.long))
     ]
 )
 def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Broker]:

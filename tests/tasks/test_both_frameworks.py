@@ -7,7 +7,10 @@ from django_tasks import exceptions, signals
 
 from backwave_django.jobs import framework
 
-pytestmark = pytest.mark.skipif(django.VERSION < (6, 0), reason="Django 5.2 has only the backport")
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.skipif(django.VERSION < (6, 0), reason="Django 5.2 has only the backport"),
+]
 
 SIGNALS = ("task_enqueued", "task_started", "task_finished")
 

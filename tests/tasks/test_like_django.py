@@ -1,10 +1,9 @@
 """Generated tasks get and return the same here as on Django's ``ImmediateBackend``.
 
-Values pass through JSON on both sides, as in django-tasks-db. ``GENERATED_TASKS=5000`` tries more.
+Values pass through JSON on both sides, as in django-tasks-db.
 """
 
 import json
-import os
 from contextlib import suppress
 from functools import cache
 from importlib import import_module
@@ -15,14 +14,18 @@ from hypothesis import given, seed, settings
 import backwave_django as backwave
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.framework import Task, normalize_json
+from tests.support.scale import SCALE
 from tests.tasks import generated
 from tests.tasks.framework import task
 
-COUNT = int(os.environ.get("GENERATED_TASKS", "250"))
+COUNT = 250 * SCALE
 ONCE = backwave.Retry(max_attempts=1)
 IMMEDIATE = import_module(Task.__module__.replace(".base", ".backends.immediate")).ImmediateBackend
 
-pytestmark = pytest.mark.filterwarnings("ignore::hypothesis.errors.HypothesisWarning")
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.filterwarnings("ignore::hypothesis.errors.HypothesisWarning"),
+]
 
 
 @cache

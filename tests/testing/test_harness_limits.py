@@ -12,7 +12,7 @@ from backwave_django.models import Outcome
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 T0 = datetime(2026, 11, 2, 9, 0, tzinfo=UTC)
 OPERATOR = Actor(name="ops", reason="vendor asks")

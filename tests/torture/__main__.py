@@ -13,11 +13,13 @@ import sys
 import time
 import traceback
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import django
 
+from tests.released.archives import RELEASES, last_release, unpack
 from tests.torture.actors.children import die_with
 
 DATABASES = ("sqlite", "postgresql", "mariadb", "mysql")
@@ -38,8 +40,9 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--no-faults", action="store_true", help="let everybody live")
     parser.add_argument(
         "--other-release",
-        metavar="REVISION",
-        help="half of the pumps are of this revision (default: the last tag, if there is one)",
+        choices=[*RELEASES, "none"],
+        default=last_release(),
+        help="half of the pumps are of this release (default: %(default)s)",
     )
     options = parser.parse_args(arguments)
     left = options.seconds or 60 * options.minutes
@@ -111,14 +114,13 @@ def _set_up(url: str, directory: Path) -> None:
     django.setup()
 
 
-def _other_pumps(revision: str | None, directory: Path) -> Any:
-    releases = importlib.import_module("tests.torture.releases")
-    revision = revision or releases.last_tag()
-    if revision is None:
-        _say("one release only: there is no tag whose pumps could run beside those of this tree")
+def _other_pumps(release: str, directory: Path) -> Any:
+    if release == "none":
         return None
-    _say(f"half of the pumps are of {revision}")
-    return releases.pumps_of(releases.unpacked(revision, directory=directory))
+    _say(f"half of the pumps are of {release}")
+    children = importlib.import_module("tests.torture.actors.children")
+    path = (unpack(release, directory=directory), Path(__file__).resolve().parents[2])
+    return partial(children.exec_runpumps, path=path, environ=dict(os.environ))
 
 
 def _tell(report: Any, vendor: str, directory: Path) -> None:

@@ -13,6 +13,8 @@ from backwave_django.models import Lease
 from tests.waits.conftest import DAY, ctx, last_error
 from tests.waits.jobs import part
 
+pytestmark = pytest.mark.ci
+
 
 async def first_of(**arms):
     tasks = {asyncio.create_task(arm): name for name, arm in arms.items()}

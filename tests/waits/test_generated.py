@@ -7,7 +7,7 @@ import pytest
 from tests.waits.comparing import compare
 from tests.waits.programs import generate
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.django_db

@@ -13,7 +13,7 @@ import backwave_django as backwave
 from tests.pumps.attempting import body_of
 from tests.waits.conftest import ctx
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 CUT = {
     "postgresql": "SELECT pg_terminate_backend(pg_backend_pid())",

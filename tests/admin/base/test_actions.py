@@ -17,7 +17,8 @@ from backwave_django.models import Limit, OperatorAction, Queue, Schedule
 from tests.admin.conftest import a_row, confirm, text_of, told
 from tests.support.factories import ScheduleFactory
 
-pytestmark = pytest.mark.not_quick
+pytestmark = pytest.mark.ci
+
 
 ADMINS = [each for each in admin.site._registry.values() if isinstance(each, ActingAdmin)]
 ACTIONS = [

@@ -9,7 +9,7 @@ from django.urls import reverse
 from backwave_django.admin.base.pages import ReadOnlyAdmin
 from tests.support.factories import JobFactory, OperatorActionFactory, QueueFactory, ScheduleFactory
 
-pytestmark = [pytest.mark.long, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 ADMINS = [each for each in admin.site._registry.values() if isinstance(each, ReadOnlyAdmin)]
 EARLIEST, LATEST = (at.replace(tzinfo=UTC) for at in (datetime.min, datetime.max))  # noqa: DTZ901

@@ -17,7 +17,7 @@ from tests.admin.conftest import text_of
 from tests.admin_tour.pages import lists, url
 from tests.support import factories as f
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 #: The markers that each permission protects.
 PROTECTED = {
@@ -144,7 +144,6 @@ def test_every_marker_is_shown_to_a_user_with_all_permissions(person, pages):
     assert set(shown(without(person, ""), pages)) == {n for ns in PROTECTED.values() for n in ns}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("permission", PROTECTED)
 def test_no_page_shows_what_a_missing_permission_protects(person, pages, permission):
     found = shown(without(person, permission), pages)

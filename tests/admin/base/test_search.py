@@ -19,7 +19,7 @@ from tests.support.factories import (
     uuid7,
 )
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 LIST = url("job_changelist")
 

@@ -11,7 +11,8 @@ from django.urls import reverse
 from backwave_django.models import Job, OperatorAction
 from tests.support.factories import JobFactory, OutcomeFactory
 
-pytestmark = pytest.mark.not_quick
+pytestmark = pytest.mark.ci
+
 
 LIST = reverse("admin:backwave_job_changelist")
 

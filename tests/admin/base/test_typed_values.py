@@ -11,7 +11,7 @@ from tests.admin.conftest import confirm, text_of
 from tests.admin_tour.pages import url
 from tests.support.factories import T0, JobFactory, ScheduleFactory
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 JOBS = url("job_changelist")
 NAME = "tests.admin.typed"

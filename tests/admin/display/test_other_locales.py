@@ -10,7 +10,8 @@ from backwave_django.models import Pump
 from tests.admin_tour import pages
 from tests.admin_tour.incident import Incident
 
-pytestmark = pytest.mark.not_quick
+pytestmark = pytest.mark.ci
+
 
 MARK = "\N{CURRENCY SIGN}"
 FOR_PEOPLE = {"aria-label", "data-label", "title"}

@@ -22,8 +22,6 @@ from tests.support.factories import (
     WorkflowFactory,
 )
 
-pytestmark = pytest.mark.not_quick
-
 SECOND = timedelta(seconds=1)
 MINUTE = timedelta(minutes=1)
 

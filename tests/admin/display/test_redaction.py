@@ -4,8 +4,6 @@ import pytest
 
 from backwave_django.admin.display.redaction import MASK, is_secret, shape_of, size_of, values_of
 
-pytestmark = pytest.mark.not_quick
-
 
 @pytest.mark.parametrize(
     "name", ["password", "API_KEY", "accessToken", "client_secret", "Cookie", "signature", "pass"]

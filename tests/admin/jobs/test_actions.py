@@ -10,7 +10,7 @@ from backwave_django.models import Job, OperatorAction
 from tests.admin.conftest import VIEW, confirm, text_of, told
 from tests.support.factories import JobFactory, LeaseFactory, OperatorActionFactory
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 LIST = reverse("admin:backwave_job_changelist")
 PERMISSIONS = {

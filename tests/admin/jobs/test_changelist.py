@@ -18,7 +18,7 @@ from backwave_django.store.sql.time_limits import StatementTimeout
 from tests.admin.conftest import VIEW, text_of
 from tests.support.factories import T0, DependencyFactory, JobFactory, LeaseFactory, PumpFactory
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 LIST = reverse("admin:backwave_job_changelist")
 OLD = UUID("01900000-0000-7000-8000-000000000001")
@@ -133,6 +133,7 @@ def test_each_state_has_a_tab_with_its_own_jobs(person, state):
 
 
 @pytest.mark.parametrize("state", ["", *STATES])
+@pytest.mark.ci
 def test_list_never_counts_skips_or_sorts_the_table(person, state):
     many(120, state="succeeded")
     many(60)

@@ -8,7 +8,7 @@ from backwave_django.models import Checkpoint, OperatorAction
 from tests.admin.conftest import VIEW, text_of
 from tests.support.factories import CheckpointFactory, JobFactory
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 CONTINUES = "If you requeue it, it continues from there."
 

@@ -20,7 +20,7 @@ from tests.support.factories import (
     PumpFactory,
 )
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 SECRETS = '{"args": [], "kwargs": {"user": "u", "password": "hunter2", "cards": ["4111"]}}'
 

@@ -21,7 +21,7 @@ from tests.support.factories import (
     QueueFactory,
 )
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 LIST = reverse("admin:backwave_job_changelist")
 LOG = reverse("admin:backwave_operatoraction_changelist")

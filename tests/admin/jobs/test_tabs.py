@@ -9,7 +9,7 @@ from tests.admin.conftest import VIEW, text_of
 from tests.admin.jobs.test_changelist import LIST, shown
 from tests.support.factories import T0, JobFactory
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 
 def test_due_delayed_and_retrying_jobs_have_a_tab_each(person):

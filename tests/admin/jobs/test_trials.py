@@ -13,7 +13,7 @@ from tests.admin.conftest import text_of
 from tests.admin.test_failures_page import PAGE, VIEW, act_on_all
 from tests.support.factories import MINUTE, T0, FailureGroupFactory, JobFactory
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 DEAD = {"wire_name": "trials.send", "state": "dead_lettered", "fingerprint": "ab", "failed_at": T0}
 

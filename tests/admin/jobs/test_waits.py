@@ -16,8 +16,6 @@ from tests.admin.conftest import VIEW, confirm, text_of, told
 from tests.pumps.attempting import body_of
 from tests.support.factories import JobFactory
 
-pytestmark = pytest.mark.not_quick
-
 
 @backwave.job("steps.part")
 def part():

@@ -18,7 +18,7 @@ from tests.admin.conftest import VIEW as LOOK
 from tests.admin.conftest import confirm, text_of, told
 from tests.support.factories import JobFactory, ScheduleFactory
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 VIEW = (*LOOK, "view_schedule")
 LIST = reverse("admin:backwave_schedule_changelist")

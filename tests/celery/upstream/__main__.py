@@ -47,8 +47,7 @@ def main() -> int:
     parser.add_argument("--sqlite", action="store_true", help="keep the jobs in SQLite")
     options, rest = parser.parse_known_args()
     if not Redis.program:
-        print("SKIPPED Celery's tests: they need the program redis-server")  # noqa: T201
-        return 0
+        parser.error("Celery's tests need the program redis-server")
     with ExitStack() as stack:
         place = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         source, redis = download(place), Redis(place)

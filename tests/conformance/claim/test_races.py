@@ -18,7 +18,7 @@ from tests.conformance.facts import states
 from tests.conformance.observing import observe_database
 from tests.support.builders import ACTOR, MINUTE, T0, after, claim_request, new_job, succeeded, uid
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db(transaction=True)]
+pytestmark = pytest.mark.django_db(transaction=True)
 T = TypeVar("T")
 THREADS = 4
 LEASES = Statement("SELECT count(*) FROM {lease} l WHERE l.queue = 'default'")

@@ -1,12 +1,9 @@
 """The database's store against the reference, under any sequence of operations.
 
-``BACKWAVE_DIFFERENTIAL_EXAMPLES`` (25 for each connection and machine) says how many sequences
-are tried, ``BACKWAVE_DIFFERENTIAL_STEPS`` (30) how long each may be. A failing sequence is
-printed as a program. It is kept under ``.hypothesis``: another run with
-``BACKWAVE_DIFFERENTIAL_SHRINK=1`` makes it as short as it can be, which takes minutes.
+A failing sequence is printed as a program. With ``TEST_SCALE``, it is also made as short as it can
+be, which takes minutes.
 """
 
-import os
 from collections.abc import Callable
 
 import pytest
@@ -21,12 +18,13 @@ from tests.conformance.differential.flows import Flows
 from tests.conformance.differential.machine import Differential, RivalMachine
 from tests.conformance.differential.waiting import Waiting
 from tests.support.builders import MINUTE
+from tests.support.scale import IS_SCALED, SCALE
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
-EXAMPLES = int(os.environ.get("BACKWAVE_DIFFERENTIAL_EXAMPLES", "15"))
-STEPS = int(os.environ.get("BACKWAVE_DIFFERENTIAL_STEPS", "30"))
-SHRINK = (Phase.shrink,) if os.environ.get("BACKWAVE_DIFFERENTIAL_SHRINK") else ()
+EXAMPLES = 15 * SCALE
+STEPS = 30
+SHRINK = (Phase.shrink,) if IS_SCALED else ()
 
 
 def own_connection() -> Executor:

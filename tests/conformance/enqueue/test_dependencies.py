@@ -35,8 +35,6 @@ from tests.support.builders import (
     uid,
 )
 
-pytestmark = pytest.mark.not_quick
-
 Observe = Callable[[], Snapshot]
 ON_ANY = EdgeMode.ON_ANY
 
@@ -196,6 +194,7 @@ def test_child_that_another_transaction_holds_is_left_to_the_sweep(subject: Subj
     assert subject.observe().unsettled == set()
 
 
+@pytest.mark.ci
 def test_report_settles_a_thousand_children_and_the_sweep_the_rest(
     store: Store, observe: Observe
 ) -> None:
@@ -210,6 +209,7 @@ def test_report_settles_a_thousand_children_and_the_sweep_the_rest(
     assert (waiting, observe().unsettled) == (0, set())
 
 
+@pytest.mark.ci
 def test_deep_cascade_is_completed_by_the_sweep(store: Store, observe: Observe) -> None:
     chain = [new_job(1), *(new_job(n, parents=after(n - 1)) for n in range(2, 1_103))]
     store.enqueue(chain)

@@ -20,7 +20,7 @@ from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import RunResult, ScheduleSpec
 from tests.memory import MemoryStore
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 START = datetime(2027, 10, 31, 0, 30, tzinfo=UTC)  # clocks are set back in Berlin at one
 SECOND = timedelta(seconds=1)

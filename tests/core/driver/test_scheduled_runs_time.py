@@ -16,7 +16,7 @@ from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from tests.memory import MemoryStore
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 PUMP = UUID(int=7)
 SECOND = timedelta(seconds=1)

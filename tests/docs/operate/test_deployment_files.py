@@ -14,6 +14,8 @@ from backwave_django.core.groups import GroupSettings
 from backwave_django.management.commands.runpumps import Command
 from backwave_django.pumps.supervisor.probes import Probes
 
+pytestmark = pytest.mark.ci
+
 FILES = Path(__file__).parents[3] / "docs" / "deployment"
 DEFAULTS = GroupSettings()
 

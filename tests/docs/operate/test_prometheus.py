@@ -21,7 +21,7 @@ from tests.support.waiting import until
 
 FILES = Path(__file__).parents[3] / "docs" / "monitoring"
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @backwave.job("prometheus.fails")

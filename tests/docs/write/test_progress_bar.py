@@ -37,7 +37,7 @@ urlpatterns = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.urls(__name__)
 def test_bar_shows_the_progress_and_the_page_reloads_at_the_end(
     live_server, need_program, tmp_path

@@ -16,7 +16,7 @@ DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sql
 TASKS = {"default": {"BACKEND": "backwave_django.tasks.BackwaveBackend"}}
 """
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

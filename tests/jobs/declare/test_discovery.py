@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 ROOT = Path(__file__).resolve().parent.parent.parent.parent
 

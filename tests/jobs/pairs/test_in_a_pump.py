@@ -9,7 +9,7 @@ from tests.jobs.pairs.ways import WAYS, marks_of
 from tests.pumps.running import RunningNode
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 def run(is_done):

@@ -35,7 +35,7 @@ def test_each_module_that_starts_jobs_has_a_way():
     assert {way for ways in MAKERS.values() for way in ways.split()} == set(WAYS)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.django_db
 @pytest.mark.parametrize("way", [*WAYS, "stored", "without"])
 def test_each_option_works_or_is_refused(way, admin_client):

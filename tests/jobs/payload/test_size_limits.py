@@ -13,6 +13,8 @@ from backwave_django.jobs.payload.codec import encode
 from backwave_django.models import Dependency, Job
 from tests.jobs.flowing import work
 
+pytestmark = pytest.mark.ci
+
 MEGABYTE = 2**20
 #: Written out, these values would need gigabytes or years. The system ends a process that tries.
 CAPPED = """

@@ -12,6 +12,8 @@ from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.testing import Harness
 from tests.tasks.framework import task
 
+pytestmark = pytest.mark.ci
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 

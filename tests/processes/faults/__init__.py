@@ -2,4 +2,4 @@
 
 import pytest
 
-pytestmark = pytest.mark.field
+pytestmark = pytest.mark.ci

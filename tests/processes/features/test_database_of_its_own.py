@@ -8,8 +8,6 @@ from tests.admin_tour.incident import Incident
 from tests.processes.app.jobs import noop
 from tests.support.factories import ScheduleFactory
 
-pytestmark = pytest.mark.slow
-
 ENQUEUE = """
 import backwave_django as backwave
 from django.db import transaction

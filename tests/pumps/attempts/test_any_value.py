@@ -3,11 +3,8 @@
 Hypothesis writes rows that an ORM ``save()`` accepts, and calls the public API with values of any
 kind. Then a pump works beside that, over virtual time. Each of its duties has a witness: a healthy
 row that only this duty brings to its end. People look at all pages meanwhile.
-
-``BACKWAVE_ANY_VALUE_EXAMPLES=5000`` searches for longer, and elsewhere each time.
 """
 
-import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -41,17 +38,17 @@ from tests.pumps.any_values import (
 )
 from tests.pumps.running import RunningNode
 from tests.support import factories as f
+from tests.support.scale import IS_SCALED, SCALE
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 ADMINS = [each for each in admin.site._registry.values() if isinstance(each, ReadOnlyAdmin)]
-EXAMPLES = int(os.environ.get("BACKWAVE_ANY_VALUE_EXAMPLES", "0"))
 SEARCH = settings(
-    max_examples=EXAMPLES or 8,
-    derandomize=not EXAMPLES,
+    max_examples=8 * SCALE,
+    derandomize=not IS_SCALED,
     database=None,
-    phases=(Phase.generate, *((Phase.shrink,) if EXAMPLES else ())),
+    phases=(Phase.generate, *((Phase.shrink,) if IS_SCALED else ())),
     suppress_health_check=list(HealthCheck),
 )
 WITNESS = {"queue": "witness", **RUNNABLE}
@@ -135,7 +132,7 @@ def test_whatever_value_stands_anywhere_all_other_jobs_run(admin_client: Any) ->
     holds()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("place", sorted(PLACES))
 def test_no_value_halts_a_real_pump(place: str, caplog: Any, monkeypatch: Any) -> None:

@@ -22,7 +22,7 @@ from tests.pumps.marks import BEGUN, GO, SEEN
 from tests.pumps.running import RunningNode
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 LIMIT = timedelta(seconds=0.3)
 ONCE = backwave.Retry(max_attempts=1)

@@ -18,7 +18,7 @@ from tests.pumps.marks import BEGUN, GO, SEEN
 from tests.pumps.running import RunningNode
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.not_quick, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
 
 DRAIN = StopRule(when_idle=True)
 AT_ONCE = backwave.Retry(max_attempts=3, initial=timedelta(0), maximum=timedelta(0), jitter=0)

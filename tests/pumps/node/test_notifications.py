@@ -30,7 +30,7 @@ from backwave_django.testing.clock import VirtualClock
 from tests.memory import MemoryStore
 from tests.support.builders import PUMP, T0, new_job, pump_info, uid
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 MILLISECOND = timedelta(milliseconds=1)
 ENDS = T0 + 600 * MILLISECOND

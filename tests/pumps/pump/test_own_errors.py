@@ -1,11 +1,10 @@
 """No error of ours strands a job: each call between a claim and its report fails once.
 
-The calls are found by tracing a job of each kind. ``INJECTIONS=all`` fails each of them, and the
-default is a sample.
+The calls are found by tracing a job of each kind. The test takes a sample, which grows with
+``TEST_SCALE``.
 """
 
 import gc
-import os
 import threading
 from contextlib import contextmanager
 from pathlib import Path
@@ -19,12 +18,12 @@ from backwave_django.pumps.own_process.client import OwnProcesses
 from backwave_django.pumps.pump.workers import Workers
 from tests.processes.app import jobs as field_jobs
 from tests.pumps.running import RunningNode
+from tests.support.scale import SCALE
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 PACKAGE = str(Path(backwave.__file__).parent)
-SAMPLE = None if os.environ.get("INJECTIONS") == "all" else 8
 ONCE = backwave.Retry(max_attempts=1)
 #: The functions below which a job is on its way from a claim to a report.
 ROOTS = {"Workers.execute", "Workers._work", "Workers._arun", "EventLoop._begin"}
@@ -130,7 +129,7 @@ def attempt(job_type, injector, processes, *, seconds=60):
 @pytest.mark.filterwarnings(
     "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"
 )
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", KINDS)
 def test_attempt_ends_or_pump_halts_whichever_call_fails(kind, processes, caplog):
     tracer = Injector(kind)
@@ -141,7 +140,7 @@ def test_attempt_ends_or_pump_halts_whichever_call_fails(kind, processes, caplog
     assert len(calls) > 50
     results = []
     rng = Random(kind)  # noqa: S311 - no secret
-    for call in calls if SAMPLE is None else rng.sample(calls, SAMPLE):
+    for call in rng.sample(calls, min(8 * SCALE, len(calls))):
         caplog.clear()
         injector = Injector(kind)
         injector.target = call

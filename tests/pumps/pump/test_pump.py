@@ -18,7 +18,7 @@ from tests.pumps.running import RunningNode
 from tests.simulation.recordings import read, replay
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.each_database, pytest.mark.django_db(transaction=True)]
 
 DRAIN = StopRule(when_idle=True)
 ONCE = backwave.Retry(max_attempts=1)
@@ -206,6 +206,7 @@ def test_a_job_without_a_timeout_has_that_of_the_settings():
     assert "0.2" in (outcome.message or "")
 
 
+@pytest.mark.ci
 def test_a_time_out_is_final_and_its_slot_is_usable_again():
     handles = [hang.enqueue() for _ in range(4)]
     with RunningNode(POOL_SIZE=4):

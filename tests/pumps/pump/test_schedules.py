@@ -18,7 +18,7 @@ from tests.pumps.running import RunningNode
 from tests.support.builders import ACTOR
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
 
 SECOND = timedelta(seconds=1)
 NOMINAL: list[datetime | None] = []

@@ -10,7 +10,7 @@ from tests.pumps.pump.test_pump import note
 from tests.pumps.running import RunningNode
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.vendor("sqlite"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.vendor("sqlite"), pytest.mark.django_db(transaction=True)]
 ENDLESS = """
 WITH RECURSIVE n(i) AS (SELECT coalesce(begun(), 1) UNION ALL SELECT i + 1 FROM n)
 SELECT count(*) FROM n

@@ -20,7 +20,7 @@ from backwave_django.pumps.sessions import pool
 from tests.processes.faults.poolers import PgBouncer
 from tests.pumps.sessions.dirty_postgresql import pid, sql
 
-pytestmark = pytest.mark.vendor("postgresql")
+pytestmark = [pytest.mark.ci, pytest.mark.vendor("postgresql")]
 
 
 def setting(name: str) -> object:

@@ -19,6 +19,8 @@ from backwave_django.pumps.supervisor.probes import Probes, serving
 from tests.pumps.running import RunningNode
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.ci
+
 
 def answer(port, path):
     """Return the status and the text of a path."""

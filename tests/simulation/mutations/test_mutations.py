@@ -16,7 +16,7 @@ from tests.support.values import replace
 SEEDS = 200
 
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,8 @@ from tests.store.conftest import OpenStore
 from tests.support.builders import ACTOR, MINUTE, T0, beat, claim_request, new_job, succeeded, uid
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.not_quick
+pytestmark = [pytest.mark.ci, pytest.mark.each_database]
+
 
 CLAIMERS = 8
 ENQUEUERS = 50

@@ -13,7 +13,7 @@ from tests.store.claim.test_races import in_threads, still_busy
 from tests.store.conftest import OpenStore
 from tests.support.builders import ACTOR, MINUTE, SECOND, T0, claim_request, new_job, succeeded, uid
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 TEN = Rate.parse("10/second")
 KINDS = ["queue", "key", "pattern"]

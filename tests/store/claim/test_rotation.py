@@ -11,7 +11,7 @@ from backwave_django.store import PumpStore, default_store
 from tests.support.builders import ACTOR, DAY, HOUR, MINUTE, T0, claim_request, new_job
 from tests.support.values import replace
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 KEYS = 2 * MAX_KEYS_PER_CLAIM + 88
 #: Claims that it takes to look at all of them once.

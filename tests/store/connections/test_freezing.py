@@ -14,7 +14,11 @@ from tests.store.conftest import OpenStore
 from tests.support.builders import HOUR, T0, beat, claim_request, new_job, succeeded
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.django_db(transaction=True)]
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.vendor("postgresql"),
+    pytest.mark.django_db(transaction=True),
+]
 
 
 def is_locked() -> bool:

@@ -1,9 +1,5 @@
-"""Claims and limits while many claim at once: limits hold, nobody starves, nothing deadlocks.
+"""Claims and limits while many claim at once: limits hold, nobody starves, nothing deadlocks."""
 
-``TORTURE_CONTENDED_JOBS`` (2,000) says how many jobs there are to fight for.
-"""
-
-import os
 import threading
 from collections import Counter
 from collections.abc import Iterator
@@ -20,12 +16,13 @@ from backwave_django.core.limits.keys import queue_key
 from backwave_django.store.opening import PumpStore
 from backwave_django.store.sql.faults import is_deadlock
 from tests.support.builders import ACTOR, T0, claim_request, new_job, succeeded, uid
+from tests.support.scale import SCALE
 from tests.torture.races.rivalry import at_once, own_store, patiently
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 CLAIMERS = 8
-JOBS = int(os.environ.get("TORTURE_CONTENDED_JOBS", "2000"))
+JOBS = 2000 * SCALE
 LIMITS = {"one": 1, "three": 3, "free": None}
 #: One in ten under the limit of one: each of those is a round trip of its own.
 QUEUES = ("one", *["three"] * 3, *["free"] * 6)

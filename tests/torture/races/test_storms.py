@@ -1,11 +1,6 @@
-"""Many of a kind at once: enqueuers and operators against pumps, and leases that lapse together.
-
-``TORTURE_STORM_SECONDS`` (5) says how long everybody works at once, ``TORTURE_LAPSED_LEASES``
-(5,000) how many leases lapse.
-"""
+"""Many of a kind at once: enqueuers and operators against pumps, and leases that expire."""
 
 import logging
-import os
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
@@ -27,14 +22,15 @@ from backwave_django.pumps.clock import SystemClock
 from backwave_django.store import default_store
 from tests.pumps.running import RunningNode
 from tests.support.builders import ACTOR, claim_request, failed, new_job, succeeded
+from tests.support.scale import SCALE
 from tests.support.waiting import until
 from tests.torture.actors.loops import Random, stream
 from tests.torture.races.rivalry import at_once, own_store, patiently
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-STORM_SECONDS = float(os.environ.get("TORTURE_STORM_SECONDS", "5"))
-LAPSED = int(os.environ.get("TORTURE_LAPSED_LEASES", "5000"))
+STORM_SECONDS = 5 * SCALE
+LAPSED = 5000 * SCALE
 BULK = 200
 #: Those under which a live holder answers.
 POLICIES = tuple(each for each in IfDuplicate if each is not IfDuplicate.WAIT)

@@ -18,7 +18,7 @@ from backwave_django.core.lifecycle.outcomes import Reported, Unroutable, Verdic
 from tests.core.driver_model import Watched
 from tests.core.drivers import OOPS, SECOND, config, job
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 SECONDS = st.sampled_from((0.0, 0.005, 0.02, 0.3, 1.0, 2.5, 7.0, 25.0, 90.0))
 SETTINGS = st.fixed_dictionaries(

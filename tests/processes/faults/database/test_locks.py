@@ -73,7 +73,7 @@ def test_a_body_that_holds_the_only_lock_past_the_lease_runs_once(field, ledger,
 @pytest.mark.vendor("sqlite")
 @pytest.mark.parametrize("advised", [False, True], ids=["as Django comes", "as advised"])
 @pytest.mark.parametrize(
-    "count", [150, pytest.param(1000, marks=pytest.mark.slow)], ids=["quick", "slow"]
+    "count", [150, pytest.param(1000, marks=pytest.mark.long)], ids=["small", "large"]
 )
 def test_another_writer_costs_no_outcome(field, closed, advised, count):
     options = {} if advised else {"transaction_mode": None, "timeout": 5, "init_command": None}

@@ -10,7 +10,7 @@ from tests.processes.faults.passing import passes
 from tests.processes.faults.servers import BODIES, fetch, sessions
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.slow]
+pytestmark = [pytest.mark.vendor("postgresql"), pytest.mark.long]
 
 #: How soon either side gives a silent connection up.
 NOTICED_SECONDS = 60

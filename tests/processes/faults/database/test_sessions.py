@@ -91,7 +91,7 @@ def test_a_server_that_refuses_more_sessions_only_makes_bodies_wait(field, ledge
     assert process.log.count("allow 8 for this process") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_job_that_may_not_log_in_fails_with_the_reason(field, url, own_server):
     field.ready(environ={"DATABASE_URL": url})
     with admin(own_server.url) as session:
@@ -100,7 +100,7 @@ def test_job_that_may_not_log_in_fails_with_the_reason(field, url, own_server):
     until(Outcome.objects.filter(kind="failed", message__contains="not permitted to log in").exists)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_long_wait_for_a_session_uses_no_attempt_even_in_a_shutdown(field, url, own_server):
     process = field.ready(environ={"DATABASE_URL": url}, LEASE_DURATION=60, SHUTDOWN_TIMEOUT=4)
     with admin(own_server.url) as session:

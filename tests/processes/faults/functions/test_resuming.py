@@ -1,9 +1,5 @@
-"""An import whose process is killed again and again, into a table without a unique constraint.
+"""An import whose process is killed again and again, into a table without a unique constraint."""
 
-``RESUME_ROWS`` and ``RESUME_KILLS`` make it longer: 50,000 rows and 15 kills take some minutes.
-"""
-
-import os
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -17,10 +13,11 @@ from tests.processes.app import jobs as field_jobs
 from tests.processes.faults.ground import Ground
 from tests.processes.faults.passing import freeze, thaw
 from tests.processes.processes import Process
+from tests.support.scale import SCALE
 from tests.support.waiting import until
 
-ROWS = int(os.environ.get("RESUME_ROWS", "8000"))
-KILLS = int(os.environ.get("RESUME_KILLS", "3"))
+ROWS = 8000 * SCALE
+KILLS = 3 * SCALE
 SIZE = 100
 
 

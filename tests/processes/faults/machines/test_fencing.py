@@ -71,7 +71,7 @@ def test_a_lonely_pump_that_slept_goes_on_where_it_was(field, ledger, closed):
 
 
 @pytest.mark.parametrize(
-    "count", [40, pytest.param(500, marks=pytest.mark.slow)], ids=["quick", "slow"]
+    "count", [40, pytest.param(500, marks=pytest.mark.long)], ids=["small", "large"]
 )
 def test_bodies_about_as_long_as_the_lease_have_one_accepted_outcome_each(
     field, ledger, closed, count

@@ -181,7 +181,7 @@ def test_a_wrong_guess_about_who_is_dead_is_harmless(field, ledger, closed):
 
 
 @pytest.mark.parametrize(
-    "count", [600, pytest.param(100_000, marks=pytest.mark.slow)], ids=["quick", "slow"]
+    "count", [600, pytest.param(100_000, marks=pytest.mark.long)], ids=["small", "large"]
 )
 def test_many_leases_that_lapse_at_once_hold_up_nobody(field, ledger, closed, count):
     jobs.query.options(queue="elsewhere").enqueue_many([()] * count)

@@ -30,6 +30,8 @@ TEMPLATES = [
 BACKWAVE = {"UNROUTABLE_GRACE": 0, "GROUPS": {"default": {"QUEUES": ["default", "mail"]}}}
 #: Whether the project is that of 341cac7 or a later release.
 HAS_FEATURES = os.environ.get("RELEASE") not in {None, "956c0f3", "ffc2410"}
+#: Whether the project is that of ab0cb6a or a later release.
+HAS_STEPS = HAS_FEATURES and os.environ["RELEASE"] != "341cac7"
 if HAS_FEATURES:
     EMAIL_BACKEND = "backwave_django.mail.EmailBackend"
     _LANGUAGE = ("django.utils.translation.get_language", "django.utils.translation.override")

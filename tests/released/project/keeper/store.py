@@ -60,6 +60,7 @@ def main():
     handles = enqueue()
     if settings.HAS_FEATURES:
         handles |= import_module("keeper.features").begin()
+        handles |= import_module("keeper.steps").begin() if settings.HAS_STEPS else {}
         run_pumps()
     run_pumps()
     handles["leased"] = jobs.killed.enqueue()

@@ -6,3 +6,5 @@ from django.conf import settings
 
 if settings.HAS_FEATURES:
     import_module("keeper.features")
+if settings.HAS_STEPS:
+    import_module("keeper.steps")

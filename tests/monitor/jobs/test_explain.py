@@ -298,7 +298,7 @@ def test_percent_sign_in_an_error_class_is_only_text():
 def test_a_job_type_that_pumps_do_not_import_says_where_to_import_it():
     PumpFactory.create(wire_names={})
     text = first(JobFactory.create(wire_name="why.declared_here"))
-    assert "Pumps do not import tests.monitor.test_explain, which declares it." in text
+    assert "Pumps do not import tests.monitor.jobs.test_explain, which declares it." in text
     known = first(JobFactory.create(wire_name="shop.charge"))
     assert known.endswith("Then restart the pumps.")
 

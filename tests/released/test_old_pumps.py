@@ -1,0 +1,84 @@
+"""A pump and a web process of a release go on working while this tree's migrations are applied."""
+
+import os
+import sys
+
+import pytest
+from django.core.management import call_command
+from django.db import connection
+from django.db.migrations.executor import MigrationExecutor
+
+from backwave_django.models import Job, Outcome
+from tests.processes.faults.servers import fetch
+from tests.processes.processes import Field
+from tests.released.archives import RELEASES, last_release, unpack
+from tests.released.record import HERE, ROOT
+
+pytestmark = [pytest.mark.ci, pytest.mark.each_database]
+
+#: Enqueues until the file in its argument exists, and then prints how many jobs it has enqueued.
+ENQUEUE = """
+import django, os, sys, threading
+django.setup()
+from keeper.jobs import echo
+count = 0
+while count < 20 or not os.path.exists(sys.argv[1]):
+    count += bool(echo.enqueue(count))
+    threading.Event().wait(0.03)
+print(count)
+"""
+
+
+def succeeded() -> int:
+    return int(fetch("SELECT count(*) FROM backwave_job WHERE state = %s", "succeeded")[0][0])
+
+
+def has_migrations_ahead() -> bool:
+    executor = MigrationExecutor(connection)
+    return bool(executor.migration_plan(executor.loader.graph.leaf_nodes("backwave")))
+
+
+@pytest.fixture
+def field(database_url, tmp_path):
+    options = "?transaction_mode=IMMEDIATE&timeout=20" if connection.vendor == "sqlite" else ""
+    environ = {"DATABASE_URL": database_url + options, "DJANGO_SETTINGS_MODULE": "keeper.settings"}
+    field = Field(environ=os.environ | environ, directory=tmp_path)
+    call_command("migrate", "backwave", "zero", verbosity=0)
+    yield field
+    field.close()
+    print(field.logs())  # noqa: T201 - shown with a failure
+    call_command("migrate", verbosity=0)
+
+
+def test_code_of_the_last_release_is_kept():
+    assert last_release() in RELEASES
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_old_pump_works_during_and_after_the_migrations(field, tmp_path, release):
+    def start(code, *arguments):  # -P keeps this checkout, the working directory, off the path.
+        path = os.pathsep.join(map(str, (code, HERE / "project")))
+        return field.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})
+
+    old = unpack(release, directory=tmp_path)
+    where = start(old, "-c", "import backwave_django; print(backwave_django.__file__)")
+    assert start(old, "-m", "django", "migrate").wait() == 0
+    assert (where.wait(), where.log.startswith(str(old))) == (0, True)
+    assert has_migrations_ahead() or release == last_release(), "this archive can be deleted"
+
+    pump = start(old, "-m", "django", "runpumps")
+    senders = [start(old, "-c", ENQUEUE, str(field.gate))]
+    field.until(succeeded)
+    call_command("migrate", verbosity=0)
+    connection.close()
+    before = succeeded()
+    field.until(lambda: succeeded() > before + 20, what="the old code goes on")
+    senders.append(start(ROOT, "-c", ENQUEUE, str(field.gate)))
+    field.open_gate()
+    assert [sender.wait() for sender in senders] == [0, 0]
+    total = sum(int(sender.log) for sender in senders)
+    field.until(lambda: succeeded() == total)
+    pump.terminate()
+    assert (pump.wait(), "halted" in pump.log) == (0, False)
+    assert not Job.objects.exclude(spent=0).exists()
+    assert Outcome.objects.filter(kind="succeeded").count() == Outcome.objects.count() == total

@@ -1,0 +1,45 @@
+"""The database servers that tests run on."""
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from testproject.devmysql import PROGRAMS, WITHOUT_SYNC, PrivateMySQL
+from testproject.devpostgres import PrivatePostgres
+
+TITLES = {"sqlite": "SQLite", "postgresql": "PostgreSQL", "mariadb": "MariaDB", "mysql": "MySQL"}
+#: The databases that need no installed program.
+INCLUDED = ("sqlite", "postgresql")
+
+
+@dataclass(frozen=True)
+class Server:
+    """The ``DATABASE_URL`` of a server, which is empty for SQLite, and its log if it is private."""
+
+    url: str
+    log: Path | None = None
+
+    def keep_log(self, path: Path) -> None:
+        if self.log is not None:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(self.log, path)
+
+
+@contextmanager
+def server_of(database: str) -> Iterator[Server]:
+    """Use the server that ``DATABASE_URL`` names if it is of this kind, or start a private one."""
+    given = os.environ.get("DATABASE_URL", "")
+    if database == "sqlite":
+        yield Server("")
+    elif given.startswith("mysql://" if database in PROGRAMS else ("postgres://", "postgresql://")):
+        yield Server(given)
+    elif database in PROGRAMS:
+        with PrivateMySQL(database, settings=WITHOUT_SYNC) as mysql:
+            yield Server(mysql.create_database("shop"), mysql.log_path)
+    else:
+        # Without autovacuum, a test's plans do not depend on when it runs.
+        with PrivatePostgres(settings={"fsync": "off", "autovacuum": "off"}) as server:
+            yield Server(server.create_database("shop"), server.log_path)
