@@ -14,22 +14,17 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  checks:
-    runs-on: ubuntu-latest
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-python@v6
-        with:
-          # The oldest and the newest that pyproject.toml names.
-          python-version: |
-            3.14
-            3.11
-      # Some tests are skipped without these.
-      - run: sudo apt-get update -qq && sudo apt-get install -qq --yes faketime pgbouncer redis-server
-      - run: .ci/run
+  first:
+    uses: ./.github/workflows/steps.yml
+    with: {tag: first, minutes: 10}
+
+  ci:
+    needs: first
+    uses: ./.github/workflows/steps.yml
+    with: {tag: ci, minutes: 20}
 
   other-systems:
+    needs: first
     strategy:
       fail-fast: false
       matrix:
@@ -43,4 +38,4 @@ jobs:
           python-version: "3.14"
       - run: python -m pip install -q -e ".[dev]" -c .ci/lock.txt
       - run: python testproject/manage.py demo --orders 150
-      - run: python -m pytest -q -m slow tests/projects/test_startproject.py
+      - run: python -m pytest -q tests/projects/test_startproject.py
