@@ -43,6 +43,8 @@ MARIADB = {
     "gcc": "gcc",
 }
 DATABASES = ["sqlite", "postgresql", "mariadb"]
+#: Tests with real processes mostly wait, so two of them can share a core.
+WORKERS = f"-n{min(2 * (os.cpu_count() or 2), 6)}"
 STORE = ("tests/conformance", "tests/store")
 
 nox.options.default_venv_backend = "none"
@@ -203,7 +205,7 @@ def ci(session: nox.Session, database: str) -> None:
     """Run the tier ci on one database. PostgreSQL gets the newest Python and Django."""
     with step_of(session) as step:
         _prepare(step, database)
-        step.test("--tier", "ci", "--database", database, *session.posargs)
+        step.test("--tier", "ci", "--database", database, WORKERS, *session.posargs)
 
 
 @nox.session(tags=["long"])
@@ -213,7 +215,7 @@ def long(session: nox.Session, database: str) -> None:
     machine.install_from_debian({"rabbitmq-server": "rabbitmq-server"})
     with step_of(session) as step:
         _prepare(step, database, has_mysql=True)
-        step.test("--tier", "long", "--database", database, *session.posargs)
+        step.test("--tier", "long", "--database", database, WORKERS, *session.posargs)
 
 
 def _prepare(step: Step, database: str, *, has_mysql: bool = False) -> None:

@@ -3,7 +3,6 @@
 Without it that is SQLite, in a fresh file. ``python -m tests`` makes a run on each database.
 """
 
-import gc
 import logging
 import os
 import shutil
@@ -39,17 +38,6 @@ hypothesis_settings.load_profile("any machine")
 def pytest_configure() -> None:
     """Make the suite independent of how it was started."""
     _obey_signals()
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Iterator[None]:
-    """Spare the garbage collector the millions of objects that last as long as the run."""
-    gc.disable()
-    try:
-        return (yield)
-    finally:
-        gc.freeze()
-        gc.enable()
 
 
 def _obey_signals() -> None:

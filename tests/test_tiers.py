@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import Tier, is_chosen, tier_of
-
 pytestmark = pytest.mark.ci
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -19,6 +17,8 @@ VENDORS = ("sqlite", "postgresql", "mysql")
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
     """Write down the tiers of all tests, when ``collected`` loads this file as a plugin."""
+    from tests.tiers import Tier, is_chosen, tier_of  # noqa: PLC0415 - pytest must load it first
+
     found = {
         item.nodeid: {
             "here": [tier for tier in Tier if is_chosen(item, [tier])],

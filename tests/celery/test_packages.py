@@ -104,6 +104,7 @@ OUTPUT = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
 
 
 @pytest.mark.vendor("postgresql")
+@pytest.mark.long
 def test_post_office_results_and_beat_run_unedited(tmp_path, postgres_server):
     install(tmp_path / "packages", "--no-deps", *PACKAGES)
     (tmp_path / "site_settings.py").write_text(SETTINGS)

@@ -241,6 +241,7 @@ def test_the_program_celery_does_not_start_django_for_another_broker(site):
 
 
 @pytest.mark.parametrize("backend", ["backwave", "django-db"])
+@pytest.mark.long
 def test_jobs_have_a_database_of_their_own(site, postgres_server, results_package, backend):
     shop, jobs = (postgres_server.create_database(f"{each}_{backend[:6]}") for each in "ab")
     site.configure(f'DATABASES["default"] = environ.Env.db_url_config({shop!r})')

@@ -5,4 +5,4 @@ To add a feature, add one entry to ``BODIES`` or ``KINDS`` in ``jobs.py``.
 
 import pytest
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.long

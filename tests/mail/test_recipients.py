@@ -120,7 +120,7 @@ SCRIPTS = st.fixed_dictionaries(
 )
 
 
-@pytest.mark.ci
+@pytest.mark.long
 @examples(60)
 @given(count=st.integers(1, 5), script=SCRIPTS, from_beginning=st.booleans())
 @example(count=2, script={PEOPLE[0]: [552]}, from_beginning=False)

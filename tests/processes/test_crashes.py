@@ -84,6 +84,7 @@ def test_what_had_not_begun_has_spent_nothing(field, ledger):
     assert len({entry.job_id for entry in finished}) == 6
 
 
+@pytest.mark.long
 def test_a_job_longer_than_its_lease_runs_once(field, ledger):
     settings = {"LEASE_DURATION": 3, "HEARTBEAT_INTERVAL": 0.3, "MAINTENANCE_INTERVAL": 0.2}
     processes = [field.runpumps(**settings) for _ in range(2)]

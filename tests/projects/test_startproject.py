@@ -10,7 +10,7 @@ from django.db import connection
 from tests.projects.projects import Project, create_environment, run
 
 pytestmark = [
-    pytest.mark.vendor("sqlite", "postgresql", "mysql"),
+    pytest.mark.django_db,
     pytest.mark.ci,
     pytest.mark.timeout(600),
 ]
@@ -63,6 +63,7 @@ def dump(project):
     return json.loads(text.replace('.000Z"', 'Z"'))
 
 
+@pytest.mark.long
 def test_jobs_outlast_dumpdata_flush_and_loaddata(project):
     enqueue = "from notes.jobs import create_group; create_group.enqueue"
     project.shell(f"{enqueue}('ended')")
@@ -95,6 +96,7 @@ def test_users_tests_pass(project, need_program, arguments, tests):
     assert f"Ran {tests} tests" in project.manage("test", "--no-input", *arguments)
 
 
+@pytest.mark.long
 def test_users_tests_pass_on_a_kept_database(project):
     if connection.vendor == "sqlite":
         project.append("site_/settings.py", "DATABASES['default']['TEST'] = {'NAME': 'kept.db'}")
@@ -104,6 +106,7 @@ def test_users_tests_pass_on_a_kept_database(project):
 
 
 @pytest.mark.parametrize("option", ["-n2", "--no-migrations"])
+@pytest.mark.long
 def test_users_tests_pass_with_pytest(project, option):
     command = ("-m", "pytest", "--ds=site_.settings", "notes/with_pytest.py", option)
     command += ("--basetemp=temporary",)

@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 from django.db import connection
 
+pytestmark = pytest.mark.long
+
 MANAGE = Path(__file__).resolve().parents[2] / "testproject" / "manage.py"
 SECONDS = 150
 

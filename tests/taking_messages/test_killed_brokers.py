@@ -26,12 +26,7 @@ MESSAGES = 300 * SCALE
 KILLS = SCALE
 
 
-@pytest.fixture(
-    params=[
-        pytest.param(kind, marks=marks, id=kind.__name__)
-        for kind, marks in ((Redis, ()), (RabbitMQ, pytest.mark.long))
-    ]
-)
+@pytest.fixture(params=[Redis, RabbitMQ])
 def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Broker]:
     if not request.param.program:
         pytest.skip(f"{request.param.__name__} is not installed")

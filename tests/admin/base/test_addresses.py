@@ -44,6 +44,7 @@ def statuses(client, address):
 
 @pytest.mark.filterwarnings("ignore:The admin's address limit/set/")
 @pytest.mark.parametrize("model_admin", ADMINS, ids=lambda each: each.opts.model_name)
+@pytest.mark.long
 def test_any_key_in_any_address_is_answered(admin_client, rows, model_admin):
     patterns = [str(pattern.pattern) for pattern in model_admin.urls]
     assert len(patterns) > 5

@@ -36,7 +36,9 @@ def own_connection() -> Executor:
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
-    "make_executor", [lambda: DjangoExecutor("default"), own_connection], ids=["django", "pump"]
+    "make_executor",
+    [pytest.param(lambda: DjangoExecutor("default"), marks=pytest.mark.long), own_connection],
+    ids=["django", "pump"],
 )
 @pytest.mark.parametrize("machine", [Differential, Clockwork, Flows, Waiting])
 def test_store_cannot_be_told_from_the_reference(

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
 from urllib.parse import urlencode
 from urllib.request import urlopen
 
@@ -55,6 +56,9 @@ def ask(port: int, query: str) -> list[float]:
     try:
         with urlopen(f"http://127.0.0.1:{port}/api/v1/query?{asked}", timeout=10) as answer:
             rows: list[Any] = json.load(answer)["data"]["result"]
+    except HTTPError as error:
+        error.close()
+        return []
     except OSError:
         return []
     return [float(row["value"][1]) for row in rows if row["value"][1] != "NaN"]

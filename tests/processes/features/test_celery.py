@@ -132,6 +132,7 @@ def test_prefork_runs_one_task_in_each_process_and_replaces_it_after_its_count(m
     assert (pump.pid in pids, mill.notes.count("worker_ready")) == (False, 1)
 
 
+@pytest.mark.long
 def test_in_prefork_a_task_gets_the_signal_that_terminates_it(mill):
     mill.start(MILL_POOL="prefork")
 
@@ -156,6 +157,7 @@ def test_in_prefork_a_task_gets_the_signal_that_terminates_it(mill):
             each.get(PATIENCE)
 
 
+@pytest.mark.long
 def test_in_prefork_a_hard_limit_ends_the_process_and_a_held_interpreter_does_not(mill):
     pump = mill.start(MILL_POOL="prefork", MILL_LEASE="4")
     frozen = work.freeze.delay(7)
@@ -169,6 +171,7 @@ def test_in_prefork_a_hard_limit_ends_the_process_and_a_held_interpreter_does_no
     assert frozen.get(PATIENCE) > 0
 
 
+@pytest.mark.long
 def test_in_prefork_tasks_that_kill_their_processes_do_not_end_the_pool(mill):
     pump = mill.start(MILL_POOL="prefork", processes=1)
     for result in [work.crash.delay() for _ in range(5)]:
@@ -179,6 +182,7 @@ def test_in_prefork_tasks_that_kill_their_processes_do_not_end_the_pool(mill):
     assert pump.wait() == 0
 
 
+@pytest.mark.long
 def test_a_prefork_pool_is_ready_during_a_replacement_and_outlasts_failed_ones(mill, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
@@ -226,6 +230,7 @@ def steps(mill):
     return Counter(note for note in mill.notes if not note.startswith(("worker", "boot")))
 
 
+@pytest.mark.long
 def test_with_acks_late_a_canvas_ends_and_only_a_killed_step_repeats(mill):
     result = (
         late.s(0, name="a", dies="after")
@@ -255,6 +260,7 @@ def test_without_acks_late_a_killed_step_fails_its_canvas_until_it_is_requeued(m
     assert steps(mill) == {"a": 1, "c": 2, "total [2]": 1}
 
 
+@pytest.mark.long
 def test_a_task_stores_its_result_after_a_restart_of_the_database(mill, postgres_server):
     environ = {
         "DATABASE_URL": postgres_server.create_database("celery_restart"),

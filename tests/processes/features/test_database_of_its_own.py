@@ -59,6 +59,7 @@ def test_only_the_transaction_of_the_jobs_database_takes_an_enqueue_back(manage)
     }
 
 
+@pytest.mark.long
 def test_pumps_and_commands_use_the_jobs_database(manage):
     handle = noop.enqueue()
     ScheduleFactory.create(wire_name=noop.wire_name, owner=None)
@@ -70,6 +71,7 @@ def test_pumps_and_commands_use_the_jobs_database(manage):
         manage(f"backwave_{command}")
 
 
+@pytest.mark.long
 def test_staff_use_every_page_of_the_admin(manage):
     Incident()
     shown = pages.lists() | pages.details() | pages.searches() | pages.questions()

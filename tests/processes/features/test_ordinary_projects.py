@@ -34,6 +34,7 @@ def all_ended():
 
 
 @pytest.mark.parametrize("on_import", ["query", "thread", "socket"])
+@pytest.mark.long
 def test_own_processes_share_nothing_that_an_import_has_opened(field, on_import):
     handles = [enqueue("ask", number) for number in range(3 if on_import == "query" else 2)]
     process = field.runpumps("--drain", environ={**APP, "ON_IMPORT": on_import})
@@ -53,6 +54,7 @@ def test_pool_that_an_import_has_opened_does_not_cross_a_fork(field):
     assert (handle.refresh().output["answers"], handle.output["is_fork"]) == ([1], True)
 
 
+@pytest.mark.long
 def test_programs_and_pools_of_jobs_end_however_the_jobs_end(field, tmp_path):
     endings = {"return": None, "crash": None, "timeout": 1, "server": None}
     pools = [enqueue("pool"), enqueue("pool_apart")]
@@ -95,6 +97,7 @@ def test_web_process_isolates_jobs_and_lets_them_use_threads_while_it_ends(field
     assert "gunicorn has --max-requests and one worker" in server.log
 
 
+@pytest.mark.long
 def test_systemd_hears_that_all_is_well_only_while_the_pumps_of_all_children_run(field, tmp_path):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         name = f"backwave-{new_id()}"
@@ -113,6 +116,7 @@ def test_systemd_hears_that_all_is_well_only_while_the_pumps_of_all_children_run
         assert systemd.recv(100) == b"WATCHDOG=1"
 
 
+@pytest.mark.long
 def test_reload_sees_a_module_that_only_a_job_imports(field, tmp_path, child_environ):
     module = tmp_path / "lazily.py"
     module.write_text("VERSION = 1")

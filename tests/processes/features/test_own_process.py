@@ -3,6 +3,7 @@
 import json
 import sys
 
+import pytest
 from django.contrib.auth.models import Group
 
 from backwave_django.models import Job, Lease, Outcome
@@ -35,6 +36,7 @@ def test_attempts_in_their_own_process_return_run_out_of_time_and_out_of_memory(
     assert process.wait() == 0
 
 
+@pytest.mark.long
 def test_deaf_attempts_end_when_they_are_cancelled_and_with_their_pump(field, ledger):
     process = field.runpumps(HEARTBEAT_INTERVAL=0.3)
     first, second = jobs.deaf.enqueue(), jobs.deaf.enqueue()
@@ -54,6 +56,7 @@ def test_attempt_in_its_own_process_sees_that_its_lease_is_renewed(field):
     field.until(lambda: handle.refresh().state == "succeeded")
 
 
+@pytest.mark.long
 def test_attempts_keep_their_own_process_and_their_trace_with_opentelemetry(field):
     sender.enqueue()
     process = field.runpumps("--max-jobs", "2", environ=TRACED)
@@ -69,6 +72,7 @@ def test_attempts_keep_their_own_process_and_their_trace_with_opentelemetry(fiel
     assert "counted_apart" in process.log
 
 
+@pytest.mark.long
 def test_collector_that_hangs_does_not_turn_a_success_into_a_timeout(field):
     unheard.enqueue()
     assert field.runpumps("--max-jobs", "1", environ=TRACED).wait() == 0

@@ -4,7 +4,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from backwave_django.models import Job, Notice
+
+pytestmark = pytest.mark.long
 
 
 def test_admins_hear_that_mail_waits_and_a_new_pump_sends_it(child_environ):

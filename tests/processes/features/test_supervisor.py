@@ -109,6 +109,7 @@ def supervise(field, tmp_path, **environ):
     return field.start(sys.executable, str(tmp_path / "manage.py"), *command, environ=environ)
 
 
+@pytest.mark.long
 def test_parent_checks_for_alerts_and_feeds_the_watchdog_while_children_start(field, tmp_path):
     (tmp_path / "turn").touch()
     alerts = json.dumps({"ALERTS": "builtins.print"})
@@ -121,6 +122,7 @@ def test_parent_checks_for_alerts_and_feeds_the_watchdog_while_children_start(fi
     field.until(Notice.objects.exists)
 
 
+@pytest.mark.long
 def test_first_signal_lets_jobs_finish_when_the_parent_has_already_given_up(
     field, ledger, tmp_path
 ):
@@ -145,6 +147,7 @@ def version():
 """
 
 
+@pytest.mark.long
 def test_changed_code_runs_next_and_a_syntax_error_is_survived(field, ledger, tmp_path):
     app = tmp_path / "reloaded"
     app.mkdir()
@@ -202,6 +205,7 @@ def shut_down(pump):
     operations.drain(pump.pk, actor=Actor(name="maria"), now=timezone.now())
 
 
+@pytest.mark.long
 def test_children_that_stop_or_die_are_replaced_and_three_deaths_raise_an_alert(field):
     def replace(end):
         field.until(lambda: len(pids()) == 2)
@@ -224,6 +228,7 @@ def test_children_that_stop_or_die_are_replaced_and_three_deaths_raise_an_alert(
     assert parent.wait() == 0
 
 
+@pytest.mark.long
 def test_frozen_child_is_replaced_and_its_job_runs_again(field):
     handle = jobs.freeze.enqueue()
     parent = field.runpumps("--max-memory", "9GB", LEASE_DURATION=5)
@@ -231,6 +236,7 @@ def test_frozen_child_is_replaced_and_its_job_runs_again(field):
     assert FROZEN in parent.log
 
 
+@pytest.mark.long
 def test_frozen_child_does_not_hold_up_the_shutdown(field, ledger):
     jobs.freeze.enqueue()
     parent = field.runpumps("--max-memory", "9GB", LEASE_DURATION=600, SHUTDOWN_TIMEOUT=0)

@@ -18,6 +18,7 @@ SHORT_LEASE = {"LEASE_DURATION": 2, "HEARTBEAT_INTERVAL": 0.4, "MAINTENANCE_INTE
 
 
 @pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.long
 def test_nodes_whose_clocks_differ_agree_on_the_databases(field, ledger, need_program):
     nodes = [
         field.runpumps(environ=environ, POOL_SIZE=4, **SHORT_LEASE)

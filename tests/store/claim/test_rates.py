@@ -43,6 +43,7 @@ def assert_kept(starts: list[tuple[datetime, int]], rate: Rate) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.long
 def test_ten_per_second_hold_with_four_pumps_over_a_minute(
     open_store: OpenStore, kind: str
 ) -> None:

@@ -40,6 +40,7 @@ WAYS = {
 
 
 @pytest.mark.parametrize("way", list(WAYS))
+@pytest.mark.long
 def test_sessions_stay_within_the_documented_number(field, closed, way):
     database, dials, maximum, idle = WAYS[way]
     process = field.ready(database=database, environ=NAMED, POOL_SIZE=POOL_SIZE, **dials)

@@ -63,6 +63,7 @@ def test_bodies_that_fork_recurse_devour_and_block_signals_end_alone(field, ledg
     assert not Lease.objects.exists()
 
 
+@pytest.mark.long
 def test_bodies_that_ignore_being_cancelled_or_timed_out_are_left_behind(field, ledger, closed):
     process = field.ready(POOL_SIZE=2, SHUTDOWN_TIMEOUT=1)
     hung = jobs.hang.enqueue()

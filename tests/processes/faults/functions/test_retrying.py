@@ -29,6 +29,7 @@ def has_ended(handle, *, times):
 
 
 @pytest.mark.parametrize(("job_type", "attempts"), [(jobs.hang, 1), (jobs.hang_thrice, 3)])
+@pytest.mark.long
 def test_a_time_out_is_final_after_the_last_attempt(field, ledger, closed, job_type, attempts):
     process = field.ready()
     handle = job_type.enqueue()
@@ -41,6 +42,7 @@ def test_a_time_out_is_final_after_the_last_attempt(field, ledger, closed, job_t
     assert starts == list(range(1, attempts + 1))
 
 
+@pytest.mark.long
 def test_a_restart_neither_shortens_a_wait_nor_begins_it_again(field, ledger, closed, client):
     client.force_login(User.objects.create_superuser("ada"))
     handle = jobs.fail_always.enqueue()

@@ -36,6 +36,7 @@ def clock(tmp_path, need_program):
     return WrongClock(tmp_path)
 
 
+@pytest.mark.long
 def test_a_delay_counts_from_the_databases_clock_whoever_enqueues(field, ledger, closed, clock):
     for offset in ("+10m", "-10m"):
         known = set(Job.objects.values_list("id", flat=True))

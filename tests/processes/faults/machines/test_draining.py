@@ -18,6 +18,7 @@ def drain(field, *options, **settings):
 
 
 @pytest.mark.parametrize("has_lease", [True, False])
+@pytest.mark.long
 def test_drain_runs_the_job_of_a_lost_pump(field, ledger, has_lease):
     handle = jobs.until.enqueue(str(field.gate))
     first = field.ready()
@@ -33,6 +34,7 @@ def test_drain_runs_the_job_of_a_lost_pump(field, ledger, has_lease):
     assert handle.refresh().state == "succeeded"
 
 
+@pytest.mark.long
 def test_drain_waits_for_no_heartbeat_if_the_lost_pump_was_on_its_machine(field, ledger):
     handle = jobs.until.enqueue(str(field.gate))
     first = field.ready()

@@ -47,6 +47,7 @@ def test_a_pump_that_slept_through_its_lease_changes_nothing_and_goes_on(field, 
     ) == ["lapsed", "succeeded"]
 
 
+@pytest.mark.long
 def test_a_lonely_pump_that_slept_goes_on_where_it_was(field, ledger, closed):
     every_second()
     process = field.ready()
@@ -73,6 +74,7 @@ def test_a_lonely_pump_that_slept_goes_on_where_it_was(field, ledger, closed):
 @pytest.mark.parametrize(
     "count", [40, pytest.param(500, marks=pytest.mark.long)], ids=["small", "large"]
 )
+@pytest.mark.long
 def test_bodies_about_as_long_as_the_lease_have_one_accepted_outcome_each(
     field, ledger, closed, count
 ):
@@ -103,6 +105,7 @@ def test_bodies_about_as_long_as_the_lease_have_one_accepted_outcome_each(
 
 # On SQLite, the pump's thread may hold the only write lock at that moment.
 @pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.long
 def test_a_body_that_holds_the_interpreter_past_the_lease_is_fenced(field, ledger, closed):
     pumps = [field.ready(), field.ready()]
     handle = jobs.seize_interpreter.enqueue(3 * LEASE)

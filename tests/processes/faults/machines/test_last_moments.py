@@ -7,6 +7,8 @@ import pytest
 from tests.processes.app import jobs as field_jobs
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 ENDS = {
     "drained": ["--drain"],
     "parent of two": ["--drain", "--processes", "2"],

@@ -52,7 +52,8 @@ def describe_schema():
                 kind = look.get_field_type(column.type_code, column)
                 yield f"{table}.{column.name} {kind}{' null' * bool(column.null_ok)}"
             for name, found in look.get_constraints(cursor, table).items():
-                if not name.startswith("__"):
+                # Only some versions of Django list NOT NULL, which the column's own line has too.
+                if not name.startswith("__") and not name.endswith("_not_null"):
                     kind = "check" if found["check"] else "unique" if found["unique"] else "index"
                     yield " ".join((table, kind, name, *filter(None, found["columns"])))
 
