@@ -136,6 +136,7 @@ def test_refresh_moves_the_progress_and_keeps_the_focus(page, live_server):
 
 @pytest.mark.timeout(600)
 @pytest.mark.vendor("sqlite")
+@pytest.mark.long
 def test_every_page_fits_and_keeps_nobody_out_with_extreme_values(page, live_server):
     Incident(dead=12).add_extremes()
     found = []

@@ -154,6 +154,7 @@ def double(number):
 
 
 @pytest.mark.vendor("sqlite")
+@pytest.mark.long
 def test_the_guide_works_with_only_the_extras_that_it_names(tmp_path):
     guide = (ROOT / "docs/how-to/integrate/come-from-celery.md").read_text()
     extras = re.search(r"pip install '\.(\[.*?\])'", guide)[1]

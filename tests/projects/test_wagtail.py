@@ -8,7 +8,7 @@ import pytest
 from tests.docs.pages import Guide
 from tests.projects.projects import Project, create_environment, run
 
-pytestmark = [pytest.mark.ci, pytest.mark.timeout(900), pytest.mark.vendor("sqlite")]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900), pytest.mark.vendor("sqlite")]
 
 WAGTAIL = "wagtail==8.1.*"
 SETTINGS = """
@@ -83,7 +83,6 @@ def test_published_page_is_found_once_the_pumps_have_run(python, tmp_path):
     assert "\nOK\n" in site.manage("test")
 
 
-@pytest.mark.long
 def test_wagtails_own_tests_end_the_same_with_backwave_installed(python, tmp_path):
     def django(settings, *arguments):
         return run(python, "-m", "django", *arguments, "--settings", settings, cwd=tmp_path)

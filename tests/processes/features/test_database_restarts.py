@@ -43,6 +43,7 @@ def test_a_process_that_is_started_before_its_database_says_so(field, postgres_s
 
 
 @pytest.mark.vendor("sqlite")
+@pytest.mark.long
 def test_after_a_fault_that_time_does_not_heal_pumps_start_again_five_times_at_most(
     field, ledger, tmp_path
 ):

@@ -134,7 +134,9 @@ def commands():
         actions = load_command_class("backwave_django", name).create_parser("", name)._actions
         own = [each for each in actions if each.dest not in common and each.help != SUPPRESS]
         yield from (f"command {name} {flag}" for each in own for flag in each.option_strings)
-        yield f"command {name} requires {sum(each.required for each in own)}"
+        # Before Python 3.12, argparse calls an argument required that takes any number of values.
+        required = sum(each.required and each.nargs != "*" for each in own)
+        yield f"command {name} requires {required}"
 
 
 def routes():
