@@ -5,10 +5,14 @@ from __future__ import annotations
 import logging
 import traceback
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import cached_property
-from typing import Any
+from typing import Any, Final
 
 from backwave_django.core.texts import printable
+
+#: The ``JobContext`` of the running job function, for code that must not import that class.
+running_context: Final[ContextVar[Any]] = ContextVar("backwave_current_context", default=None)
 
 
 class SafeLogger(logging.LoggerAdapter[logging.Logger]):

@@ -11,6 +11,7 @@ at that time.
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -21,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, Unpack
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import QuerySet
+from django.db.models import F, QuerySet
 
 from backwave_django.compat.limits import old_setter
 from backwave_django.conf import get_config
@@ -34,6 +35,7 @@ from backwave_django.core.actions import (
     WorkflowAnswer,
 )
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.lifecycle.checkpoints import CLEANUP_ADVICE, HELD_BACK
 from backwave_django.core.lifecycle.states import CANCELLABLE, REQUEUEABLE, TERMINAL, JobState
 from backwave_django.core.lifecycle.workflows import RetryScope
 from backwave_django.core.limits.keys import CapChange, queue_key, queue_of
@@ -44,7 +46,8 @@ from backwave_django.jobs.enqueue.options import check_priority
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.validators import check_key, check_wait_name, validate_instant
-from backwave_django.models import FailureGroup, Limit, OperatorAction, Queue
+from backwave_django.logs import SafeLogger
+from backwave_django.models import Checkpoint, FailureGroup, Limit, OperatorAction, Queue
 from backwave_django.store import default_store
 from backwave_django.store.sql.pauses import give_way
 
@@ -87,6 +90,9 @@ def actor_for(
         user_id=None if user.pk is None else str(user.pk),
         reason=reason.strip(),
     )
+
+
+logger = SafeLogger("backwave.job")
 
 
 def cancel(job_ids: Iterable[UUID], *, actor: Actor, now: datetime) -> tuple[ActionAnswer, ...]:
@@ -167,6 +173,8 @@ def on_jobs(
     if action == "requeue":
         _check_start(**options)
         act = partial(_requeue_once, act, {})
+    if action == "cancel":
+        act = partial(_cancel_and_warn, act)
     whole: OperatorAction | None = None
     counts: Counter[ActionResult] = Counter()
     for batch in _batches(job_ids):
@@ -184,6 +192,20 @@ def on_jobs(
             whole.result = max(counts, key=lambda result: (result.changed, counts[result]))
             whole.save(update_fields=["after", "result"])
         yield from answers
+
+
+def _cancel_and_warn(
+    act: Callable[..., tuple[ActionAnswer, ...]], batch: Sequence[UUID], **options: Any
+) -> tuple[ActionAnswer, ...]:
+    """Cancel one batch, and log the steps that waiting jobs will not take. Pumps log the others."""
+    answers = act(batch, **options)
+    ended = [answer.job_id for answer in answers if answer.result is ActionResult.DONE]
+    rows = Checkpoint.objects.using(get_config().database).filter(job_id__in=ended, name=HELD_BACK)
+    for job_id, value in rows.filter(run=F("job__run")).values_list("job_id", "value"):
+        names = json.loads(value)
+        text = "job %s was cancelled, so step %s will not run: %s"
+        logger.warning(text, job_id, ", ".join(map(repr, names)), CLEANUP_ADVICE)
+    return answers
 
 
 def _check_start(*, from_beginning: bool = False, from_step: str | None = None) -> None:

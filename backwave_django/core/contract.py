@@ -214,6 +214,15 @@ class Store(Protocol):
         waits for a locked lease, and raises ``StoreUnavailable`` after ``max_wait``.
         """
 
+    def save_late(
+        self, job_id: UUID, values: Sequence[Checkpoint], *, run: int, now: datetime
+    ) -> bool:
+        """Save new values of the run ``run``, whose lease has ended. Saved values stay as they are.
+
+        This returns false and saves nothing if the job is running, has succeeded or does not exist,
+        or if a later run has saved something.
+        """
+
     def await_jobs(self, job_id: UUID, gathered: Sequence[UUID]) -> None:
         """Make ``gathered`` jobs the parents of a running job, in the transaction that is open.
 

@@ -35,6 +35,8 @@ from backwave_django.monitor.jobs.about import JobAbout, jobs_about
 from backwave_django.monitor.jobs.checkpoints import (
     Step,
     have_saved,
+    held_back,
+    held_back_text,
     label_waits,
     saved_steps,
     waits_of,

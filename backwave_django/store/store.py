@@ -41,6 +41,7 @@ class DatabaseStore(Session):
     read_checkpoints = translate_errors(checkpoints.read_checkpoints)
     save_checkpoint = translate_errors(checkpoints.save_checkpoint)
     await_jobs = translate_errors(dependencies.await_jobs)
+    save_late = translate_errors(steps.save_late)
     send_event = translate_errors(steps.send_event)
     end_wait = translate_errors(steps.end_wait)
 

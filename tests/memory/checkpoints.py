@@ -28,6 +28,19 @@ def read_checkpoints(tables, *, job_id, names):
     return found
 
 
+def save_late(tables, job_id, values, *, run, now):
+    """Save new values of a run that has ended, unless the job has gone on."""
+    job = tables.jobs.get(job_id)
+    if job is None or job.state in {"leased", "succeeded"}:
+        return False
+    saved = tables.checkpoints.setdefault(job_id, {})
+    if any(row.run > run for row in saved.values()):
+        return False
+    for each in values:
+        saved.setdefault(each.name, CheckpointRow(each._replace(saves=1), run, now))
+    return True
+
+
 def save_checkpoint(
     tables: Tables,
     checkpoint: Checkpoint,

@@ -126,6 +126,10 @@ class MemoryStore:
         """See ``Store.read_checkpoints``."""
         return checkpoints.read_checkpoints(self.tables, job_id=job_id, names=names)
 
+    def save_late(self, job_id, values, *, run, now):
+        """See ``Store.save_late``."""
+        return checkpoints.save_late(self.tables, job_id, values, run=run, now=now)
+
     def save_checkpoint(
         self,
         checkpoint: Checkpoint,

@@ -195,7 +195,7 @@ def test_timeout_of_asyncio_around_a_wait_is_refused(start, body):
     assert "CannotReplay: a timeout of asyncio is around the wait" in last_error(start(body))
 
 
-def test_ticker_does_not_keep_a_job_from_sleeping(start, monkeypatch):
+def test_ticker_does_not_keep_a_job_from_sleeping(start, monkeypatch, caplog):
     monkeypatch.setattr(concurrency, "BACKGROUND_SECONDS", 0.05)
 
     async def body():
@@ -204,6 +204,7 @@ def test_ticker_does_not_keep_a_job_from_sleeping(start, monkeypatch):
         ticker.cancel()
 
     assert start(body).wait(2 * DAY).state == "succeeded"
+    assert "a wait cancelled a task that nothing awaits" in caplog.text
 
 
 def test_plain_sleep_that_races_a_wait_is_named(start, monkeypatch):

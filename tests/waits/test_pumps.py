@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import threading
 from contextlib import suppress
 
 import pytest
@@ -11,6 +12,7 @@ from django.db import DatabaseError, connection
 
 import backwave_django as backwave
 from tests.pumps.attempting import body_of
+from tests.support.waiting import until
 from tests.waits.conftest import ctx
 
 pytestmark = pytest.mark.ci
@@ -49,3 +51,35 @@ def test_answer_outlasts_the_connection_that_was_cut_during_its_call(is_async):
         handle = job.enqueue()
         call_command("runpumps", "--drain")
     assert (handle.refresh().state, handle.output, paid) == ("succeeded", "receipt", [1])
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("is_overtaken", [False, True])
+def test_answer_after_the_timeout_is_kept_or_named(is_overtaken, caplog):
+    paid, ended = [], threading.Event()
+
+    def pay(job):
+        paid.append(1)
+        if len(paid) == 1:
+            until(lambda: job.refresh().state == "dead_lettered")
+            if is_overtaken:
+                job.requeue(actor="ada")
+                until(lambda: job.refresh().state == "succeeded")
+        return len(paid)
+
+    def body():
+        try:
+            return ctx().remember("charge", pay, backwave.JobHandle(ctx().job_id))
+        finally:
+            if ctx().lease_token == 1:
+                ended.set()
+
+    with body_of(body, retry=backwave.Retry(max_attempts=1)) as job:
+        handle = job.options(timeout=1).enqueue()
+        with body_of(lambda: ended.wait(60)) as keeps_the_pump_running:
+            keeps_the_pump_running.enqueue()
+            call_command("runpumps", "--drain")
+        handle.requeue(actor="ada")
+        call_command("runpumps", "--drain")
+    assert (handle.refresh().state, handle.output) == ("succeeded", 1 + is_overtaken)
+    assert ("step 'charge' outlasted its attempt" in caplog.text) == is_overtaken

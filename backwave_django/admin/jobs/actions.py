@@ -230,6 +230,15 @@ def _explain_running(chosen: JobSelection) -> Iterator[str]:
         yield text % {"count": running}
 
 
+def _explain_held_back(chosen: JobSelection) -> Iterator[str]:
+    """Yield the steps that cancelled jobs will not take, as far as they are known."""
+    ids = [job.pk for job in chosen.jobs]
+    if names := sorted({name for each in monitor.held_back(ids).values() for name in each}):
+        yield monitor.held_back_text(names[:MAX_LISTED])
+    elif chosen.among(frozenset({JobState.LEASED})) and monitor.have_saved(ids):
+        yield _("A cancelled job takes no more steps, not even those in a finally block.")
+
+
 def _can_run_now(chosen: JobSelection) -> bool:
     """Return whether there are scheduled jobs, other than one that would only wait again."""
     is_waiting = chosen.total == 1 and chosen.selection is None and monitor.waits_of(chosen.jobs[0])
@@ -315,6 +324,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         "cancel",
         lambda number: ngettext("Cancelled %(count)s job.", "Cancelled %(count)s jobs.", number),
         _explain_running,
+        _explain_held_back,
         permission="cancel_job",
         label=gettext_lazy("Cancel job"),
         plural=gettext_lazy("Cancel jobs"),

@@ -27,6 +27,11 @@ INPUT_PREFIX: Final = "backwave.input "
 WAITING: Final = "ctx.waiting"
 #: The name under which it also saves all its waits, if it has several.
 ALL_WAITS: Final = "ctx.waiting for several"
+#: The name under which an attempt lists the calls that its end has kept from running, as in
+#: ``finally``. A job that is cancelled never makes them.
+HELD_BACK: Final = "ctx.waiting holds back"
+#: What warnings about such calls advise.
+CLEANUP_ADVICE: Final = 'enqueue cleanup as a job with after=ctx.job_id and after_mode="on_any"'
 #: The value of an event that did not come in time. No encoded value is empty.
 TIMED_OUT: Final = ""
 #: The value of an exception that does not count any more.

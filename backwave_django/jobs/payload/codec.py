@@ -4,7 +4,7 @@ A value is decoded with the same type and value, or is refused at encoding with 
 are None, bool, int, float, str, list, tuple, dict with str keys, datetime, date, time, timedelta,
 Decimal, UUID, bytes, and ``OutcomeEvent``. There are three deliberate exceptions:
 
-- The zone of an aware datetime becomes its offset from UTC at that instant, and ``fold`` is lost.
+- A zone that is not from the standard library becomes its offset from UTC at that instant.
 - A subclass of str (Django's ``SafeString``) comes back as str. Enum members and lazy
   translations, which only look like text, are refused; so is a subclass of any other type.
 - A database that re-orders the keys of JSON objects gives a dict back in its own order.
@@ -118,15 +118,16 @@ def _within(text: str, limit: int) -> str:
     return text
 
 
-def decode(text: object) -> object:
+def decode(text: object, *, tagged: json.JSONDecoder | None = None) -> object:
     """Return the value that ``encode`` wrote as ``text``.
 
-    Raises ``UndecodablePayload``, and nothing else, for any content of a damaged row.
+    ``tagged`` replaces the decoder of texts with tags. Raises ``UndecodablePayload``, and nothing
+    else, for any content of a damaged row.
     """
     if not isinstance(text, str):
         raise UndecodablePayload(f"expected JSON text, found {type(text).__name__}")
     # Tags are rare, and looking for them costs more than the rest of a small payload.
-    decoder = _TAGGED_JSON if '"$' in text else _PLAIN_JSON
+    decoder = (tagged or _TAGGED_JSON) if '"$' in text else _PLAIN_JSON
     try:
         return decoder.decode(text)
     except UndecodablePayload:
@@ -259,6 +260,8 @@ _write_name = lru_cache(maxsize=4096, typed=True)(_write_key)
 
 
 def _write_other(value: Any, depth: int, room: int) -> str:
+    if (text := tags.write_odd.get()(value)) is not None:
+        return text
     if _is_text(type(value)):
         return _write_str(str.__str__(value), depth, room)
     raise refusal_of(type(value))
@@ -297,6 +300,7 @@ _WRITERS: Final[dict[type, _Writer]] = {
     UUID: tags.write_uuid,
     bytes: tags.write_bytes,
     OutcomeEvent: _write_event,
+    tags.NotedInt: tags.write_noted_int,
     tags.Secret: tags.write_secret,
 }
 
@@ -304,5 +308,5 @@ _PLAIN_JSON: Final = json.JSONDecoder(
     parse_constant=_refuse_constant, parse_float=tags.finite_float
 )
 _TAGGED_JSON: Final = json.JSONDecoder(
-    parse_constant=_refuse_constant, parse_float=tags.finite_float, object_hook=tags.restore
+    parse_constant=_refuse_constant, parse_float=tags.finite_float, object_pairs_hook=tags.restore
 )

@@ -1,15 +1,27 @@
 """Exceptions as text, so that a replay can raise what a remembered call has raised.
 
-The text has the class, and those arguments and attributes that the codec can store, or that are
-members of an enum. Only subclasses of ``Exception`` and ``Enum`` are ever made from it.
+The text has the class, the cause, and those arguments and attributes that the codec can store.
+Under ``packed``, which older releases ignore, it has other values that exceptions often hold, such
+as exceptions and HTTP headers. Only subclasses of ``Exception`` and ``Enum``, and the classes in
+``_UNPACK``, are ever made from it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from email.message import Message
 from enum import Enum
+from http.client import HTTPMessage
 from importlib import import_module
+from io import BytesIO
+from pathlib import Path
+from types import MemberDescriptorType
 from typing import Any, Final, TypeVar
+from urllib.error import HTTPError
+
+from django.utils.functional import Promise
+from django.utils.safestring import SafeString
 
 from backwave_django.core.bounds import MAX_MESSAGE_CHARS
 from backwave_django.core.errors import PayloadTooLarge, UndecodablePayload, UnserializableValue
@@ -21,37 +33,71 @@ T = TypeVar("T")
 #: The limit for each argument and attribute, and how many of them are kept.
 _MOST_BYTES: Final = 16 * 1024
 _MOST_VALUES: Final = 30
-#: ``OSError`` keeps this outside its arguments and its ``__dict__``.
-_FILENAME: Final = "filename"
+#: How many values inside the arguments and attributes are kept, and how deep they may be.
+_MOST_PACKED: Final = 2_000
+_MOST_DEPTH: Final = 12
+#: The attribute by which an exception names its mark. To hold the exception would hold its frames.
+MARK: Final = "_backwave_mark"
+#: Attributes that the class makes by itself, or that only serve tracebacks and finalizers.
+_UNKEPT: Final = frozenset({MARK, "__weakref__", "__suppress_context__"})
+_UNKEPT_OF_HTTP: Final = _UNKEPT | {"_closer", "file"}
 
 
 def encode_exception(error: Exception) -> str:
     """Return an exception as text. An argument that cannot be stored becomes a text."""
+    found = _describe(error, iter(range(_MOST_PACKED)))
     try:
-        return encode(_describe(error), where="exception")
+        return encode(found, where="exception")
     except (PayloadTooLarge, UnserializableValue):  # a large group
-        return encode(_describe(error) | {"members": []}, where="exception")
+        lost = [*found["lost"], *(str(place) for place, _ in found["packed"]), "exceptions"]
+        return encode(found | {"members": [], "packed": [], "lost": lost}, where="exception")
 
 
-def decode_exception(text: str) -> Exception:
-    """Return an exception like the one that was encoded. Raises ``UndecodablePayload``."""
+def decode_exception(text: str) -> tuple[Exception, list[str]]:
+    """Return a copy of an exception, and what the copy lacks. Raises ``UndecodablePayload``."""
+    lost: list[str] = []
     try:
-        return _build(decode(text))
+        return _build(decode(text), lost), lost
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise UndecodablePayload(f"not an exception: {error!r}") from error
 
 
-def _describe(error: BaseException) -> dict[str, Any]:
-    attributes = dict(list(vars(error).items())[:_MOST_VALUES])
-    if isinstance(error, OSError) and error.filename is not None:
-        attributes[_FILENAME] = error.filename
+def _attributes_of(error: BaseException) -> dict[str, object]:
+    """Return the attributes of an exception, with its slots, such as ``OSError.filename``."""
+    slots = {
+        name: value
+        for kind in type(error).__mro__
+        for name, slot in vars(kind).items()
+        if isinstance(slot, MemberDescriptorType) and kind is not BaseExceptionGroup
+        if (value := getattr(error, name, None)) is not None
+    }
+    unkept = _UNKEPT_OF_HTTP if isinstance(error, HTTPError) else _UNKEPT
+    return {name: value for name, value in (slots | vars(error)).items() if name not in unkept}
+
+
+def _describe(error: BaseException, budget: Iterator[int], depth: int = 0) -> dict[str, Any]:
+    named = list(_attributes_of(error).items())
+    attributes = dict(named[:_MOST_VALUES])
     members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    values = [*enumerate(error.args[: 1 if members else _MOST_VALUES]), *attributes.items()]
+    # Older releases cannot read an exception with a read-only slot among its attributes.
+    slots = attributes.keys() - vars(error).keys() - {"filename"}
+    attributes = {name: value for name, value in attributes.items() if name not in slots}
+    packed, lost = [], [name for name, _ in named[_MOST_VALUES:]]
+    for place, value in (*values, ("__cause__", error.__cause__)):
+        try:
+            if place in slots or isinstance(value, SafeString) or not _fits(value):
+                packed.append([place, _pack(value, error, budget, depth)])
+        except ValueError:
+            lost.append(place if isinstance(place, str) else f"args[{place}]")
     return {
+        "packed": packed,
+        "lost": lost,
         "module": type(error).__module__,
         "class": type(error).__qualname__,
         "args": [each if _fits(each) else _as_text(each) for each in error.args[:_MOST_VALUES]],
         "attributes": {name: value for name, value in attributes.items() if _fits(value)},
-        "members": [_describe(member) for member in members],
+        "members": [_describe(member, budget, depth) for member in members],
         "enums": [
             [place, type(value).__module__, type(value).__qualname__, value.value]
             for place, value in (*enumerate(error.args[:_MOST_VALUES]), *attributes.items())
@@ -60,9 +106,62 @@ def _describe(error: BaseException) -> dict[str, Any]:
     }
 
 
-def _fits(value: object) -> bool:
+def _pack(value: Any, owner: BaseException, budget: Iterator[int], depth: int) -> list[Any]:
+    """Return the kind and content of a value in an exception. Raises ``ValueError`` if unknown."""
+    if depth > _MOST_DEPTH or next(budget, None) is None:
+        raise ValueError
+    kind, content = type(value).__name__, value
+    if value is owner:
+        kind, content = "self", None
+    elif isinstance(value, Exception):
+        kind, content = "error", _describe(value, budget, depth + 1)
+    elif isinstance(value, Enum) and _fits(value.value):
+        kind, content = "enum", [type(value).__module__, type(value).__qualname__, value.value]
+    elif type(value) in {list, tuple, set, frozenset, dict} or isinstance(value, Message):
+        kind = "headers" if isinstance(value, Message) else kind
+        items = value.items() if kind in {"dict", "headers"} else value
+        return [kind, [_pack(each, owner, budget, depth + 1) for each in items]]
+    elif isinstance(value, Promise | SafeString):
+        kind, content = "safe" if isinstance(value, SafeString) else "plain", _as_text(value)
+        content = str.__str__(value) if kind == "safe" else content
+    else:
+        kind, content = ("path", str(value)) if isinstance(value, Path) else ("plain", value)
+    if not _fits(content, limit=_MOST_BYTES * 16):
+        raise ValueError
+    return [kind, content]
+
+
+def _unpack(packed: list[Any], owner: Exception, lost: list[str]) -> object:
+    kind, content = packed
+    if kind == "self":
+        return owner
+    if kind == "error":
+        return _build(content, lost)
+    if kind in {"list", "tuple", "set", "frozenset", "dict", "headers"}:
+        content = [_unpack(each, owner, lost) for each in content]
+    return _UNPACK[kind](content)
+
+
+def _as_headers(pairs: list[tuple[str, str]]) -> HTTPMessage:
+    headers = HTTPMessage()
+    for name, value in pairs:
+        headers[name] = value
+    return headers
+
+
+_UNPACK: Final[dict[str, Callable[[Any], object]]] = {
+    **{kind.__name__: kind for kind in (list, tuple, set, frozenset, dict)},
+    "enum": lambda content: _find_class(Enum, content[0], content[1])(content[2]),
+    "headers": _as_headers,
+    "path": Path,
+    "plain": lambda content: content,
+    "safe": SafeString,
+}
+
+
+def _fits(value: object, *, limit: int = _MOST_BYTES) -> bool:
     try:
-        encode(value, where="exception", limit=_MOST_BYTES)
+        encode(value, where="exception", limit=limit)
     except (PayloadTooLarge, UnserializableValue):
         return False
     return True
@@ -74,21 +173,38 @@ def _as_text(value: object) -> str:
     return type(value).__name__
 
 
-def _build(found: Any) -> Exception:
+def _build(found: Any, lost: list[str]) -> Exception:
     kind, args = _find_class(Exception, found["module"], found["class"]), found["args"]
     for place, module, name, value in found.get("enums", ()):
         values = args if isinstance(place, int) else found["attributes"]
         values[place] = _find_class(Enum, module, name)(value)
     if found["members"]:
-        args = [args[0], [_build(member) for member in found["members"]]]
+        args = [args[0], [_build(member, lost) for member in found["members"]]]
     try:
         error = kind(*args)
     except Exception:  # Its constructor takes other values than it passes on.
         error = kind.__new__(kind, *args)
+    if isinstance(error, HTTPError):  # Without a file, it raises KeyError for unknown attributes.
+        HTTPError.__init__(error, "", 0, "", HTTPMessage(), BytesIO())
+    _fill(error, args, found, lost)
+    return error
+
+
+def _fill(error: Exception, args: list[Any], found: Any, lost: list[str]) -> None:
+    """Give a new exception its saved arguments and attributes, and note in ``lost`` what fails."""
+    lost += found.get("lost", ())
+    for place, packed in found.get("packed", ()):
+        values = args if isinstance(place, int) else found["attributes"]
+        try:
+            values[place] = _unpack(packed, error, lost)
+        except (UndecodablePayload, TypeError, ValueError):  # A deploy has changed its class.
+            lost.append(str(place))
     error.args = tuple(args)
     for name, value in found["attributes"].items():
-        object.__setattr__(error, name, value)
-    return error
+        try:
+            object.__setattr__(error, name, value)
+        except AttributeError:
+            lost += [name] if getattr(error, name, None) != value else []
 
 
 def _find_class(base: type[T], module: str, name: str) -> type[T]:

@@ -7,6 +7,9 @@ one off again. So objects can be read from the inside out, in one pass of the JS
 Plain numbers are what a JSON number keeps in every database. PostgreSQL's ``jsonb`` stores numbers
 as exact decimals: an exponent is written out (``1e300`` would come back as an integer) and a
 negative zero loses its sign. Such floats are tagged.
+
+A tag may come twice in its object. The first then holds a note, such as the zone of a datetime.
+JSON parsers keep the last of two equal keys, so releases that know no notes still read the value.
 """
 
 import base64
@@ -15,11 +18,14 @@ import math
 import re
 import reprlib
 from collections.abc import Callable
+from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import fields
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeVar
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.observers import OutcomeEvent
@@ -34,6 +40,12 @@ _EVENT_FIELDS: Final = tuple(field.name for field in fields(OutcomeEvent))
 
 _TINY_OFFSET: Final = re.compile(r"([+-])00:00:00\.(\d{6})$", re.ASCII)
 
+_Clock = TypeVar("_Clock", datetime, time)
+
+#: Gets each value or zone that the codec would simplify or refuse. It may return the value's text.
+write_odd: Final[ContextVar[Callable[[object], str | None]]] = ContextVar(
+    "backwave_write_odd", default=lambda _value: None
+)
 
 #: What people see instead of a secret, and the text that shows that a payload may have one.
 MASK: Final = "********"
@@ -53,6 +65,23 @@ class Secret(str):
         return made
 
 
+class NotedInt(int):
+    """A number with a note that older releases do not see."""
+
+    note: dict[str, Any]
+
+    def __new__(cls, number: int, note: dict[str, Any]) -> Self:
+        """Return ``number`` with ``note``, which is plain JSON."""
+        made = super().__new__(cls, number)
+        made.note = note
+        return made
+
+
+def write_noted_int(value: NotedInt, _depth: int, _room: int) -> str:
+    """Return a number with its note."""
+    return noted("int", f'"{value:#x}"', note=value.note)
+
+
 def write_secret(value: Secret, depth: int, _room: int) -> str:
     """Return an encrypted value. Only whole arguments are decrypted, so it cannot be in another."""
     if depth:
@@ -63,6 +92,13 @@ def write_secret(value: Secret, depth: int, _room: int) -> str:
 def tagged(tag: str, json_text: str) -> str:
     """Return the JSON text of the value that ``json_text`` stands for under ``tag``."""
     return f'{{"${tag}":{json_text}}}'
+
+
+def noted(tag: str, json_text: str, *, note: dict[str, Any]) -> str:
+    """Like ``tagged``, with a note unless that is empty."""
+    if not note:
+        return tagged(tag, json_text)
+    return f'{{"${tag}":{json.dumps(note, separators=(",", ":"))},"${tag}":{json_text}}}'
 
 
 def write_int(value: int, _depth: int, _room: int) -> str:
@@ -92,13 +128,13 @@ def write_decimal(value: Decimal, _depth: int, _room: int) -> str:
 
 
 def write_datetime(value: datetime, _depth: int, _room: int) -> str:
-    """Return a datetime with its microseconds and, when it is aware, its offset from UTC."""
-    return tagged("datetime", f'"{_iso_with_offset(value)}"')
+    """Return a datetime with its microseconds and, when it is aware, its offset and zone."""
+    return noted("datetime", f'"{_iso_with_offset(value)}"', note=_note_zone(value))
 
 
 def write_time(value: time, _depth: int, _room: int) -> str:
     """Return a time of day with its microseconds and, when it is aware, its offset from UTC."""
-    return tagged("time", f'"{_iso_with_offset(value)}"')
+    return noted("time", f'"{_iso_with_offset(value)}"', note=_note_zone(value))
 
 
 def write_date(value: date, _depth: int, _room: int) -> str:
@@ -141,11 +177,12 @@ def finite_float(text: str) -> float:
     return value
 
 
-def restore(found: dict[str, Any]) -> object:
+def restore(pairs: list[tuple[str, Any]]) -> object:
     """Return what a parsed JSON object stands for: itself, or the value that it tags.
 
     Raises ``UndecodablePayload`` for an unknown tag and for one whose content does not fit.
     """
+    found = dict(pairs)
     if len(found) != 1:
         return found
     ((key, content),) = found.items()
@@ -157,10 +194,43 @@ def restore(found: dict[str, Any]) -> object:
     if read is None:
         raise UndecodablePayload(f"unknown tag {reprlib.repr(key)}")
     try:
-        return read(content)
+        value = read(content)
+        if len(pairs) > 1 and isinstance(value, datetime):
+            return _in_zone(_as_noted(value, pairs[0][1]), pairs[0][1])
+        if len(pairs) > 1 and isinstance(value, time):
+            return _as_noted(value, pairs[0][1])
     except (ArithmeticError, LookupError, TypeError, ValueError):
         # The content is left out, because payloads may hold secrets that must not be logged.
         raise UndecodablePayload(f"the content of a tag {key} does not fit it") from None
+    return value
+
+
+def _note_zone(value: datetime | time) -> dict[str, Any]:
+    """Return what the ISO text of a value leaves out."""
+    zone = value.tzinfo
+    note: dict[str, Any] = {"fold": 1} if value.fold else {}
+    if isinstance(zone, ZoneInfo) and zone.key:
+        note["zone"] = zone.key
+    elif isinstance(zone, timezone):
+        if zone.tzname(None) != timezone(zone.utcoffset(None)).tzname(None):
+            note["name"] = zone.tzname(None)
+    elif zone is not None:
+        write_odd.get()(zone)
+    return note
+
+
+def _as_noted(value: _Clock, note: dict[str, Any]) -> _Clock:
+    if "name" in note and (offset := value.utcoffset()) is not None:
+        value = value.replace(tzinfo=timezone(offset, note["name"]))
+    return value.replace(fold=int("fold" in note))
+
+
+def _in_zone(value: datetime, note: dict[str, Any]) -> datetime:
+    """Return the same instant in the noted zone, even if the zone's rules have changed since."""
+    with suppress(KeyError, OSError):  # There is no zone, or this machine does not know it.
+        zoned = value.replace(tzinfo=ZoneInfo(note["zone"]))
+        return zoned if zoned.utcoffset() == value.utcoffset() else value.astimezone(zoned.tzinfo)
+    return value
 
 
 def _iso_with_offset(value: datetime | time) -> str:

@@ -2,15 +2,16 @@
 
 A function that has caught an exception and taken another step must meet the same exception in a
 replay. Otherwise a declined charge is refunded, and then made after all. But a retry is there to
-repeat calls that have failed. So an attempt that fails forgets exceptions: the one that it fails
-with, those that no saved step has followed, and those that no wait has followed, unless the failing
-call began after them.
+repeat calls that have failed. So an attempt that fails forgets the exception that it fails with,
+and those that the function has not handled. An exception is handled once a wait, a checkpoint or a
+call from another place in the code is saved after it. A loop that only collects the failures of
+its calls has not handled them.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from inspect import iscoroutine
@@ -28,23 +29,29 @@ from backwave_django.core.errors import (
     UnserializableValue,
 )
 from backwave_django.core.lifecycle.checkpoints import (
+    CLEANUP_ADVICE,
     FORGOTTEN,
+    HELD_BACK,
+    LOOP_PREFIX,
+    POSITION,
     RESERVED,
     WAITING,
     Checkpoint,
     Mark,
     SavedValue,
 )
-from backwave_django.core.signals import AttemptSignal, GiveUp
-from backwave_django.jobs.payload.codec import decode, encode
-from backwave_django.jobs.payload.exceptions import decode_exception, encode_exception
+from backwave_django.core.signals import AttemptSignal, GiveUp, Released, Suspended
+from backwave_django.jobs.payload.codec import encode
+from backwave_django.jobs.payload.exceptions import MARK, decode_exception, encode_exception
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
+from backwave_django.jobs.runtime.job_warnings import warn
+from backwave_django.jobs.runtime.saved_codec import decode_saved, encode_saved
 from backwave_django.jobs.validators import check_key
 
 #: The name of the remembered call that the running code belongs to.
 running_call: Final[ContextVar[str | None]] = ContextVar("backwave_running_call", default=None)
-#: The attribute by which an exception names its mark. To hold the exception would hold its frames.
-_MARK: Final = "_backwave_mark"
+#: How many names a warning lists.
+_MOST_NAMED: Final = 5
 
 
 class CallCancelled(Exception):
@@ -54,15 +61,19 @@ class CallCancelled(Exception):
 class Call(Struct, frozen=True):
     """One use of a name. ``saved`` is its answer or exception, if an earlier attempt has one.
 
-    ``place`` is the number of exceptions that calls had raised when this one began.
+    ``place`` is the number of exceptions that calls had raised when this one began. ``site`` is
+    its place in the code.
     """
 
     name: str
     saved: SavedValue | None
     place: int
+    site: int
 
 
 class _Raised(Struct):
+    name: str
+    moves: int
     call_place: int
     is_before_wait: bool
 
@@ -75,35 +86,51 @@ class Calls:
         self._tries: Counter[str] = Counter()
         self._raised: dict[str, _Raised] = {}
         self._before_wait = 0
+        self._begun: set[str] = set()
+        #: By site, the exceptions that only calls from the same site have followed.
+        self._collected: dict[int, set[str]] = {}
+        #: The calls that the end of this attempt has kept from running.
+        self.held_back: Final[list[str]] = []
 
-    def begin(self, name: str) -> Call:
+    def begin(self, name: str, site: int) -> Call:
         """Use ``name`` for a call, and look for what an earlier attempt has saved."""
         checkpoints = self._checkpoints
         if check_key("name", name, cap=MAX_ANSWER_NAME_CHARS).startswith(RESERVED):
             raise InvalidOption("name", name, "is a name that Backwave uses: choose another")
+        if checkpoints.ending is not None:
+            self.held_back.append(name)
         checkpoints.begin_step(name)
+        self._begun.add(name)
+        self._collected = {site: self._collected.get(site, set())}
         while raised := checkpoints.take(Mark.RAISED.key(name, self._tries[name] + 1)):
             self._tries[name] += 1
             if raised.value != FORGOTTEN:
-                return Call(name, raised, len(self._raised))
+                return Call(name, raised, len(self._raised), site)
         saved = checkpoints.take(name)
         if saved is None:
             # This call may undo the work of a failed one, and the process may die in it.
             checkpoints.keep_raised()
-        return Call(name, saved, len(self._raised))
+        return Call(name, saved, len(self._raised), site)
 
     def replay(self, call: Call) -> Any:
         """Return the saved answer, or raise the saved exception."""
         assert call.saved is not None, "only a saved call is replayed"
         if call.saved.name == call.name:
-            return decode(call.saved.value)
+            return decode_saved(call.saved.value)
         try:
-            error = decode_exception(call.saved.value)
+            error, lost = decode_exception(call.saved.value)
         except UndecodablePayload as problem:
             raise self._checkpoints.refuse(
                 f"cannot raise the exception of {call.name!r} again ({problem}): restore its "
                 "class, or requeue the job from that step"
             ) from problem
+        if lost:
+            warn(
+                "step %r raised a copy of its %s, which lacks %s: read that inside the call",
+                call.name,
+                type(error).__name__,
+                ", ".join(dict.fromkeys(lost)),
+            )
         waiting = self._checkpoints.saved.rows.get(WAITING)
         is_before_wait = waiting is not None and call.saved.run <= waiting.run
         self._note(call, call.saved.name, error, is_before_wait=is_before_wait)
@@ -113,8 +140,12 @@ class Calls:
     @contextmanager
     def calling(self, call: Call) -> Iterator[None]:
         """Surround a call that is made now. Honours a stop request first."""
-        self._checkpoints.check_continues()
-        self._checkpoints.end_if_asked()
+        try:
+            self._checkpoints.check_continues()
+            self._checkpoints.end_if_asked()
+        except BaseException:
+            self.held_back.append(call.name)
+            raise
         token = running_call.set(call.name)
         try:
             yield
@@ -122,6 +153,8 @@ class Calls:
             self._checkpoints.free(call.name)
             if isinstance(error, Exception) and not isinstance(error, AttemptSignal | JobTimedOut):
                 self._mark(call, error)
+            elif isinstance(error, JobTimedOut):
+                warn_of_dropped_answer(call.name)
             raise
         finally:
             running_call.reset(token)
@@ -139,12 +172,35 @@ class Calls:
                 "use `await ctx.aremember(...)`"
             )
         try:
-            text = encode(answer, where=f"answer of {name!r}", limit=MAX_OUTPUT_BYTES)
+            text = encode_saved(answer, where=f"answer of {name!r}", limit=MAX_OUTPUT_BYTES)
         except (PayloadTooLarge, UnserializableValue) as error:
             # Each further attempt would pay for the call again, and end here too.
             refusal = GiveUp(f"the call was made, but its answer cannot be stored: {error}")
             raise self._checkpoints.end(refusal) from error
-        self._checkpoints.keep(Checkpoint(name, text))
+        is_kept = False
+        try:
+            self._checkpoints.keep(Checkpoint(name, text))
+            is_kept = True
+        except Released:
+            is_kept = self._checkpoints.keep_late(Checkpoint(name, text))
+            raise
+        finally:
+            if not is_kept:
+                warn_of_dropped_answer(name)
+
+    def note_held_back(self, *, is_cancelled: bool) -> None:
+        """Save which calls a cancellation keeps from running, now or while the job waits."""
+        checkpoints, names = self._checkpoints, list(dict.fromkeys(self.held_back))[:_MOST_NAMED]
+        if is_cancelled:
+            text = "it was cancelled, so step %s will not run: %s"
+            warn(text, ", ".join(map(repr, names)), CLEANUP_ADVICE)
+        if is_cancelled or isinstance(checkpoints.ending, Suspended):
+            known = checkpoints.saved.rows.get(HELD_BACK)
+            value = Checkpoint(HELD_BACK, encode(names, where="name"))
+            with checkpoints.saving(with_marks=False):
+                checkpoints.try_save(
+                    value._replace(saves=known.saves if known else 0), differs=False
+                )
 
     def reach_wait(self) -> None:
         """Note that a wait follows the exceptions so far."""
@@ -162,14 +218,54 @@ class Calls:
             fatal = self._checkpoints.unfollowed.intersection(_marks_of(error.__context__))
         first = min((self._raised[key].call_place for key in fatal), default=0)
         recent = list(self._raised.items())[max(first, self._before_wait) :]
-        keys = fatal | {key for key, raised in recent if not raised.is_before_wait}
-        keys |= self._checkpoints.unfollowed
+        undecided = {key for key, raised in recent if not raised.is_before_wait}
+        keys = fatal | self._checkpoints.unfollowed | self._unhandled(undecided)
         rows = self._checkpoints.store.read(sorted(keys)) if keys else ()
         if rows:
             with self._checkpoints.saving(with_marks=False):
                 for row in rows:
                     forgotten = Checkpoint(row.name, FORGOTTEN, saves=row.saves)
                     self._checkpoints.save(forgotten, differs=False)
+        self._warn_of_retry(rows, kept=undecided - keys)
+
+    def _unhandled(self, keys: set[str]) -> set[str]:
+        """Return the exceptions that neither this attempt nor an earlier one has handled."""
+        saved = self._checkpoints.saved.rows
+        # A replay may fail before it reaches the step with which an earlier attempt went on.
+        unreached = [
+            row for row in saved.values() if _is_answer(row) and row.name not in self._begun
+        ]
+        last = max((row.id for row in unreached), default=0)
+        moved = [
+            r.run for r in saved.values() if r.name == POSITION or r.name.startswith(LOOP_PREFIX)
+        ]
+        return {
+            key
+            for key in keys.intersection(set().union(*self._collected.values()))
+            if self._raised[key].moves == self._checkpoints.moves
+            if key not in saved or (saved[key].id > last and saved[key].run > max(moved, default=0))
+        }
+
+    def _warn_of_retry(self, forgotten: Sequence[SavedValue], *, kept: set[str]) -> None:
+        """Log where a retry may not do what the author meant."""
+        rows = self._checkpoints.store.read() if forgotten or kept else ()
+        answers = {row.name: row.id for row in rows if _is_answer(row)}
+        last = max(answers, key=answers.__getitem__, default="")
+        repeated = [
+            self._raised[row.name].name for row in forgotten if row.id < answers.get(last, 0)
+        ]
+        for name in sorted(set(repeated) - answers.keys())[:_MOST_NAMED]:
+            warn(
+                "a retry repeats step %r although the later step %r is saved: "
+                "if that undoes the work, raise backwave.GiveUp, or %s",
+                *(name, last, CLEANUP_ADVICE),
+            )
+        for name in sorted({self._raised[key].name for key in kept} - answers.keys())[:_MOST_NAMED]:
+            warn(
+                "a retry does not repeat step %r, because the job has handled its failure: "
+                "to repeat it, raise its exception again, or requeue the job from that step",
+                name,
+            )
 
     def _mark(self, call: Call, error: Exception) -> None:
         self._tries[call.name] += 1
@@ -179,9 +275,19 @@ class Calls:
 
     def _note(self, call: Call, key: str, error: Exception, *, is_before_wait: bool) -> None:
         self._checkpoints.free(call.name)
-        self._raised[key] = _Raised(call.place, is_before_wait)
+        self._raised[key] = _Raised(call.name, self._checkpoints.moves, call.place, is_before_wait)
+        self._collected.setdefault(call.site, set()).add(key)
         # An exception passes through several calls if they are nested.
-        vars(error)[_MARK] = frozenset({key, *vars(error).get(_MARK, ())})
+        vars(error)[MARK] = frozenset({key, *vars(error).get(MARK, ())})
+
+
+def warn_of_dropped_answer(name: str) -> None:
+    """Log that a call may have had its effect, although its answer is not saved."""
+    warn("step %r outlasted its attempt, so its answer was dropped; it may run again", name)
+
+
+def _is_answer(row: SavedValue) -> bool:
+    return row.name != POSITION and not row.name.startswith(RESERVED)
 
 
 def _marks_of(error: BaseException) -> Iterator[str]:
@@ -193,7 +299,7 @@ def _marks_of(error: BaseException) -> Iterator[str]:
         if each is None or id(each) in seen:
             continue
         seen.add(id(each))
-        yield from vars(each).get(_MARK, ())
+        yield from vars(each).get(MARK, ())
         left += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
         # People raise RetryAfter or Snooze because of the exception that they are handling.
         left.append(each.__context__ if isinstance(each, AttemptSignal) else each.__cause__)

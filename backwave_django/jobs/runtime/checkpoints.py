@@ -28,9 +28,9 @@ from backwave_django.core.lifecycle.checkpoints import (
     decode_waits,
 )
 from backwave_django.core.signals import Cancelled, CannotReplay, Released, SavedByNewerVersion
-from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.jobs.runtime.saved import SavedValues, Source
+from backwave_django.jobs.runtime.saved_codec import decode_saved, encode_saved
 
 T = TypeVar("T")
 E = TypeVar("E", bound=BaseException)
@@ -58,6 +58,10 @@ class CheckpointStore(Source, Protocol):
         """Save a value in the open transaction; false if that must not be committed."""
         ...
 
+    def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:
+        """Save new values after the lease has ended; false if another attempt has begun."""
+        ...
+
     def reconnect(self, error: Exception, *, tries: int) -> bool:
         """Drop a connection that has failed, and pause. Return whether to try again."""
         ...
@@ -80,6 +84,10 @@ class NoCheckpointStore:
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:  # noqa: ARG002 - as on every store
         """Return true, so that the block's writes are committed."""
         return True
+
+    def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:  # noqa: ARG002 - as on every store
+        """Return false, because there is no later attempt."""
+        return False
 
     def reconnect(self, error: Exception, *, tries: int) -> bool:  # noqa: ARG002 - as on every store
         """Return false, because the connection is the caller's."""
@@ -109,6 +117,8 @@ class Checkpoints:
         self.in_loop = self.has_left_loop = False
         #: The keys of the exceptions that no saved step or checkpoint has followed yet.
         self.unfollowed: Final[set[str]] = set()
+        #: How many positions this attempt has saved.
+        self.moves = 0
         self._signals = signals
         self._count = SetbackCount(setbacks or Setbacks())
         self._version = version
@@ -137,7 +147,7 @@ class Checkpoints:
         saved = self._position(name)
         if not saved.saves:
             return None, None
-        position = decode(saved.value)
+        position = decode_saved(saved.value)
         digest = position.pop(DIGEST, None) if isinstance(position, dict) else None
         if saved.version < self._version:
             return self._upcast(position, saved.version), None
@@ -152,7 +162,7 @@ class Checkpoints:
             if position is None:
                 hint = 'must not be None, which means the beginning: save a value such as "end"'
                 raise InvalidOption("position", position, hint)
-            text = encode(position, where="position", limit=MAX_POSITION_BYTES)
+            text = encode_saved(position, where="position", limit=MAX_POSITION_BYTES)
         block = self._block(name, text, given)
         self._unused = True
         return block
@@ -179,6 +189,7 @@ class Checkpoints:
         # Update this only after the commit. If the commit gets no response, the attempt saves
         # nothing more, because the database's state is unknown.
         self._positions[name] = Checkpoint(name, text, self._version, before.saves + 1)
+        self.moves += 1
         self.end_if_asked()
 
     def begin_step(self, name: str) -> None:
@@ -302,6 +313,11 @@ class Checkpoints:
     def keep(self, answer: Checkpoint) -> None:
         """Save a new value that only this process has, even across a lost connection."""
         self._commit(answer.name, lambda: self.save(answer, differs=True))
+
+    def keep_late(self, answer: Checkpoint) -> bool:
+        """Save an answer with the marks although the lease has ended. Return whether it is kept."""
+        values = [*chain.from_iterable(self._marks), answer]
+        return self.store.save_late([each._replace(version=self._version) for each in values])
 
     def _commit(self, name: str, save: Callable[[], None]) -> None:
         tries, marks = 0, len(self._marks)

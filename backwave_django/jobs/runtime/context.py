@@ -9,6 +9,9 @@ from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from datetime import datetime, timedelta
 from functools import cached_property
+from inspect import currentframe
+from itertools import islice
+from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast, overload
 from uuid import UUID
 
@@ -27,6 +30,7 @@ from backwave_django.jobs.runtime import ancestors
 from backwave_django.jobs.runtime.ancestors import Ancestor, NoAncestors, OfType, StoredAncestors
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.jobs.tags import TagValue, encode_tags, validate_tags
+from backwave_django.logs import running_context
 
 if TYPE_CHECKING:
     import svcs
@@ -267,7 +271,7 @@ class JobContext:
         """
         calls = self._steps.calls
         with self._steps.checkpoints.refusing_misuse(), _naming("aremember"):
-            begun = calls.begin(name)
+            begun = calls.begin(name, _call_site())
         if begun.saved is not None:
             return cast("T", calls.replay(begun))
         with calls.calling(begun):
@@ -292,7 +296,8 @@ class JobContext:
         self, name: str, call: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """``remember`` for async job functions and async calls."""
-        return cast("T", await self._steps.conductor.remember(name, lambda: call(*args, **kwargs)))
+        conductor, site = self._steps.conductor, _call_site()
+        return cast("T", await conductor.remember(name, lambda: call(*args, **kwargs), site))
 
     def snooze(self, name: str, until: Duration | datetime) -> None:
         """Continue after a duration or at an aware ``datetime``, without holding a slot.
@@ -409,9 +414,7 @@ class JobContext:
         return (await sync_to_async(self._ancestors.find)(job)).output
 
 
-current_context: Final[ContextVar[JobContext | None]] = ContextVar(
-    "backwave_current_context", default=None
-)
+current_context: Final[ContextVar[JobContext | None]] = running_context
 
 
 def current() -> JobContext | None:
@@ -427,6 +430,16 @@ def current() -> JobContext | None:
 
 
 @contextmanager
+def as_current(ctx: JobContext) -> Iterator[None]:
+    """Let ``current()`` return ``ctx``, for code that finishes the work of its job function."""
+    token = current_context.set(ctx)
+    try:
+        yield
+    finally:
+        current_context.reset(token)
+
+
+@contextmanager
 def _naming(method: str) -> Iterator[None]:
     """Name the async ``method`` if Django refuses a query on the event loop."""
     try:
@@ -435,6 +448,11 @@ def _naming(method: str) -> Iterator[None]:
         raise SynchronousOnlyOperation(
             f"In an async job, use `await ctx.{method}(...)`."
         ) from error
+
+
+def _call_site() -> int:
+    """Return a number for the place in the code that the caller was called from."""
+    return hash(tuple((id(at.f_code), line) for at, line in islice(walk_stack(currentframe()), 12)))
 
 
 def _runs_event_loop() -> bool:

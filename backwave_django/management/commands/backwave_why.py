@@ -33,6 +33,8 @@ class Command(DatabaseCommand):
         self.stdout.write(f"{job.wire_name} {job.pk}: {state}, queue {job.queue}")
         for reason in found.reasons:
             self.stdout.write(f"{'*' if reason.blocks else '-'} {reason.text}")
+        for warning in found.saved.warnings:
+            self.stdout.write(f"- {warning}")
         if found.saved.is_cut:
             self.stdout.write("  earlier steps are left out")
         for step in found.saved.steps:

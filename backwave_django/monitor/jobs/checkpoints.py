@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
@@ -20,9 +21,11 @@ from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS,
     EVENT_PREFIX,
     FORGOTTEN,
+    HELD_BACK,
     INPUT_PREFIX,
     LOOP_PREFIX,
     POSITION,
+    RESERVED,
     TIMED_OUT,
     WAIT_PREFIXES,
     WAITING,
@@ -48,6 +51,10 @@ _IS_POSITION: Final = Q(name=POSITION) | Q(name__startswith=LOOP_PREFIX)
 _IS_INPUT: Final = Q(name__startswith=INPUT_PREFIX)
 _UNSHOWN: Final = (WAITING, *(f"{mark} " for mark in Mark if mark is not Mark.RAISED))
 _IS_UNSHOWN: Final = reduce(or_, (Q(name__startswith=each) for each in _UNSHOWN), _IS_INPUT)
+_MOST_WARNINGS: Final = 5
+_CLEANUP: Final = gettext_lazy(
+    'To clean up after any end, enqueue a job with after=ctx.job_id and after_mode="on_any".'
+)
 _KINDS: Final = {
     WaitKind.SNOOZE: gettext_lazy("sleep"),
     WaitKind.EVENT: gettext_lazy("event"),
@@ -83,6 +90,8 @@ class SavedSteps(NamedTuple):
     position: Checkpoint | None = None
     steps: Sequence[Step] = ()
     is_cut: bool = False
+    #: Where a retry or a cancellation may not do what the author of the job meant.
+    warnings: Sequence[str] = ()
 
 
 class _Row(NamedTuple):
@@ -107,7 +116,42 @@ def saved_steps(job: Job, *, clock: datetime) -> SavedSteps:
     is_cut = len(rows) == MAX_ROWS
     waiting = {wait.name for wait in waits_of(job)}
     steps = [_as_step(row, rows, waiting, clock, is_cut=is_cut) for row in rows.values()]
-    return SavedSteps(position, [step for step in steps if step is not None], is_cut)
+    warnings = [] if job.state == JobState.SUCCEEDED else _warn_of_repeats(rows)
+    if job.state == JobState.CANCELLED:
+        warnings += map(held_back_text, held_back([job.pk]).values())
+    return SavedSteps(position, [step for step in steps if step is not None], is_cut, warnings)
+
+
+def _warn_of_repeats(rows: Mapping[str, _Row]) -> list[str]:
+    """Return a warning for each failed call that a retry makes after a later call."""
+    later, found = "", {}
+    for row in reversed(list(rows.values())):
+        name = row.name.split(" ", 2)[-1]
+        if not row.name.startswith(RESERVED):
+            later = row.name
+        elif later and row.name.startswith(_RAISED) and row.start == FORGOTTEN and name not in rows:
+            found[name] = later
+    text = _("A retry repeats step “%(name)s”, although the later step “%(later)s” is saved.")
+    pairs = list(found.items())[-_MOST_WARNINGS:]
+    return [f"{text % {'name': name, 'later': later}} {_CLEANUP}" for name, later in pairs]
+
+
+def held_back(job_ids: Iterable[UUID]) -> dict[UUID, list[str]]:
+    """Return the calls, as in ``finally``, that each job will not make if it is cancelled."""
+    # While a job is running, its last wait is all that is known of it.
+    is_last = Q(run=F("job__run")) | Q(job__state=JobState.LEASED, run=F("job__run") - 1)
+    rows = _saved().filter(is_last, job_id__in=job_ids, name=HELD_BACK)
+    return {job_id: json.loads(value) for job_id, value in rows.values_list("job_id", "value")}
+
+
+def held_back_text(names: Sequence[str]) -> str:
+    """Return the warning that a cancelled job does not make these calls."""
+    text = ngettext(
+        "Step “%(names)s” will not run, because a cancelled job takes no more steps.",
+        "Steps “%(names)s” will not run, because a cancelled job takes no more steps.",
+        len(names),
+    )
+    return f"{text % {'names': '”, “'.join(names)}} {_CLEANUP}"
 
 
 def _as_step(

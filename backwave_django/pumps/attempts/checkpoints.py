@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
-from typing import Final
+from typing import Any, Final
 from uuid import UUID
 
 from django.db import Error as DatabaseError
@@ -20,6 +20,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     SavedValue,
     Setbacks,
 )
+from backwave_django.jobs.runtime.job_warnings import warn
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
 from backwave_django.store.opening import project_transaction
@@ -37,6 +38,7 @@ class LeasedCheckpoints:
         self._store = transactions.open_store()
         self._clock = transactions.clock
         self._max_wait = transactions.max_wait
+        self._has_warned = False
         #: The value of the open transaction, and the setbacks that count if it is rolled back.
         self._uncommitted: tuple[Checkpoint, Setbacks] | None = None
 
@@ -45,7 +47,9 @@ class LeasedCheckpoints:
         """Open a durable transaction. Raises ``InsideTransaction`` inside another one."""
         self.refuse_transaction()
         try:
-            with project_transaction(self._store.executor, durable=True):
+            with project_transaction(self._store.executor, durable=True), ExitStack() as others:
+                for alias in set(connections) - {self._store.executor.using}:
+                    others.enter_context(connections[alias].execute_wrapper(self._warn_of_write))
                 yield
         except BaseException:
             # Without this, a job whose commit always fails would never run out of attempts.
@@ -54,6 +58,17 @@ class LeasedCheckpoints:
             raise
         finally:
             self._uncommitted = None
+
+    def _warn_of_write(self, execute: Callable[..., Any], sql: object, *rest: Any) -> Any:
+        """Run a statement on another database, and log the attempt's first write there."""
+        if not self._has_warned and str(sql)[:6].upper() in {"INSERT", "UPDATE", "DELETE"}:
+            self._has_warned = True
+            warn(
+                "a checkpoint wrote to the database %r, which its commit does not cover: "
+                "an interruption repeats these writes, so make them safe to repeat",
+                rest[-1]["connection"].alias,
+            )
+        return execute(sql, *rest)
 
     def _is_committed(self, checkpoint: Checkpoint) -> bool:
         with suppress(StoreError, DatabaseError):
@@ -112,6 +127,11 @@ class LeasedCheckpoints:
             self._uncommitted = self._uncommitted or (checkpoint, self._assignment.job.setbacks)
             self._assignment.saved(setbacks)
         return saved
+
+    def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:
+        """Save new values after the lease has ended. Return false if another attempt has begun."""
+        job = self._assignment.job
+        return self._store.save_late(job.job_id, checkpoints, run=job.run, now=self._clock.now())
 
 
 def _is_in_transaction(wrapper: BaseDatabaseWrapper) -> bool:

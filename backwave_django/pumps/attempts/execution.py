@@ -18,7 +18,7 @@ from backwave_django.core.lifecycle.outcomes import OutcomeKind, Unroutable
 from backwave_django.core.signals import Cancelled, Released, SavedByNewerVersion, Snooze, Suspended
 from backwave_django.jobs.declare.job_type import TimeoutMode
 from backwave_django.jobs.declare.registry import AnyJobType
-from backwave_django.jobs.runtime.context import JobContext
+from backwave_django.jobs.runtime.context import JobContext, as_current
 from backwave_django.jobs.runtime.parameters import Call
 from backwave_django.jobs.tags import encode_tags
 from backwave_django.pumps.attempts.assignment import Assignment
@@ -218,7 +218,8 @@ class Execution(Struct, kw_only=True, eq=False):
             return self.job_type.invoke(self.call, context, guard)
         except BaseException as error:
             if self.context.begun_steps is not None:
-                self.context.begun_steps.after_error(error)
+                with as_current(self.context):
+                    self.context.begun_steps.after_error(error)
             raise
 
     async def _acall(self) -> object:
@@ -233,7 +234,8 @@ class Execution(Struct, kw_only=True, eq=False):
             return await self.job_type.ainvoke(self.call, context, guard)
         except BaseException as error:
             if self.context.begun_steps is not None:
-                await self.context.begun_steps.aafter_error(error)
+                with as_current(self.context):
+                    await self.context.begun_steps.aafter_error(error)
             raise
 
 

@@ -13,6 +13,7 @@ from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.lifecycle.checkpoints import (
     POSITION,
+    Checkpoint,
     Wait,
     WaitKind,
     choose_wait,
@@ -35,10 +36,10 @@ from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import delete_where
 
 _MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(due)s WHERE id = %(job)s")
-_SAVE_EVENT: Final = Statement(
+_SAVE: Final = Statement(
     """
 INSERT INTO {checkpoint} (job_id, name, value, version, run, saves, saved_at)
-VALUES (%(job)s, %(name)s, %(value)s, 1, 0, 1, %(now)s)
+VALUES (%(job)s, %(name)s, %(value)s, %(version)s, %(run)s, 1, %(now)s)
 """
 )
 _REWRITE: Final = Statement(
@@ -49,6 +50,27 @@ _FORGET_ALL: Final = delete_where("checkpoint", "job_id {any:jobs} AND run > 0")
 _FORGET_FROM: Final = delete_where(
     "checkpoint", "job_id = %(job)s AND run > 0 AND (id + 0 >= %(first)s OR name {any:names})"
 )
+
+
+def save_late(
+    session: Session, job_id: UUID, values: Sequence[Checkpoint], *, run: int, now: datetime
+) -> bool:
+    """Save values of a run whose lease has ended; see ``Store.save_late``."""
+    with session.executor.transaction():
+        if session.database.take_write_lock is not None:
+            session.executor.execute(session.database.take_write_lock, {})
+        # A claim comes either before this lock, or its attempt reads these values.
+        job = lock_jobs(session, [job_id]).get(job_id)
+        if job is None or job.state in {JobState.LEASED, JobState.SUCCEEDED}:
+            return False
+        runs = {row.name: row.run for row in read_checkpoints(session, job_id=job_id)}
+        if max(runs.values(), default=0) > run:
+            return False
+        for each in values:
+            if each.name not in runs:
+                row = {"job": job_id, "run": run, "now": now, **each._asdict()}
+                session.executor.execute(_SAVE, row)
+    return True
 
 
 def send_event(
@@ -86,7 +108,7 @@ def _deliver(
     try:  # The timeout is saved without the job's lock, so the unique index decides.
         with session.executor.transaction():
             event = {"job": job.id, "name": key, "value": value, "now": now}
-            session.executor.execute(_SAVE_EVENT, event)
+            session.executor.execute(_SAVE, event | {"version": 1, "run": 0})
     except database_errors() as error:
         if not is_duplicate(error):
             raise

@@ -162,3 +162,34 @@ def test_cancelling_offers_to_cancel_the_gathered_jobs(person, start, with_parts
     assert "Also cancel 2 gathered jobs" in text_of(client.get(action))
     confirm(client, action, **{"with_parts": "on"} if with_parts else {})
     assert Job.objects.filter(state="cancelled").count() == (3 if with_parts else 1)
+
+
+def reserving(work):
+    def body():
+        try:
+            work(backwave.current())
+        finally:
+            backwave.current().remember("<b>release", int)
+
+    return body
+
+
+def test_cancelling_names_the_step_that_will_not_run(person, start, caplog):
+    handle = start(reserving(lambda ctx: ctx.snooze("night", 3600)))
+    client, words = person(*VIEW, "cancel_job"), "Step “&lt;b&gt;release” will not run"
+    assert words not in client.get(url(handle, "change")).content.decode()
+    assert words in client.get(url(handle, "cancel")).content.decode()
+    confirm(client, url(handle, "cancel"))
+    assert words in client.get(url(handle, "change")).content.decode()
+    assert "step '<b>release' will not run" in caplog.text
+
+
+def test_page_warns_of_a_retry_after_a_later_step(person, db):
+    with Harness(raises=False) as harness, body_of(reserving(_fail)) as job:
+        handle = job.enqueue()
+        harness.run_until_idle()
+    assert "A retry repeats step “work”" in text_of(person(*VIEW).get(url(handle, "change")))
+
+
+def _fail(ctx):
+    ctx.remember("work", int, "not a number")

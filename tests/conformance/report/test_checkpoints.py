@@ -179,3 +179,22 @@ def test_saved_values_are_purged_with_their_job(make_subject: MakeSubject) -> No
     subject.store.report([failed(job)], now=NOW)
     assert subject.store.purge(limit=10, now=T0 + HOUR).count == 1
     assert subject.observe().checkpoints == {}
+
+
+def test_late_value_is_saved_only_while_the_job_has_not_gone_on(subject: Subject) -> None:
+    store = subject.store
+
+    def save_late(name: str, value: str = "1") -> bool:
+        return store.save_late(uid(1), [Checkpoint(name, value)], run=1, now=NOW)
+
+    assert not save_late("no job")
+    leased(store)
+    assert not save_late("running")
+    store.expire_leases(limit=10, now=T0 + HOUR)
+    assert [save_late("paid"), save_late("paid", "2")] == [True, True]
+    (second,) = store.claim(claim_request(), now=T0 + 2 * HOUR).jobs
+    assert save(subject, second, "3", name="next")
+    store.expire_leases(limit=10, now=T0 + 3 * HOUR)
+    assert not save_late("overtaken")
+    assert [row.name for row in store.read_checkpoints(job_id=uid(1))] == ["paid", "next"]
+    assert load_checkpoint(store, uid(1), "paid") == Checkpoint("paid", "1", 1, 1)

@@ -40,9 +40,10 @@ def manage(field, tmp_path):
         "FIELD_SHOP": str(tmp_path / "shop.sqlite3"),
     }
 
-    def run(*arguments: str) -> None:
+    def run(*arguments: str) -> str:
         process = field.manage(*arguments, environ=environ)
         assert process.wait() == 0, process.log
+        return process.log
 
     run("migrate")
     run("migrate", "--database", "jobs")
@@ -99,3 +100,22 @@ with Harness(raises=False) as harness:
 def test_step_in_a_transaction_on_another_database_is_refused(manage):
     manage("shell", "-c", WAIT_IN_TRANSACTION)
     assert "a transaction is open on 'default'" in Outcome.objects.get().message
+
+
+WRITE_IN_CHECKPOINT = """
+import backwave_django as backwave
+from django.contrib.auth.models import Group
+from backwave_django.testing import Harness
+@backwave.job("apart.write")
+def write():
+    with backwave.current().checkpoint("end"):
+        Group.objects.create(name="staff")
+with Harness() as harness:
+    write.enqueue()
+    harness.run_until_idle()
+"""
+
+
+def test_checkpoint_that_writes_to_another_database_is_logged(manage):
+    log = manage("shell", "-c", WRITE_IN_CHECKPOINT)
+    assert "a checkpoint wrote to the database 'default'" in log

@@ -8,7 +8,7 @@ if its source has new ones.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import AbstractContextManager
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -35,8 +35,11 @@ from backwave_django.core.lifecycle.checkpoints import (
 )
 from backwave_django.core.texts import is_storable
 from backwave_django.jobs.payload.codec import decode, encode
+from backwave_django.jobs.payload.extended_types import NotedInt
 from backwave_django.jobs.runtime.calls import running_call
 from backwave_django.jobs.runtime.checkpoints import DIGEST, Checkpoints
+from backwave_django.jobs.runtime.durable.fingerprints import Fingerprint
+from backwave_django.jobs.runtime.job_warnings import warn
 
 #: Chunks, each with the position after it.
 _Pages: TypeAlias = "Iterator[tuple[list[Any], dict[str, Any]]]"
@@ -50,7 +53,8 @@ _MAX_NAME_CHARS: Final = MAX_ANSWER_NAME_CHARS - len(_NAMED)
 _PLAIN: Final = (str, bytes, int, float, Decimal, date, time, timedelta, UUID, PurePath)
 _OTHER_ROWS: Final = (
     "chunks() got other rows than in the attempt that saved its position: pass the same rows in "
-    "the same order, give each loop a name=, or requeue the job from the beginning"
+    "the same order, give each loop a name=, or requeue the job from the beginning; "
+    "if finished rows leave a filter, pass the queryset itself"
 )
 
 
@@ -79,14 +83,15 @@ class ChunkLoops:
             source = _digest_queryset(rows)
             if name is None and digest not in {None, source}:
                 raise UsageError(_OTHER_ROWS)
-            pages = _read_by_key(ordered, size, after=after, digest=source)
+            given = 0 if after is None else getattr(digest, "note", {}).get(_ROWS)
+            pages = _read_by_key(ordered, size, after=after, digest=source, given=given)
         elif is_finished and is_known:
             return iter(())
         else:
             done = _read_position(position, _ROWS) or 0
             if isinstance(rows, set | frozenset):
                 rows = _sort(rows, is_unchecked=bool(done) and digest is None)
-            pages = _read_counted(rows, size, done=done, saved_digest=digest)
+            pages = _closing(rows, _read_counted(rows, size, done=done, saved_digest=digest))
         if not is_finished:
             return self._blocks(pages, name=saved_as)
         if not isinstance(rows, QuerySet):
@@ -163,11 +168,32 @@ def _sort(rows: Iterable[Any], *, is_unchecked: bool) -> list[Any]:
         raise UsageError(f"chunks() cannot sort this set ({error}): pass a list") from error
 
 
+def _closing(rows: Iterable[Any], pages: _Pages) -> _Pages:
+    """Yield ``pages``, and close a generator of rows that are refused.
+
+    Otherwise the garbage collector closes the cursor of ``iterator()`` during another job.
+    """
+    try:
+        yield from pages
+    except UsageError:
+        if isinstance(rows, Generator):
+            rows.close()
+        raise
+
+
 def _read_counted(rows: Iterable[Any], size: int, *, done: int, saved_digest: int | None) -> _Pages:
-    left = iter(rows)
+    left, compound = iter(rows), Fingerprint(rows)
     count = digest = 0
-    for row in islice(left, done):
+    is_plain = True
+
+    def read(row: object) -> None:
+        nonlocal count, digest, is_plain
         count, digest = count + 1, _extend_digest(digest, row)
+        is_plain = is_plain and (isinstance(row, _PLAIN) or bool(_identity(row)))
+        compound.add(None if is_plain else row)
+
+    for row in islice(left, done):
+        read(row)
     if count < done:
         raise UsageError(
             f"{done:,} rows were processed, but there are only {count:,}: "
@@ -175,10 +201,29 @@ def _read_counted(rows: Iterable[Any], size: int, *, done: int, saved_digest: in
         )
     if saved_digest not in {None, digest}:
         raise UsageError(_OTHER_ROWS)
-    while chunk := list(islice(left, size)):
+    chunk = list(islice(left, size))
+    if not is_plain:
+        _check_compound(compound, saved_digest, following=chunk, done=done)
+    while chunk:
         for row in chunk:
-            count, digest = count + 1, _extend_digest(digest, row)
-        yield chunk, {_ROWS: count, DIGEST: digest}
+            read(row)
+        noted = digest if is_plain else NotedInt(digest, compound.state())
+        yield chunk, {_ROWS: count, DIGEST: noted}
+        chunk = list(islice(left, size))
+
+
+def _check_compound(
+    found: Fingerprint, saved: int | None, *, following: list[Any], done: int
+) -> None:
+    """Refuse rows that have moved since the position was saved. Warn if that is uncertain."""
+    doubt: str | None = "the position has no digest of these rows"
+    if isinstance(saved, NotedInt):
+        doubt = found.doubt(saved.note, following)
+    if doubt is None:
+        raise UsageError(_OTHER_ROWS)
+    if doubt:
+        text = "chunks() continued after row %d, but %s: if rows have moved, some are skipped"
+        warn(text, done, doubt)
 
 
 def _order_by_key(rows: QuerySet[Any]) -> QuerySet[Any]:
@@ -199,14 +244,24 @@ def _order_by_key(rows: QuerySet[Any]) -> QuerySet[Any]:
     return (rows if query.standard_ordering else rows.reverse()).order_by("pk")
 
 
-def _read_by_key(ordered: QuerySet[Any], size: int, *, after: Any, digest: int) -> _Pages:
+def _read_by_key(
+    ordered: QuerySet[Any], size: int, *, after: Any, digest: int, given: int | None
+) -> _Pages:
+    """Yield the rows after a key. ``given`` counts those before it, if the position says that."""
     while found := list((ordered if after is None else ordered.filter(pk__gt=after))[: size + 1]):
         chunk = found[:size]
         after = chunk[-1].pk
         if len(found) > size and found[size].pk == after:
             # A join gives several rows for one key, and the next chunk begins after all of them.
             chunk = [*(row for row in chunk if row.pk != after), *ordered.filter(pk=after)]
-        yield chunk, {_AFTER: after, DIGEST: digest}
+        given = None if given is None else given + len(chunk)
+        yield chunk, {_AFTER: after, DIGEST: NotedInt(digest, {_ROWS: given})}
+    if given and (missed := ordered.filter(pk__lte=after).count() - given) > 0:
+        warn(
+            "chunks() missed %d of the rows, which joined the queryset behind its position: "
+            "run the job again for them",
+            missed,
+        )
 
 
 def _digest_queryset(rows: QuerySet[Any]) -> int:

@@ -28,12 +28,20 @@ from msgspec import Struct
 
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.checkpoints import MARK_PREFIXES, WAITING, Checkpoint, Mark
-from backwave_django.jobs.runtime.calls import Call, CallCancelled, Calls, running_call
+from backwave_django.core.signals import CancelReason
+from backwave_django.jobs.runtime.calls import (
+    Call,
+    CallCancelled,
+    Calls,
+    running_call,
+    warn_of_dropped_answer,
+)
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.durable import tasks
 from backwave_django.jobs.runtime.durable.tasks import Task
 from backwave_django.jobs.runtime.durable.waits import Begun, Waits
+from backwave_django.jobs.runtime.job_warnings import warn
 
 T = TypeVar("T")
 
@@ -84,10 +92,10 @@ class Conductor:
         self._has_replayed = False
         self._has_cancelled = False
 
-    async def remember(self, name: str, make: Callable[[], Awaitable[T]]) -> Any:
+    async def remember(self, name: str, make: Callable[[], Awaitable[T]], site: int) -> Any:
         """See ``JobContext.aremember``."""
         with self._ending_together():
-            return await self._remember(name, make)
+            return await self._remember(name, make, site)
 
     async def wait(self, begin: Callable[[], Begun]) -> Any:
         """Return the result of the wait that ``begin`` reaches."""
@@ -119,8 +127,8 @@ class Conductor:
             for task in [self._root] if self._root else self._tasks():
                 task.cancel()
 
-    async def _remember(self, name: str, make: Callable[[], Awaitable[T]]) -> Any:
-        call = await self._begin(self._calls.begin, name)
+    async def _remember(self, name: str, make: Callable[[], Awaitable[T]], site: int) -> Any:
+        call = await self._begin(self._calls.begin, name, site)
         is_due = call.saved is None and (self._has_replayed or not self._checkpoints.saved.rows)
         if not (is_due or running_call.get() or self._is_alone()):
             await self._park(call.saved and call.saved.id, None)
@@ -133,7 +141,7 @@ class Conductor:
                 except CallCancelled as cancelled:
                     # The job function will cancel it again, unless its code has changed.
                     await asyncio.sleep(cancelled.args[0] + BACKGROUND_SECONDS)
-                return await self._remember(name, make)
+                return await self._remember(name, make, site)
             return await self._signals.shield(self._call(call, make), is_ending=self._is_ending)
         finally:
             self._calling.discard(task)
@@ -148,6 +156,8 @@ class Conductor:
         except asyncio.CancelledError:
             if not (self._signals.stopping or self._signals.cancel_reason):
                 self._calls.cancelled(call, began_at=self._began_at)
+            elif self._signals.cancel_reason is not CancelReason.OPERATOR:
+                warn_of_dropped_answer(call.name)
             raise
         await self._store(self._calls.keep, call.name, answer)
         return answer
@@ -249,6 +259,10 @@ class Conductor:
             else:
                 waits = [each.wait for each in self._parked.values() if each.wait is not None]
                 self._refuse_timeouts(waits, self._tasks() - self._background)
+                if self._background:
+                    warn(
+                        "a wait cancelled a task that nothing awaits: await it if its work matters"
+                    )
                 raise await self._store(self._waits().suspend, waits)
 
     async def _settle(self) -> set[Task]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import fields
+from gc import get_referents
 from inspect import getgeneratorlocals, isgenerator
 from itertools import count, islice
 from sys import maxsize
@@ -42,11 +43,31 @@ def new_jobs(calls: Iterable[Any]) -> list[NewJob]:
     return [call.new_step() for call in listed]
 
 
-def skip_batch(calls: Iterable[Any]) -> None:
-    """Use up the ``islice`` of a replayed gather. Otherwise the next batch would get its items."""
+def skip_batch(calls: Iterable[Any]) -> dict[int, object]:
+    """Use up the ``islice`` of a replayed gather. Otherwise the next batch would get its items.
+
+    Returns the other iterators of ``calls``, which stay where they were.
+    """
+    unmoved = iterators_of(calls)
     for source in getgeneratorlocals(calls).values() if isgenerator(calls) else [calls]:
         if isinstance(source, islice):
+            moved = iterators_of(source)
+            unmoved = {key: each for key, each in unmoved.items() if key not in moved}
             deque(source, maxlen=0)
+    return unmoved
+
+
+def iterators_of(calls: object, depth: int = 3) -> dict[int, object]:
+    """Return the iterators that lazy ``calls`` would read from, by their IDs."""
+    if not depth or not isinstance(calls, Iterator):
+        return {}
+    found: dict[int, object] = {id(calls): calls}
+    held = getgeneratorlocals(calls).values() if isgenerator(calls) else get_referents(calls)
+    for each in held:
+        # ``zip`` and ``map`` hold their sources in a tuple.
+        for source in each if type(each) is tuple else [each]:
+            found |= iterators_of(source, depth - 1)
+    return found
 
 
 class EndedParts(Struct, frozen=True):

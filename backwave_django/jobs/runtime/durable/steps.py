@@ -9,7 +9,7 @@ from typing import Final
 
 from asgiref.sync import sync_to_async
 
-from backwave_django.core.signals import Cancelled, CannotReplay, GiveUp, Suspended
+from backwave_django.core.signals import Cancelled, CancelReason, CannotReplay, GiveUp, Suspended
 from backwave_django.jobs.runtime.calls import Calls
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
@@ -58,6 +58,10 @@ class Steps:
     def after_error(self, error: BaseException) -> None:
         """Raise what has really ended the attempt, if that is not ``error``."""
         ending = self.checkpoints.ending
+        if self.calls.held_back:
+            is_cancelled = self._signals.cancel_reason is CancelReason.OPERATOR
+            with suppress(Exception):  # A warning must not change how the attempt ends.
+                self.calls.note_held_back(is_cancelled=is_cancelled)
         if ending is None or ending is error:
             self._forget_exceptions(error)
         elif ending.__cause__ is error:
@@ -71,6 +75,8 @@ class Steps:
             self._conductor.uncancel()
         if self.checkpoints.ending is None and self.calls.has_raised:
             await sync_to_async(self._forget_exceptions)(error)
+        elif self.calls.held_back:
+            await sync_to_async(self.after_error)(error)
         else:
             self.after_error(error)
 

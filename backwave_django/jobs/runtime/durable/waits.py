@@ -41,6 +41,7 @@ from backwave_django.jobs.runtime.calls import Calls, running_call
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.durable.parts import (
     EndedParts,
+    iterators_of,
     new_jobs,
     read_ended_parts,
     skip_batch,
@@ -115,6 +116,8 @@ class Waits:
         self._calls = calls
         self._store: _WaitStore = checkpoints.store
         self._wire_name = wire_name
+        #: The iterators that replayed gathers have not moved forward.
+        self._unmoved: dict[int, object] = {}
         self.now: Final = self._store.now
 
     def begin_snooze(self, name: str, until: object) -> Begun:
@@ -148,8 +151,13 @@ class Waits:
         saved = self._begin(WaitKind.GATHER, name)
         wait = Wait(WaitKind.GATHER, name)
         if saved is None:
+            if self._unmoved and not self._unmoved.keys().isdisjoint(iterators_of(calls)):
+                raise self._checkpoints.refuse(
+                    f"the gather {name!r} shares an iterator with an earlier one, and would get "
+                    "the same items after a replay: pass lists"
+                )
             return Begun(wait, parts=_read_parts(self._start(name, new_jobs(calls))))
-        skip_batch(calls)
+        self._unmoved |= skip_batch(calls)
         if (fixed := read_ended_parts(self._checkpoints, name)) is not None:
             return Begun(wait, parts=fixed, is_fixed=True)
         ids = [UUID(each) for each in cast("list[str]", decode(saved.value))]

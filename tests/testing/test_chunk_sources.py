@@ -1,0 +1,150 @@
+"""Sources, wrappers and changes between attempts: a resumed loop is right, or it is refused."""
+
+import csv
+import json
+from collections import deque
+from dataclasses import make_dataclass
+from inspect import isgenerator
+from itertools import chain, count, product
+from types import SimpleNamespace
+
+import pytest
+from django.core.paginator import Paginator
+from django.db.models import F
+
+from backwave_django.core.errors import UsageError
+from backwave_django.jobs.runtime.durable.chunks import _read_counted
+from backwave_django.jobs.runtime.saved_codec import decode_saved, encode_saved
+from testproject.bench.models import Row
+from tests.testing.test_chunks import TEN, harness, run  # noqa: F401 - a fixture
+
+Slotted = make_dataclass("Slotted", ["pk", "n"], slots=True)
+
+
+class Plain:
+    def __init__(self, pk, n):
+        self.pk, self.n = pk, n
+
+
+SHAPES = {
+    "tuple": lambda pk, n: (pk, n),
+    "list": lambda pk, n: [n, pk],
+    "dict": lambda pk, n: {"pk": pk, "n": n, "kind": "same"},
+    "nested": lambda pk, n: {"row": {"pk": pk}, "n": n},
+    "dataclass": Slotted,
+    "object": Plain,
+    "namespace": lambda pk, n: SimpleNamespace(pk=pk, n=n),
+    "unsaved": lambda pk, n: Row(n=pk * 10 + n),
+}
+WRAPPERS = {
+    "list": list,
+    "iter": iter,
+    "deque": deque,
+    "enumerate": enumerate,
+    "listed enumerate": lambda rows: list(enumerate(rows, 1)),
+    "zip": lambda rows: zip(count(100), rows),
+    "zip of names": lambda rows: zip(map("name {}".format, count()), rows, strict=False),
+    "map": lambda rows: map(lambda row: (row, None), rows),  # noqa: C417
+    "generator": lambda rows: ({"line": n, "row": row} for n, row in enumerate(rows)),
+    "items": lambda rows: dict(enumerate(rows)).items(),
+    "values": lambda rows: dict(enumerate(rows)).values(),
+    "pages": lambda rows: chain.from_iterable(Paginator(rows, 7)),
+}
+MOVES = {
+    "finished rows leave": lambda rows, done: rows[done:],
+    "one leaves": lambda rows, _: rows[1:],
+    "one is added": lambda rows, _: [(99, 0), *rows],
+    "reversed": lambda rows, _: rows[::-1],
+    "rotated": lambda rows, done: rows[done:] + rows[:done],
+}
+HARMLESS = {
+    "nothing": lambda rows, _: rows,
+    "the next is corrected": lambda rows, done: [*rows[:done], (77, 7), *rows[done + 1 :]],
+    "the next is deleted": lambda rows, done: rows[:done] + rows[done + 1 :],
+    "more come": lambda rows, _: [*rows, (99, 0)],
+}
+ROWS = [(pk, pk % 5) for pk in range(1, 41)]
+
+
+def resume(before, after, *, done):
+    """Return how many rows a loop gets from ``after``, or ``None`` if it is refused."""
+    _, position = next(_read_counted(before, done, done=0, saved_digest=None))
+    digest = decode_saved(encode_saved(position, where="position", limit=4096))["chunks_digest"]
+    try:
+        return sum(
+            len(rows) for rows, _ in _read_counted(after, 99, done=done, saved_digest=digest)
+        )
+    except UsageError:
+        return None
+
+
+@pytest.mark.parametrize("wrapper", WRAPPERS)
+def test_rows_that_have_moved_are_refused_and_others_continue(wrapper, caplog):
+    for shape, done, (name, change) in product(SHAPES, [1, 5, 15], (MOVES | HARMLESS).items()):
+        changed = change(ROWS, done)
+        before, after = ([SHAPES[shape](*row) for row in rows] for rows in (ROWS, changed))
+        found = resume(WRAPPERS[wrapper](before), WRAPPERS[wrapper](after), done=done)
+        assert found == (None if name in MOVES else len(changed) - done), (shape, done, name)
+    assert not caplog.text
+
+
+@pytest.mark.parametrize("reader", [csv.reader, lambda lines: csv.DictReader(lines, ["pk", "n"])])
+@pytest.mark.parametrize("line", [2, 14, 15, 30])
+def test_line_of_a_file_may_be_corrected(reader, line):
+    lines = [f"{pk},{n}" for pk, n in ROWS]
+    corrected = [*lines[:line], f"{line + 1},corrected", *lines[line + 1 :]]
+    assert resume(reader(lines), reader(corrected), done=15) == len(list(reader(lines))) - 15
+    assert resume(reader(lines), reader(lines[:2] + lines[3:]), done=15) is None
+
+
+def test_rows_that_cannot_be_compared_are_logged_or_refused(caplog):
+    assert resume([object() for _ in TEN], [object() for _ in TEN[4:]], done=4) is None
+    assert resume((object() for _ in TEN), (object() for _ in TEN), done=4) == 6
+    assert "these rows cannot be compared" in caplog.text
+
+
+def test_key_of_a_finished_line_may_be_corrected():
+    lines = [f"{pk},{n}" for pk, n in ROWS]
+    assert resume(csv.reader(lines), csv.reader(["corrected,1", *lines[1:]]), done=15) == 25
+
+
+def test_position_of_wide_rows_stays_small():
+    rows = [list(range(n, n + 2000)) for n in TEN]
+    assert resume(rows, json.loads(json.dumps(rows)), done=4) == 6
+
+
+SOURCES = [
+    lambda rows: list(rows.values_list("pk", "n")),
+    lambda rows: list(rows.values("pk", "n")),
+    lambda rows: rows.values_list("pk", "n", named=True).iterator(),
+    lambda rows: dict(rows.values_list("pk", "n")).items(),
+    lambda rows: enumerate(rows),  # noqa: PLW0108
+]
+
+
+@pytest.mark.parametrize("source", SOURCES)
+@pytest.mark.parametrize("do_rows_leave", [False, True])
+def test_job_that_updates_its_rows_continues_unless_they_leave(harness, source, do_rows_leave):  # noqa: F811
+    def loops(ctx):
+        if ctx.lease_token == 2:
+            Row.objects.filter(n__lt=4).update(n=F("n") + 100)
+        rows = Row.objects.filter(n__lt=100 if do_rows_leave else 200).order_by("pk")
+        sources.append(source(rows))
+        return [ctx.chunks(sources[-1], size=4)]
+
+    sources = []
+    seen, last = run(harness, loops, stop_after=1)
+    if isgenerator(sources[0]):
+        sources[0].close()  # Its cursor must not outlive the test's transaction.
+        assert next(sources[1], None) is None
+    assert (len(seen), last.kind) == ((4, "failed") if do_rows_leave else (10, "succeeded"))
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_row_that_joins_a_queryset_behind_its_position_is_logged(harness, caplog, is_late):  # noqa: F811
+    def loops(ctx):
+        least = 0 if is_late and ctx.lease_token == 2 else 1
+        return [ctx.chunks(Row.objects.filter(n__gte=least), size=4)]
+
+    assert run(harness, loops, stop_after=1)[0] == TEN[1:]
+    assert ("missed 1 of the rows" in caplog.text) == is_late
