@@ -280,6 +280,12 @@ def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChan
     default_store().set_limit(key, actor=actor, now=now, **change)
 
 
+def lift_hold(key: str, *, actor: Actor, now: datetime) -> bool:
+    """Let the jobs of a limit key that a job has held start again. Return whether it was held."""
+    _check_reason(actor)
+    return default_store().lift_hold(_read_key(key, undo=True), actor=actor, now=now)
+
+
 limit_queue = old_setter(set_limit, "limit_queue")
 rate_queue = old_setter(set_limit, "rate_queue")
 limit_key = old_setter(set_limit, "limit_key")

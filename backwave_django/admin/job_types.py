@@ -142,5 +142,7 @@ def _format_option(value: object) -> str:
     if isinstance(value, Limit):
         return f"{value.numbers} ({value.key})"
     if isinstance(value, tuple):
-        return f"[{', '.join(each.__qualname__ for each in value)}]"
+        return f"[{', '.join(map(_format_option, value))}]"
+    if isinstance(value, type):
+        return value.__qualname__
     return format_value(value)

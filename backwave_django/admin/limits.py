@@ -1,4 +1,4 @@
-"""The page of limits, and the action that sets one."""
+"""The page of limits, and the actions that set one and lift a hold."""
 
 from __future__ import annotations
 
@@ -121,6 +121,12 @@ def _add(_nothing: None, values: Mapping[str, Any], **by: Any) -> ActionMessage:
     return ActionMessage(_("Set the limit of %(key)s.") % {"key": key}, key=key)
 
 
+def _lift(target: monitor.LimitView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
+    if not operations.lift_hold(target.key, **by):
+        return unchanged(_("this key is not on hold"))
+    return ActionMessage(_("Lifted the hold of key %(key)s.") % {"key": target.key})
+
+
 def _make_set_action(name: str, permission: str) -> Action[Any]:
     return Action(
         name=name,
@@ -148,12 +154,21 @@ ADD: Final[Action[None]] = Action(
     reason_required=True,
     run=_add,
 )
+LIFT: Final[Action[monitor.LimitView]] = Action(
+    name="lift",
+    permission="set_limit",
+    label=gettext_lazy("Lift hold"),
+    effect=gettext_lazy("Jobs with this key can start again. Each job keeps its own due time."),
+    applies_to=lambda target: target.hold is not None,
+    reason_required=True,
+    run=_lift,
+)
 
 
 class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     """One page with every limit, of queues as well as of keys."""
 
-    row_actions = (SET,)
+    row_actions = (SET, LIFT)
     adds = ADD
     kind = "limit_key"
 
@@ -191,11 +206,12 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
 
     def _row(self, request: HttpRequest, view: monitor.LimitView) -> Mapping[str, object]:
         queue = queue_of(view.key)
+        starts = [at for at in (view.next_start, view.hold and view.hold.until) if at]
         return {
             "view": view,
             "name": view.key if queue is None else _("Queue %(queue)s") % {"queue": queue},
             "notes": monitor.limit_notes(view),
-            "next_start": view.next_start and cells.instant(view.next_start),
+            "next_start": cells.instant(max(starts)) if starts else None,
             "buttons": self.buttons(request, view, Limit(pk=view.key))
             if queue is None
             else self._queue_buttons(request, queue),

@@ -108,7 +108,7 @@ def _new_job(
         about=shorten(message.headers["id"]),
     )
     args, kwargs = (), {}
-    if job_type.limit is not None and job_type.limit.by is not None:
+    if any(limit.by for limit in job_type.limits):
         args, kwargs, _embed = message.delivered([str(message.content_type)]).payload
     job = bound.new_job(args, kwargs)
     due_at, deadline = (_on_our_clock(message.instant(each, app)) for each in ("eta", "expires"))

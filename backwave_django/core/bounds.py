@@ -25,6 +25,8 @@ MAX_WIRE_NAME_CHARS = 200
 MAX_QUEUE_CHARS = 100
 MAX_UNIQUE_KEY_CHARS = 255
 MAX_LIMIT_KEY_CHARS = 200
+#: The keys of all limits of a job share one column, and a claim locks each.
+MAX_LIMITS_OF_JOB = 8
 MAX_SHARE_CHARS = 200
 MAX_ABOUT_CHARS = 255
 MAX_GROUP_CHARS = 100
@@ -94,6 +96,10 @@ MAX_RATE = 1_000_000
 MAX_RATE_PERIOD = timedelta(days=366)
 #: The clocks of pumps may differ by this much, so a bucket may take this much longer to fill.
 MAX_RATE_SKEW = timedelta(seconds=1)
+#: Most jobs get their places by themselves, so only those that have waited this long reserve any.
+RESERVE_AFTER = timedelta(seconds=1)
+#: Ended holds and reservations explain for this long why jobs have waited, and whose turn it is.
+KEEP_ENDED_FOR = timedelta(days=1)
 MAX_RATE_CHARS = 40
 #: Twice the length of a text with a different window for each day of the week.
 MAX_WINDOW_CHARS = 500

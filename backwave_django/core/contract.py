@@ -125,6 +125,11 @@ class Store(Protocol):
         - Operators' limits and windows override those in ``request.declared``. See
           ``core.limits.keys``.
         - A limit that the store cannot read stops only its own queue or key.
+        - A job with several keys (``core.limits.keys``) takes a place and a token of each key, or
+          of none. Limits and patterns apply to each key by itself.
+        - A held key gives no jobs until its hold ends.
+        - A place that is reserved for other jobs is not free. Jobs that limits stop reserve places
+          as ``core.limits.reservations`` describes, for one lease duration at a time.
 
         Skipped jobs:
 
@@ -153,6 +158,7 @@ class Store(Protocol):
         - The outcome's output replaces the job's, however the attempt ended. A success without an
           output removes an earlier one.
         - The outcome's progress always replaces the job's.
+        - The outcome's holds begin. A key that is held for longer stays so.
         - If the database refuses a value, a success becomes ``dead_lettered`` (cause
           ``output_refused``). Other outcomes keep their kind, with cleaned details. The rest of the
           batch is applied as reported.
@@ -326,7 +332,8 @@ class Store(Protocol):
 
         A job stays while one of its dependents, or its workflow, is unfinished. The store also
         deletes old operator actions, long unseen pumps without leases, and buckets that have been
-        full for ``PURGE_INTERVAL``. The answer counts only jobs.
+        full for ``PURGE_INTERVAL``. It deletes holds and reservations ``KEEP_ENDED_FOR`` after
+        their end. The answer counts only jobs.
         """
 
     def cancel(
@@ -439,6 +446,9 @@ class Store(Protocol):
         ``InvalidOption`` for a negative ``number``.
         """
 
+    def lift_hold(self, key: str, *, actor: Actor, now: datetime) -> bool:
+        """End the hold of a limit key, and return whether it had one. Audited if it had."""
+
     def set_window(self, queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:
         """Serve ``queue`` at the local times of ``window`` only. Audited.
 
@@ -545,7 +555,7 @@ class ClaimAnswer(Struct, frozen=True, kw_only=True):
 
     - ``now``, if due jobs were withheld by a concurrency limit, a lock or the batch size, or have a
       passed deadline that no sweep has handled.
-    - The time of the next token, if a rate withholds due jobs.
+    - The time of the next token, or the end of a hold, if these withhold due jobs.
     - The opening of a closed queue that has scheduled jobs.
     - The next due time in a requested queue that is not paused.
     """

@@ -28,6 +28,9 @@ class RetryAfter(AttemptSignal):
 
     ``delay`` replaces the wait of the retry policy. It is a ``timedelta`` or a number of seconds.
 
+    ``hold`` names one of the job's limits, such as ``"shop:*"``. Then no job with this job's key of
+    that limit starts during ``delay``, on any pump. This also works on the job's last attempt.
+
     >>> @backwave.job("call")
     ... def call():
     ...     raise backwave.RetryAfter(60, "too many requests")
@@ -38,8 +41,10 @@ class RetryAfter(AttemptSignal):
 
     #: Celery logs the retries of its tasks itself, and they are no cause for a warning.
     _is_logged = False
+    hold: str | None = None
 
-    def __init__(self, delay: Duration, reason: str = "") -> None:
+    def __init__(self, delay: Duration, reason: str = "", *, hold: str | None = None) -> None:
+        self.hold = hold
         self.delay = as_wait(delay, option="delay")
         super().__init__(reason or f"retry after {self.delay}")
 

@@ -199,7 +199,7 @@ def _check(job_type: JobType[..., Any]) -> None:
         raise InvalidDeclaration(
             f"{job_type.label} observes outcomes, so it takes one argument, the event: {error}"
         ) from None
-    if job_type.limit is not None and job_type.limit.by is not None:
+    if any(limit.by for limit in job_type.limits):
         raise InvalidDeclaration(
             f"{job_type.label} observes outcomes, so its limit needs one key, without by="
         )

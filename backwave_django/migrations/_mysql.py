@@ -46,16 +46,23 @@ def drop_twin(_apps, editor):
         editor.execute("DROP INDEX backwave_job_terminal ON backwave_job")
 
 
+def fit_tables(editor, tables):
+    """Make the texts in these tables equal only themselves."""
+    if editor.connection.vendor != "mysql":
+        return
+    collation = "utf8mb4_nopad_bin" if editor.connection.mysql_is_mariadb else "utf8mb4_0900_bin"
+    for table in tables:
+        editor.execute(
+            f"ALTER TABLE {table} ENGINE = InnoDB, CONVERT TO CHARSET utf8mb4 COLLATE {collation}"
+        )
+
+
 def fit(apps, editor):
     """Make texts equal only themselves, replace the partial indexes, and add the locks."""
     if editor.connection.vendor != "mysql":
         return
     drop_twin(apps, editor)
-    collation = "utf8mb4_nopad_bin" if editor.connection.mysql_is_mariadb else "utf8mb4_0900_bin"
-    for table in {model._meta.db_table for model in apps.get_app_config("backwave").get_models()}:
-        editor.execute(
-            f"ALTER TABLE {table} ENGINE = InnoDB, CONVERT TO CHARSET utf8mb4 COLLATE {collation}"
-        )
+    fit_tables(editor, {m._meta.db_table for m in apps.get_app_config("backwave").get_models()})
     for table, wanted in INDEXES.items():
         found = _indexes(editor, table)
         other = {name: each for name, each in wanted.items() if each != found.get(name, "")}

@@ -1,4 +1,4 @@
-"""Operators' settings for queues and limit keys, and the usage of rate limits."""
+"""Operators' settings for queues and limit keys, and what pumps note about each key."""
 
 from __future__ import annotations
 
@@ -85,6 +85,44 @@ class Bucket(models.Model):
 
     class Meta:
         default_permissions = ()
+
+    def __str__(self) -> str:
+        return self.key
+
+
+class Hold(models.Model):
+    """No job with this limit key starts before ``until``, as the job ``job_id`` has requested."""
+
+    key = models.CharField(max_length=200, primary_key=True)
+    until = models.DateTimeField()
+    job_id = models.UUIDField()
+
+    class Meta:
+        default_permissions = ()
+        indexes = [models.Index(name="backwave_hold_until", fields=["until"])]
+
+    def __str__(self) -> str:
+        return self.key
+
+
+class Reservation(models.Model):
+    """The next place of a limit key is reserved for the jobs with ``limit_key``, before ``until``.
+
+    ``used_at`` is when the jobs whose stored limit key is ``key`` last used a reservation.
+    """
+
+    key = models.CharField(max_length=200, primary_key=True)
+    until = models.DateTimeField()
+    limit_key = models.CharField(max_length=200, null=True)  # noqa: DJ001 - NULL is "nobody"
+    queue = models.CharField(max_length=100, null=True)  # noqa: DJ001
+    share = models.CharField(max_length=200, null=True)  # noqa: DJ001
+    priority = models.SmallIntegerField(null=True)
+    since = models.DateTimeField(null=True)
+    used_at = models.DateTimeField(null=True)
+
+    class Meta:
+        default_permissions = ()
+        indexes = [models.Index(name="backwave_reservation_until", fields=["until"])]
 
     def __str__(self) -> str:
         return self.key

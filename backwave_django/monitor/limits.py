@@ -8,11 +8,15 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from django.db.models import Count, Q, Value
+from django.db.models.functions import StrIndex
+from django.db.models.lookups import GreaterThan
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.limits.keys import (
+    JOINED_RANGE,
+    OLD_PUMPS_PATTERN,
     OPERATOR,
     PATTERN,
     UNLIMITED,
@@ -20,8 +24,10 @@ from backwave_django.core.limits.keys import (
     EffectiveLimit,
     Limits,
     Origin,
+    escape_key,
     is_pattern,
     keys_of,
+    own_keys,
     queue_key,
     queue_of,
     resolve_limit,
@@ -31,6 +37,7 @@ from backwave_django.core.limits.windows import UnreadableWindow, stored_window
 from backwave_django.core.texts import shell_word, trim
 from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.models import Bucket, Job, Lease, Limit, Queue
+from backwave_django.models.queue import Hold
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_instant
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -41,12 +48,14 @@ SETTINGS: Final = "settings"
 MAX_SHOWN: Final = 200
 #: More limits than operators set by hand.
 MAX_LIMITS: Final = 1_000
+_JOINED: Final = Q(limit_key__range=JOINED_RANGE)
 
 
 class LimitView(NamedTuple):
     """The effective limit of one key, its declared limit, and its usage.
 
-    ``next_start`` is ``None`` unless the rate is used up.
+    ``next_start`` is ``None`` unless the rate is used up. ``last_hold`` may have ended by
+    ``clock``.
     """
 
     key: str
@@ -54,6 +63,13 @@ class LimitView(NamedTuple):
     declared: Cap
     running: int
     next_start: datetime | None
+    last_hold: Hold | None
+    clock: datetime
+
+    @property
+    def hold(self) -> Hold | None:
+        """The hold that stops the key's jobs now."""
+        return self.last_hold if self.last_hold and self.last_hold.until > self.clock else None
 
     @property
     def cap(self) -> Cap:
@@ -82,6 +98,7 @@ def limit_views(
     held = {key: resolve_limit(key, chosen=chosen, declared=known) for key in keys}
     running = _count_running(keys) if running is None else running
     full = _buckets([key for key, found in held.items() if found.cap.rate is not None])
+    holds = Hold.objects.using(get_config().database).in_bulk([k for k in keys if not queue_of(k)])
     views = {}
     for key, found in held.items():
         at = clock
@@ -93,8 +110,17 @@ def limit_views(
             declared=resolve_limit(key, chosen=Limits(), declared=known).cap,
             running=running.get(key, 0),
             next_start=at if at > clock else None,
+            last_hold=holds.get(key),
+            clock=clock,
         )
     return views
+
+
+def has_key(key: str) -> Q:
+    """Return the condition for jobs or leases that have a limit key, alone or among several."""
+    # Unlike ``contains``, this tells capital letters from small ones on SQLite.
+    among = GreaterThan(StrIndex("limit_key", Value(f"|{escape_key(key)}|")), 0)
+    return Q(limit_key=key) | (_JOINED & Q(among))
 
 
 def _job_types_of(keys: Sequence[str]) -> dict[str, str]:
@@ -112,11 +138,13 @@ def known_limits(beginning: str = "", *, clock: datetime) -> Sequence[LimitView]
     """Return every limit whose queue, key or pattern starts with ``beginning``, at most 200.
 
     Queues come first, then patterns, then keys: those with a limit of their own, and those under a
-    pattern that have running jobs.
+    pattern that have running jobs. Held keys come before all of them.
     """
     alias = get_config().database
     chosen = Limit.objects.using(alias).filter(source__in=(OPERATOR, PATTERN))
-    running = Lease.objects.using(alias).filter(limit_key__startswith=beginning).order_by()
+    running = Lease.objects.using(alias).filter(Q(limit_key__startswith=beginning) | _JOINED)
+    stored = running.order_by().values_list("limit_key", flat=True).distinct()[: MAX_SHOWN + 1]
+    held = Hold.objects.using(alias).filter(until__gt=clock, key__startswith=beginning)
     starts = Q(key__startswith=beginning) | Q(key__startswith=queue_key(beginning))
     found = {
         *(
@@ -125,10 +153,12 @@ def known_limits(beginning: str = "", *, clock: datetime) -> Sequence[LimitView]
             if (queue_of(key) or key).startswith(beginning)
         ),
         *chosen.filter(starts).values_list("key", flat=True)[: MAX_SHOWN + 1],
-        *filter(None, running.values_list("limit_key", flat=True).distinct()[: MAX_SHOWN + 1]),
-    }
+        *(key for each in stored for key in own_keys(each) if key.startswith(beginning)),
+        *held.values_list("key", flat=True)[:MAX_SHOWN],
+    } - {OLD_PUMPS_PATTERN}
     views = limit_views(sorted(found, key=_sort_key), clock=clock).values()
-    return [view for view in views if view.cap != UNLIMITED][:MAX_SHOWN]
+    shown = (view for view in views if view.cap != UNLIMITED or view.hold)
+    return sorted(shown, key=lambda view: view.hold is None)[:MAX_SHOWN]
 
 
 def read_limit_key(text: str, *, undo: bool = False) -> str:
@@ -144,7 +174,7 @@ def read_limit_key(text: str, *, undo: bool = False) -> str:
         return text
     try:
         with statement_timeout():
-            jobs = Job.objects.using(alias).filter(state="scheduled", limit_key=text)
+            jobs = Job.objects.using(alias).filter(has_key(text), state="scheduled")
             return text if jobs.exists() else trim(text)
     except StatementTimeout:
         raise InvalidOption("key", text, "remove the blanks around it") from None
@@ -174,7 +204,7 @@ def _read_operator_limits(keys: Sequence[str]) -> Limits:
 def _count_running(keys: Collection[str]) -> Mapping[str, int]:
     leases = Lease.objects.using(get_config().database).order_by()
     queues = [queue for key in keys if (queue := queue_of(key)) is not None]
-    held = leases.filter(Q(queue__in=queues) | Q(limit_key__in=keys))
+    held = leases.filter(Q(queue__in=queues) | Q(limit_key__in=keys) | _JOINED)
     found: Counter[str] = Counter()
     for queue, limit_key, count in held.values_list("queue", "limit_key").annotate(Count("pk")):
         found.update(dict.fromkeys(keys_of(queue, limit_key), count))
@@ -216,7 +246,14 @@ def limit_notes(view: LimitView) -> list[str]:
     elif rate_from is not None:
         text = _("Rate limit: %(rate)s.") % {"rate": cap.rate}
         notes.append(f"{text} {_describe_origin(view.key, rate_from, view.declared.rate)}")
-    return notes
+    return [*notes, hold_text(view.hold, clock=view.clock)] if view.hold else notes
+
+
+def hold_text(hold: Hold, *, clock: datetime) -> str:
+    """Return sentences that say which job has held a key, and until when."""
+    at = format_instant(hold.until, now=clock)
+    text = _("Limit key %(name)s is on hold. Job %(job)s requested that. The hold ends %(at)s.")
+    return text % {"name": hold.key, "job": hold.job_id, "at": at}
 
 
 def _describe_origin(key: str, origin: Origin, declared_value: object) -> str:

@@ -23,8 +23,8 @@ def next_instant(
     """Return the next instant past ``after`` at which something may be done.
 
     That is a due time, a deadline, a lease's expiry, a scheduled time or the end of a pause. Where
-    a job is waiting, it is also the opening of its queue or the next start under a rate limit.
-    ``schedules`` are the names or wire names of the only schedules that count.
+    a job is waiting, it is also the opening of its queue or the next start under a rate limit or
+    a hold. ``schedules`` are the names or wire names of the only schedules that count.
     """
     scheduled = Job.objects.using(using).filter(state=JobState.SCHEDULED)
     of_schedules = Schedule.objects.using(using).filter(enabled=True, retired_at__isnull=True)
@@ -59,6 +59,7 @@ def _openings_and_next_starts(
     keys = sorted({key for place in places for key in keys_of(*place)})
     for view in limit_views(keys, clock=after).values():
         yield view.next_start
+        yield view.hold.until if view.hold else None
 
 
 def queues_in_use(*, using: str) -> tuple[str, ...]:

@@ -39,6 +39,11 @@ def signal_of(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
     found = list(leaves(group))
     if not all(isinstance(each, _SIGNALS) for each in found):
         return None
+    held = [each for each in found if isinstance(each, RetryAfter) and each.hold is not None]
+    gives_up = any(isinstance(each, GiveUp) for each in found)
+    if any(gives_up or each.hold != held[0].hold for each in held):
+        return None  # The group fails the attempt as a whole, so that each hold begins.
+    found = [*sorted(held, key=lambda each: each.delay, reverse=True), *found]
     # A job that gives up must not run again. A release keeps the job, unlike a cancellation.
     for kind in (GiveUp, Released, Cancelled, RetryAfter, Suspended, Snooze):
         for each in found:

@@ -6,14 +6,16 @@ If neither the job nor its type gives a delay, the driver uses the retry policy'
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from backwave_django.core.durations import as_wait
-from backwave_django.core.errors import JobTimedOut
+from backwave_django.core.errors import InvalidOption, JobTimedOut
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.retries import Retry
+from backwave_django.core.limits.keys import own_keys
 from backwave_django.core.signals import GiveUp, RetryAfter, Snooze, Suspended
 from backwave_django.jobs.declare.registry import AnyJobType, registry
+from backwave_django.jobs.enqueue.limits import keys_by_limit
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.exception_groups import leaves
 
@@ -46,6 +48,28 @@ def decide(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None)
         # Checked again, because a subclass may set it by itself.
         return RetryDecision(final=False, retry_after=as_wait(error.delay, option="delay"))
     return RetryDecision(final=False, retry_after=_compute_delay(error, job=job, job_type=job_type))
+
+
+def holds_of(
+    error: BaseException, *, job: LeasedJob
+) -> tuple[tuple[tuple[str, timedelta], ...], InvalidOption | None]:
+    """Return the limit keys that ``error`` holds, and the error for a limit that the job lacks."""
+    signals = [each for each in leaves(error) if issubclass(type(each), RetryAfter)]
+    job_type = registry.declared(job.wire_name) if signals else None
+    limits = () if job_type is None else job_type.limits
+    keys: dict[str, str | None] = {limit.key: None for limit in limits}
+    keys |= {key: key for key in own_keys(job.limit_key)} | keys_by_limit(limits, job.limit_key)
+    holds, problem = [], None
+    for signal in cast("list[RetryAfter]", signals):
+        if isinstance(signal.hold, str) and signal.hold in keys:
+            if key := keys[signal.hold]:  # Without one, by= has exempted this job.
+                holds.append((key, as_wait(signal.delay, option="delay")))
+        elif signal.hold is not None:
+            names = ", ".join(repr(limit.key) for limit in limits) or "it has none"
+            hint = f"must be the key of a limit of {job.wire_name} ({names}); no key was held"
+            problem = InvalidOption("hold", signal.hold, hint)
+            problem.__cause__ = error
+    return tuple(holds), problem
 
 
 def _may_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None) -> bool:

@@ -74,6 +74,7 @@ class DatabaseStore(Session):
     request_drain = translate_errors(queues.request_drain)
 
     set_limit = translate_errors(limits.set_limit)
+    lift_hold = translate_errors(limits.lift_hold)
     set_window = translate_errors(limits.set_window)
 
     load_schedules = translate_errors(runs.load_schedules)

@@ -31,7 +31,8 @@ WORKLOADS = (
     "recovery",
 )
 #: What no peer has; large states of our own tables are not among ``all``: each takes minutes.
-OURS = ("limited", "shares", "ordered", "gather", "wake", "compute")
+UNDER_LIMITS = ("orm-1-limit", "orm-3-limits")
+OURS = (*UNDER_LIMITS, "limited", "shares", "ordered", "gather", "wake", "compute")
 #: What queues have that run async functions on an event loop.
 ASYNC = ("await",)
 FLAT = (
@@ -105,7 +106,7 @@ def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, A
         from testproject.bench.contestants.limit import measure
 
         found = measure(bench, workload)
-    elif workload in (*DRAINS, "compute"):
+    elif workload in (*DRAINS, *UNDER_LIMITS, "compute"):
         found = workloads.drain(bench, workload)
     elif workload == "await":
         found = workloads.await_answers(bench)

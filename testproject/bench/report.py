@@ -22,6 +22,8 @@ HEADLINE = {
     "setup": "added_percent",
     "idle": "statements_per_minute",
     "recovery": "recovered_s",
+    "orm-1-limit": "rate_to_body",
+    "orm-3-limits": "rate_to_body",
     "limited": "share",
     "shares": "of_plain",
     "ordered": "growth",

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 from backwave_django.core.contract import ClaimAnswer
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.limits.keys import keys_of, own_key
+from backwave_django.core.limits.keys import is_joined, keys_of, own_keys
 from backwave_django.core.limits.rates import Rate
+from backwave_django.core.limits.reservations import Room, Waiter, may_reserve, plan_reservations
 from backwave_django.core.limits.windows import stored_window
 from tests.memory.rows import LeaseRow
 
@@ -34,10 +35,11 @@ class _Room:
     now: datetime
     running: Counter[str]
     caps: dict[str, Cap] = field(default_factory=dict)
+    started: set[str | None] = field(default_factory=set)
 
     def admits(self, job: JobRow) -> bool:
         keys = keys_of(job.new.queue, job.new.limit_key)
-        return not any(map(self._is_full, keys)) and self.next_token(*keys) <= self.now
+        return all(self._room(key).free_for(job.new.limit_key, -job.new.priority) for key in keys)
 
     def take(self, job: JobRow) -> bool:
         if not self.admits(job):
@@ -46,21 +48,47 @@ class _Room:
         self.running.update(keys)
         for key in keys:
             self._spend(key)
+            found = self.tables.reservations.get(key)
+            if found and found.waiter.limit_key == job.new.limit_key and found.until > self.now:
+                del self.tables.reservations[key]
+                self.tables.turns[found.waiter.limit_key] = self.now
+        self.started.add(job.new.limit_key)
         return True
 
-    def next_token(self, *keys: str) -> datetime:
-        """Return when the rates of these keys let another job start."""
-        full, rates = self.tables.buckets, {key: self._cap(key).rate for key in keys}
-        tokens = [
-            rate.next_token(full.get(key), now=self.now)
-            for key, rate in rates.items()
-            if rate is not None
+    def reserve(self, line: list[JobRow], request: ClaimRequest) -> None:
+        """Let the jobs that limits have stopped reserve places."""
+        first = {_lane(job): job for job in reversed(line) if job.new.limit_key not in self.started}
+        stopped = [job for job in first.values() if not self.admits(job)]
+        keys = {key for job in stopped for key in keys_of(job.new.queue, job.new.limit_key)}
+        rooms, turns = {key: self._room(key) for key in keys}, self.tables.turns
+        waiters = [
+            Waiter(-new.priority, max(due_at, turns.get(key, due_at)), key, new.queue, new.share)
+            for new, due_at in ((job.new, job.due_at) for job in stopped)
+            if (key := new.limit_key) and may_reserve(key, rooms)
         ]
-        return max(tokens, default=self.now)
+        changes = plan_reservations(waiters, rooms, lasts=request.lease_duration, now=self.now)
+        merged = self.tables.reservations | changes
+        self.tables.reservations = {key: each for key, each in merged.items() if each}
 
-    def _is_full(self, key: str) -> bool:
-        cap = self._cap(key)
-        return cap.number is not None and self.running[key] >= cap.number
+    def _room(self, key: str) -> Room:
+        tables, now = self.tables, self.now
+        room = Room(self._cap(key), tables.buckets.get(key))
+        room.held_until = tables.holds[key] if tables.holds.get(key, now) > now else None
+        found = tables.reservations.get(key)
+        if found and found.until > now:
+            priority, _since, stored, queue, share = found.waiter
+            due = (job for job in tables.by_state[JobState.SCHEDULED].values() if job.due_at <= now)
+            room.reservation = (
+                found if (queue, -priority, share, stored) in map(_lane, due) else None
+            )
+        leased = (lease.limit_key or "" for lease in tables.leases.values())
+        room.is_contested = any(is_joined(each) and key in own_keys(each) for each in leased)
+        room.measure(self.running[key], now=now)
+        return room
+
+    def next_token(self, *keys: str) -> datetime:
+        """Return when the rates and holds of these keys let another job start."""
+        return max(self._room(key).opens_at(now=self.now) for key in keys)
 
     def _cap(self, key: str) -> Cap:
         if key not in self.caps:
@@ -91,11 +119,15 @@ def claim(tables: Tables, request: ClaimRequest, *, now: datetime) -> ClaimAnswe
     ]
     for level, neighbours in groupby(due, key=lambda job: (job.new.queue, job.new.priority)):
         line, left = list(neighbours), request.limit - len(jobs)
+        if left > 0 and not any(map(room.admits, line)):
+            room.reserve(line, request)
         if _has_shares(tables, *level, now=now):
             started = _in_turns(tables, line, room, left, request)
             share = started[-1].new.share if started else share
         else:
             started = list(islice(filter(room.take, line), left))
+        if started:
+            room.reserve(line, request)
         keys = (job.new.limit_key for job in reversed(started) if not job.new.share)
         key = next(filter(None, keys), key)
         jobs += [_lease(tables, job, request, now=now) for job in started]
@@ -191,7 +223,8 @@ def _in_turns(
             started.append(job)
             turns.append(turn)
             tables.last_shares[request.pump_id, *_lane(job)[:2]] = job.new.share
-            tables.last_shares[request.pump_id, job.new.limit_key] = job.new.share
+            for key in own_keys(job.new.limit_key):
+                tables.last_shares[request.pump_id, key] = job.new.share
     return started
 
 
@@ -205,9 +238,9 @@ def _order_of_turns(tables: Tables, line: list[JobRow], request: ClaimRequest) -
 
     last = tables.last_shares.get((request.pump_id, *_lane(line[0])[:2]), request.share_cursor)
     order = after(last, {job.new.share for job in line})
-    for key in sorted({own_key(job.new.limit_key) or "" for job in line} - {""}):
+    for key in sorted({key for job in line for key in own_keys(job.new.limit_key)}):
         if (request.pump_id, key) in tables.last_shares:
-            rivals = {job.new.share for job in line if job.new.limit_key == key}
+            rivals = {job.new.share for job in line if key in own_keys(job.new.limit_key)}
             turns = iter(after(tables.last_shares[request.pump_id, key], rivals))
             order = [next(turns) if share in rivals else share for share in order]
     return order

@@ -193,6 +193,14 @@ class Desk:
         target = ("limit_key", key) if queue is None else ("queue", queue)
         self._audit("set_limit", target, cap_view(before), cap_view(after))
 
+    def lift_hold(self, key: str) -> bool:
+        """End the hold of a key, if it has one."""
+        if self._tables.holds.get(key, self._now) <= self._now:
+            return False
+        before = {"held_until": self._tables.holds.pop(key).isoformat()}
+        self._audit("lift_hold", ("limit_key", key), before, {"held_until": None})
+        return True
+
     def request_drain(self, pump_id: UUID) -> bool:
         """Ask a live pump to drain."""
         pump = self._tables.pumps.get(pump_id)

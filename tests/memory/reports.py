@@ -62,6 +62,9 @@ def _apply(tables: Tables, outcome: Outcome, ended: list[UUID], *, now: datetime
     )
     state = end_lease(tables, lease, ending, record, now=now)
     note_body(job, outcome.kind)
+    for key, delay in outcome.holds:
+        until = outcome.finished_at + delay
+        tables.holds[key] = max(until, tables.holds.get(key, until))
     if state in TERMINAL:
         ended.append(job.id)
     if state is JobState.SUCCEEDED or outcome.output is not None:

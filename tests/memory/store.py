@@ -282,6 +282,10 @@ class MemoryStore:
         """See ``Store.set_limit``."""
         self._desk(actor, now).set_limit(key, change)
 
+    def lift_hold(self, key: str, *, actor: Actor, now: datetime) -> bool:
+        """See ``Store.lift_hold``."""
+        return self._desk(actor, now).lift_hold(key)
+
     def set_window(self, queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:
         """See ``Store.set_window``."""
         self._desk(actor, now).set_window(queue, window)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from backwave_django.core.bounds import PURGE_INTERVAL
+from backwave_django.core.bounds import KEEP_ENDED_FOR, PURGE_INTERVAL
 from backwave_django.core.contract import SweepAnswer
 from backwave_django.core.lifecycle.dependencies import is_over
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
@@ -96,6 +96,7 @@ def purge(tables: Tables, *, limit: int, now: datetime) -> SweepAnswer:
     for key, full_at in tuple(tables.buckets.items()):
         if full_at < now - PURGE_INTERVAL:
             del tables.buckets[key]
+    tables.holds = {key: at for key, at in tables.holds.items() if at >= now - KEEP_ENDED_FOR}
     living = {job.new.workflow for state in LIVE for job in tables.by_state[state].values()}
     old = sorted(
         (job.terminal_at, job.id)

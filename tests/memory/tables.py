@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import TERMINAL, JobState, is_legal
 from backwave_django.core.limits.keys import Declared, Limits, resolve_limit
+from backwave_django.core.limits.reservations import Reservation
 from tests.memory.rows import OutcomeRow, QueueRow
 
 if TYPE_CHECKING:
@@ -63,6 +64,10 @@ class Tables:
     queues: dict[str, QueueRow] = field(default_factory=dict)
     limits: dict[str, Cap] = field(default_factory=dict)
     buckets: dict[str, datetime] = field(default_factory=dict)
+    holds: dict[str, datetime] = field(default_factory=dict)
+    reservations: dict[str, Reservation] = field(default_factory=dict)
+    #: When the jobs with each stored limit key last used a reservation.
+    turns: dict[str, datetime] = field(default_factory=dict)
     pumps: dict[UUID, PumpRow] = field(default_factory=dict)
     actions: list[ActionRow] = field(default_factory=list)
     schedules: dict[str, ScheduleRow] = field(default_factory=dict)

@@ -8,6 +8,7 @@ from django.core.management import call_command
 from django.db import connection
 from django.db.migrations.executor import MigrationExecutor
 
+from backwave_django.core.limits.keys import join_keys
 from backwave_django.models import Job, Outcome
 from tests.processes.faults.servers import fetch
 from tests.processes.processes import Field
@@ -82,3 +83,23 @@ def test_old_pump_works_during_and_after_the_migrations(field, tmp_path, release
     assert (pump.wait(), "halted" in pump.log) == (0, False)
     assert not Job.objects.exclude(spent=0).exists()
     assert Outcome.objects.filter(kind="succeeded").count() == Outcome.objects.count() == total
+
+
+def test_pump_of_ab0cb6a_leaves_jobs_with_several_keys(field, tmp_path):
+    call_command("migrate", verbosity=0)
+    connection.close()
+    path = os.pathsep.join(map(str, (unpack("ab0cb6a", directory=tmp_path), HERE / "project")))
+    field.open_gate()
+    command, old = (sys.executable, "-P"), {"PYTHONPATH": path}
+    assert field.start(*command, "-c", ENQUEUE, str(field.gate), environ=old).wait() == 0
+    several = list(Job.objects.values_list("pk", flat=True)[:5])
+    Job.objects.filter(pk__in=several).update(limit_key=join_keys(["vendor", "customer:7"]))
+    field.start(*command, "-m", "django", "runpumps", environ=old)
+    field.until(lambda: succeeded() == 15)
+    # The claim that finds this job has seen the others too.
+    Job.objects.filter(pk=several.pop()).update(limit_key="zebra")
+    field.until(lambda: succeeded() == 16)
+    assert not Job.objects.filter(pk__in=several, run__gt=0).exists()
+    new = {"PYTHONPATH": os.pathsep.join(map(str, (ROOT, HERE / "project")))}
+    field.start(*command, "-m", "django", "runpumps", environ=new)
+    field.until(lambda: succeeded() == 20)

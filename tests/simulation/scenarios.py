@@ -3,7 +3,7 @@
 from random import Random  # noqa: TID251 - seeded here, and nowhere else in a run
 
 from backwave_django.core.lifecycle.states import TERMINAL
-from backwave_django.core.limits.keys import queue_key
+from backwave_django.core.limits.keys import join_keys, queue_key
 from tests.simulation.oracles.deaths import with_deaths
 from tests.simulation.oracles.turns import with_shares
 from tests.simulation.plans import (
@@ -239,7 +239,7 @@ def _job(
         priority=rng.choice((0, 0, 0, -10, 10)),
         delay=rng.choice((None, None, None, rng.uniform(0, 20))),
         deadline=rng.choice((None, None, None, None, rng.uniform(0, 30))),
-        limit_key=rng.choice((None, None, *KEYS)),
+        limit_key=rng.choice((None, join_keys(KEYS) if batch % 2 else None, *KEYS)),
         unique_key=rng.choice((None, *KEYS)) if keyed else None,
         if_duplicate=rng.choice(("allow_after_failure", "reject", "allow", "replace")),
         parents=parents,

@@ -192,11 +192,25 @@ def _tenant(act: str, seconds: float) -> int:
     return int(seconds * 1000) % 3
 
 
+_TENANT = backwave.Limit("torture.tenant-*", 2, by=_tenant)
+
+
+@backwave.job(
+    "torture.several",
+    retry=QUICK,
+    queue="plain",
+    limit=[backwave.Limit(GATEWAY, GATEWAY_LIMIT), _TENANT],
+)
+def several(act: str, seconds: float, ctx: backwave.JobContext = _CONTEXT) -> Any:
+    """Work under two limits, which jobs of another queue have one by one."""
+    return _perform(act, seconds, ctx)
+
+
 @backwave.job(
     "torture.shared",
     queue="keyed",
     retry=QUICK,
-    limit=backwave.Limit("torture.tenant-*", 2, by=_tenant),
+    limit=_TENANT,
     share="act",
 )
 def shared(act: str, seconds: float, ctx: backwave.JobContext = _CONTEXT) -> Any:
@@ -252,7 +266,7 @@ def tick(ctx: backwave.JobContext = _CONTEXT) -> Any:
     return _perform("sleep", 0.3, ctx)
 
 
-JOB_TYPES = (work, work, once, inherit, limited, shared, brief, pay, awaits, apart)
+JOB_TYPES = (work, work, once, inherit, limited, shared, several, brief, pay, awaits, apart)
 MOURN = "torture.mourn"
 #: Whose dead letters are observed: all but ticks, and an observer that asks for its own ends.
 OBSERVED = (*dict.fromkeys(kind.wire_name for kind in JOB_TYPES), fatal.wire_name, MOURN)

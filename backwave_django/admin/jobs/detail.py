@@ -22,7 +22,7 @@ from backwave_django.admin.display.timeline import timeline
 from backwave_django.admin.jobs.selection import JobSelection
 from backwave_django.admin.mixins import subject_url
 from backwave_django.conf import get_config
-from backwave_django.core.limits.keys import own_key
+from backwave_django.core.limits.keys import own_keys
 from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.observers import MARK
 from backwave_django.jobs.runtime.carried import load_tenants
@@ -130,7 +130,7 @@ class JobPage:
             yield _("About"), self._subject_link(job.about, job.tags)
         yield from _drop_missing(
             (_("Unique key"), job.unique_key),
-            (_("Limit key"), own_key(job.limit_key)),
+            *((_("Limit key"), key) for key in own_keys(job.limit_key)),
             (_("Share"), job.share or None),
             (_("Schedule"), job.schedule),
             (_("Workflow"), self._workflow_link(job.workflow)),

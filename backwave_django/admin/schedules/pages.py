@@ -17,7 +17,7 @@ from backwave_django.admin.display import cells, redaction
 from backwave_django.admin.display.charts import Chart, runs_chart
 from backwave_django.core.cron import zone_of
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import own_key
+from backwave_django.core.limits.keys import own_keys
 from backwave_django.core.schedules.schedule import SkipReason
 from backwave_django.monitor import ScheduleView
 
@@ -129,7 +129,7 @@ def _facts(view: ScheduleView, clock: datetime) -> Iterator[tuple[str, object]]:
     yield _("Created"), cells.instant(row.created_at, now=clock)
     if row.retired_at is not None:
         yield _("Retired"), cells.instant(row.retired_at, now=clock)
-    if limit_key := own_key(row.limit_key):
+    for limit_key in own_keys(row.limit_key):
         yield _("Limit key"), limit_key
     if row.share:
         yield _("Share"), row.share

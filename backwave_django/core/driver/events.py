@@ -66,7 +66,8 @@ class AttemptSucceeded(Struct, frozen=True):
 class AttemptFailed(Struct, frozen=True, kw_only=True):
     """The job function raised.
 
-    ``retry_after`` replaces the policy's wait; ``gave_up`` ends all tries.
+    ``retry_after`` replaces the policy's wait; ``gave_up`` ends all tries. ``holds`` are as in
+    ``Outcome``.
     """
 
     lease_id: UUID
@@ -75,6 +76,7 @@ class AttemptFailed(Struct, frozen=True, kw_only=True):
     failure: Failure
     retry_after: timedelta | None = None
     gave_up: bool = False
+    holds: tuple[tuple[str, timedelta], ...] = ()
     tags: str | None = None
     output: str | None = None
     log: str | None = None

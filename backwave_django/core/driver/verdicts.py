@@ -87,12 +87,12 @@ def judge_failure(event: e.AttemptFailed, *, job: LeasedJob, now: datetime) -> O
     """Return a failure's outcome: give up, retry as the job or policy asks, or dead-letter."""
     if event.gave_up:
         outcome = _build_outcome(event, job, OutcomeKind.GAVE_UP)
-        return outcome._replace(failure=event.failure)
+        return outcome._replace(failure=event.failure, holds=event.holds)
     due_at = due_after(Retry.decode(job.retry), job_id=job.job_id, attempt=job.attempt, now=now)
     if due_at is not None and event.retry_after is not None:
         due_at = now + max(event.retry_after, timedelta(0))
     outcome = _build_outcome(event, job, OutcomeKind.FAILED, due_at=due_at)
-    return outcome._replace(failure=event.failure)
+    return outcome._replace(failure=event.failure, holds=event.holds)
 
 
 def judge_timeout(

@@ -137,6 +137,8 @@ class Outcome(NamedTuple):
     log: str | None = None
     #: The last progress of the attempt, encoded. It replaces the job's.
     progress: str | None = None
+    #: Limit keys under which no job may start, each for so long after ``finished_at``.
+    holds: tuple[tuple[str, timedelta], ...] = ()
 
     def __repr__(self) -> str:
         return (

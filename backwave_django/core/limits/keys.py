@@ -9,13 +9,19 @@ Operators choose limits, which the database keeps. Code and settings declare lim
 has in memory. The number and the rate are looked up separately. Each comes from the first of these
 that gives one: the operators' limit for the key, their longest pattern, the declared limit for the
 key, the longest declared pattern.
+
+Several limit keys of one job are stored *joined*: ``backwave.keys|FAMILY|stripe|customer:7|``.
+``FAMILY`` is a number made from the first keys, which many jobs have in common. Digits sort alike
+in all collations, so a family is one range of an index, and a claim can step over it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from functools import cached_property
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property, lru_cache
 from typing import Final, NamedTuple, TypedDict
+from urllib.parse import unquote
+from zlib import crc32
 
 import msgspec
 from msgspec import Struct
@@ -28,6 +34,12 @@ _QUEUE: Final = "queue:"
 #: The limit key of jobs that have a share and no limit. It looks like a queue's, so that no limit
 #: applies to it. It also keeps these jobs apart from plain jobs, whose claims never meet them.
 NO_LIMIT: Final = _QUEUE
+
+_MARK: Final = "backwave.keys|"
+#: In each collation, all joined keys lie between these two texts.
+JOINED_RANGE: Final = ("backwave.keys", "backwave.keyt")
+#: A migration limits this pattern to 0, so that pumps which cannot split keys leave these jobs.
+OLD_PUMPS_PATTERN: Final = f"{_MARK}*"
 
 #: The scope of a row: one key, or all keys that match a pattern.
 OPERATOR: Final = "operator"
@@ -77,7 +89,7 @@ class Limits(Struct, frozen=True, dict=True):
     @cached_property
     def _patterns(self) -> list[str]:
         """The patterns, the longest first."""
-        return sorted(filter(is_pattern, self.caps), key=len, reverse=True)
+        return sorted(filter(is_pattern, self.caps.keys() - {OLD_PUMPS_PATTERN}), key=len)[::-1]
 
     def concerning(self, key: str) -> Iterator[str]:
         """Iterate over the names whose limits may apply to ``key``, the first choice first."""
@@ -136,10 +148,60 @@ def own_key(limit_key: str | None) -> str | None:
     return None if limit_key is None or queue_of(limit_key) is not None else limit_key
 
 
+def own_keys(limit_key: str | None) -> tuple[str, ...]:
+    """Return each key in a job's stored limit key."""
+    stored = own_key(limit_key)
+    return () if stored is None else split_keys(stored)
+
+
 def keys_of(queue: str, limit_key: str | None) -> tuple[str, ...]:
     """Return the keys whose limits concern a job."""
-    own, key = queue_key(queue), own_key(limit_key)
-    return (own,) if key is None else (own, key)
+    return (queue_key(queue), *own_keys(limit_key))
+
+
+class Family(NamedTuple):
+    """The joined keys that begin with ``keys``. They lie between ``low`` and ``high``."""
+
+    low: str
+    high: str
+    keys: tuple[str, ...]
+
+
+def join_keys(keys: Sequence[str], *, common: int = 1) -> str | None:
+    """Return the stored form of a job's keys. The first ``common`` of them make its family."""
+    keys = tuple(dict.fromkeys(keys))
+    if len(keys) < 2 and not any(map(is_joined, keys)):  # noqa: PLR2004 - One key stays as it is.
+        return keys[0] if keys else None
+    return f"{_family(keys[:common]).low}|{'|'.join(map(escape_key, keys))}|"
+
+
+def is_joined(stored: str) -> bool:
+    """Return whether a stored limit key has the form of several keys."""
+    return stored.startswith(_MARK)
+
+
+@lru_cache(maxsize=4_096)
+def split_keys(stored: str) -> tuple[str, ...]:
+    """Return the keys that ``join_keys`` was given."""
+    return tuple(map(unquote, stored.split("|")[2:-1])) if is_joined(stored) else (stored,)
+
+
+def family_of(stored: str) -> Family | None:
+    """Return the family of a stored limit key, or ``None`` for a single key."""
+    keys = split_keys(stored)
+    families = (_family(keys[:count]) for count in range(1, len(keys) + 1))
+    return next((each for each in families if stored.startswith(each.low)), None)
+
+
+def escape_key(key: str) -> str:
+    """Return a key as it stands between two separators."""
+    return key.replace("%", "%25").replace("|", "%7C")
+
+
+@lru_cache(maxsize=1_024)
+def _family(keys: tuple[str, ...]) -> Family:
+    number = crc32("\0".join(keys).encode())
+    return Family(f"{_MARK}{number:010}", f"{_MARK}{number + 1:010}", keys)
 
 
 def validate_number(number: int | None) -> int | None:

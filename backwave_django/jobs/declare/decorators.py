@@ -53,7 +53,8 @@ def job(subject: Any = None, /, **options: Any) -> Any:
     * ``timeout`` is how long an attempt may take. After that, the attempt has failed and the
       function gets a stop request. ``timeout_mode="raise"`` also raises ``JobTimedOut`` in it. An
       async function is always cancelled.
-    * ``limit`` restricts how many jobs run at the same time or start in a period. See ``Limit``.
+    * ``limit`` restricts how many jobs run at the same time or start in a period. Pass a
+      ``Limit``, or a list of them.
     * ``share`` lets jobs of different tenants, customers or hosts take turns. Pass the name of a
       parameter, or a function that returns the share for the arguments of a job.
     * ``aliases`` are earlier names of the job type, under which jobs may still be waiting.

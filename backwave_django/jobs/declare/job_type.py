@@ -27,7 +27,7 @@ from backwave_django.core.errors import InvalidDeclaration, WrongArguments
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
-from backwave_django.jobs.enqueue.limits import Limit
+from backwave_django.jobs.enqueue.limits import Limit, limits_in
 from backwave_django.jobs.enqueue.options import NO_OPTIONS, OptionValues, UniqueRule
 from backwave_django.jobs.enqueue.shares import Share, check_share
 from backwave_django.jobs.enqueue.signatures import Signature
@@ -97,7 +97,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
     give_up_on: tuple[type[BaseException], ...] = ()
     retry_delay: RetryDelay | None = None
     timeout: timedelta | None = None
-    limit: Limit | None = None
+    limit: Limit | tuple[Limit, ...] | None = None
     share: Share | None = None
     tags: Mapping[str, TagValue] = {}
     version: int | None = None
@@ -176,6 +176,7 @@ class JobType(Generic[P, R]):
         self.timeout = declaration.timeout
         self.timeout_mode = declaration.timeout_mode
         self.limit = declaration.limit
+        self.limits = limits_in(declaration.limit)
         self.at_most_once = declaration.at_most_once
         self.own_process = declaration.own_process
         self.memory_limit = declaration.memory_limit
@@ -469,6 +470,6 @@ def _check(declaration: Declaration, body: JobFunction) -> None:
     if declaration.share is not None:
         check_share(declaration.share, body.parameters)
     key = declaration.unique and declaration.unique.key
-    by = declaration.limit and declaration.limit.by
-    for function in filter(callable, (key, by, declaration.share, declaration.about)):
+    by = [limit.by for limit in limits_in(declaration.limit)]
+    for function in filter(callable, (key, *by, declaration.share, declaration.about)):
         body.parameters.check_function(function)

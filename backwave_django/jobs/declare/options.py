@@ -16,7 +16,7 @@ from backwave_django.core.settings.validators import flag, optional, whole
 from backwave_django.core.texts import trim
 from backwave_django.jobs.declare.job_type import Declaration, JobType, RetryDelay, TimeoutMode
 from backwave_django.jobs.enqueue.about import AboutFunction
-from backwave_django.jobs.enqueue.limits import Limit
+from backwave_django.jobs.enqueue.limits import Limit, check_limits
 from backwave_django.jobs.enqueue.options import check_priority, check_timeout, unique_rule
 from backwave_django.jobs.enqueue.shares import Share
 from backwave_django.jobs.tags import TagValue, validate_tags
@@ -41,7 +41,7 @@ class TaskOptions(TypedDict, total=False):
     retry_delay: RetryDelay | None
     timeout: Duration | None
     timeout_mode: TimeoutMode | str
-    limit: Limit | None
+    limit: Limit | Sequence[Limit] | None
     share: Share | None
     aliases: Sequence[str]
     tags: Mapping[str, TagValue] | None
@@ -150,11 +150,7 @@ OPTIONS: Final[Mapping[str, Option]] = {
     "retry_delay": Option(_accepting(callable, "a function(attempt, error)")),
     "timeout": Option(_optional(check_timeout), _as_given, in_claim=True),
     "timeout_mode": Option(_timeout_mode, _as_given),
-    "limit": Option(
-        _accepting(lambda value: isinstance(value, Limit), "a backwave.Limit(key, number)"),
-        _as_given,
-        in_claim=True,
-    ),
+    "limit": Option(check_limits, _as_given, in_claim=True),
     "share": Option(_as_given),
     "aliases": Option(_aliases),
     "tags": Option(lambda value, _name: validate_tags(value or {})),

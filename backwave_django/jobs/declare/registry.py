@@ -205,13 +205,13 @@ class Registry:
 
     def limits(self) -> Mapping[str, Cap]:
         """Return the declared limits by key or pattern."""
-        limits = [found.limit for _, found in self._iter_by_name() if found.limit is not None]
+        limits = [limit for _, found in self._iter_by_name() for limit in found.limits]
         return {limit.key: limit.cap for limit in limits if not limit.is_by_job_type}
 
     def limits_by_job_type(self) -> Mapping[str, Cap]:
         """Return the declared limits that no key or pattern stands for, by wire name and alias."""
-        limits = {name: found.limit for name, found in self._iter_by_name()}
-        return {name: each.cap for name, each in limits.items() if each and each.is_by_job_type}
+        limits = [(name, each) for name, found in self._iter_by_name() for each in found.limits]
+        return {name: each.cap for name, each in limits if each.is_by_job_type}
 
     def queues(self) -> frozenset[str]:
         """Return the queues that job types name as theirs."""
@@ -245,19 +245,17 @@ class Registry:
         self._by_name = {**self._by_name, **dict.fromkeys(names, job_type)}
 
     def _refuse_other_cap(self, job_type: AnyJobType) -> None:
-        limit = job_type.limit
-        if limit is None or limit.is_by_job_type:
-            return
-        for other in self._by_name.values():
+        own = {limit.key: limit for limit in job_type.limits if not limit.is_by_job_type}
+        for other in self._by_name.values() if own else ():
             if other is job_type or is_reloaded(job_type, other):
                 continue
-            if other.limit is None or other.limit.is_by_job_type:
-                continue
-            if other.limit.key == limit.key and other.limit.cap != limit.cap:
-                raise InvalidDeclaration(
-                    f"limit key {limit.key!r} is declared with {other.limit.numbers} by "
-                    f"{other.label} and with {limit.numbers} by {job_type.label}: use the same"
-                )
+            for theirs in other.limits:
+                limit = own.get(theirs.key, theirs)
+                if theirs.cap != limit.cap and not theirs.is_by_job_type:
+                    raise InvalidDeclaration(
+                        f"limit key {limit.key!r} is declared with {theirs.numbers} by "
+                        f"{other.label} and with {limit.numbers} by {job_type.label}: use the same"
+                    )
 
 
 registry: Final = Registry()

@@ -22,7 +22,7 @@ from backwave_django.core.errors import InvalidOption, UsageError, WrongArgument
 from backwave_django.core.lifecycle.job import Enqueued, NewJob
 from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.about import AboutFunction, about_text
-from backwave_django.jobs.enqueue.limits import Limit
+from backwave_django.jobs.enqueue.limits import Limit, stored_key
 from backwave_django.jobs.enqueue.options import (
     NO_OPTIONS,
     Options,
@@ -76,8 +76,8 @@ class Target(Protocol):
         """The same, as stored."""
 
     @property
-    def limit(self) -> Limit | None:
-        """The limit that its jobs count against."""
+    def limits(self) -> tuple[Limit, ...]:
+        """The limits that its jobs count against."""
 
     @property
     def share(self) -> Share | None:
@@ -244,7 +244,7 @@ class BoundOptions(Generic[P, R]):
         target, options = self._target, self._options
         wire_name = target.wire_name
         payload = target.encode(args, kwargs)
-        limit_key = _limit_key(target, args, kwargs)
+        limit_key = _limit_key(target, args, kwargs) if target.limits else None
         by = target.share
         share = "" if by is None else share_of(by, target.parameters, args, kwargs)
         about = options.about or _about(target, args, kwargs)
@@ -315,10 +315,11 @@ def _warn_of_queue(queue: str, wire_name: str) -> None:
 
 
 def _limit_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
-    limit = target.limit
-    if limit is None or limit.by is None:
-        return None if limit is None else limit.key
-    return limit.key_of(*target.parameters.for_function(limit.by, args, kwargs))
+    bind = target.parameters.for_function
+    return stored_key(
+        (limit, limit.key if limit.by is None else limit.key_of(*bind(limit.by, args, kwargs)))
+        for limit in target.limits
+    )
 
 
 def _unique_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from uuid import UUID
 
 from backwave_django.compat.limits import literal_key, translate_limit
-from backwave_django.core.bounds import MAX_CAP, MAX_LIMIT_KEY_CHARS
+from backwave_django.core.bounds import MAX_CAP, MAX_LIMIT_KEY_CHARS, MAX_LIMITS_OF_JOB
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.keys import Cap, is_pattern, own_key, queue_of
+from backwave_django.core.limits.keys import Cap, is_pattern, join_keys, own_keys, queue_of
 from backwave_django.core.limits.rates import Rate
 from backwave_django.jobs.validators import as_name, check_key
 
@@ -24,10 +24,11 @@ class Limit:
     A key with a ``*`` at its end makes a limit for each tenant, customer or host:
     ``Limit("tenant:*", 2, by=lambda tenant_id: tenant_id)``. ``by`` gets the arguments of each
     enqueue. The text, number or UUID that it returns takes the place of the ``*``; a job for which
-    it returns ``None`` has no limit.
+    it returns ``None`` does not have this limit.
 
     Job types that share a key share its limit, and declare the same one. An operator's limit
-    overrides it. Raises ``InvalidOption``.
+    overrides it. A job type can have a list of up to 8 limits: its jobs start when all of them have
+    room. Raises ``InvalidOption``.
 
     >>> @backwave.job("ping", limit=backwave.Limit("api", rate="2/minute"))
     ... def ping(): ...
@@ -66,12 +67,9 @@ class Limit:
         """The number and the rate, in words."""
         return " and ".join(str(each) for each in self.cap if each is not None)
 
-    def covers(self, stored: str | None) -> bool:
-        """Return whether a job that is stored with this limit key counts against the limit."""
-        key = own_key(stored)
-        if key is None or self.by is None:
-            return key == self.key
-        return key.startswith(self.key[:-1])
+    def covers(self, key: str) -> bool:
+        """Return whether a job with this limit key counts against the limit."""
+        return key == self.key if self.by is None else key.startswith(self.key[:-1])
 
     def key_of(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> str | None:
         """Return the key for one call. Raises ``InvalidOption`` if ``by`` returns a bad value."""
@@ -82,6 +80,59 @@ class Limit:
         if name is not None and self.is_by_job_type:
             name = literal_key(name)
         return None if name is None else _validate_key(f"{self.key[:-1]}{name}")
+
+
+def check_limits(value: object, name: str) -> Limit | tuple[Limit, ...] | None:
+    """Return the option ``limit`` as a declaration keeps it. Raises ``InvalidOption``."""
+    if value is None or isinstance(value, Limit):
+        return value
+    if not isinstance(value, list | tuple) or not all(isinstance(each, Limit) for each in value):
+        raise InvalidOption(name, value, "must be a backwave.Limit(key, number), or a list of them")
+    keys = [each.key for each in value]
+    if len(keys) > MAX_LIMITS_OF_JOB:
+        hint = f"must have at most {MAX_LIMITS_OF_JOB} limits, not {len(keys)}"
+        raise InvalidOption(name, keys, hint)
+    if len(keys) <= 1:
+        return value[0] if value else None
+    if any(each.is_by_job_type for each in value):
+        raise InvalidOption(name, keys, 'use Limit("tenant:*", 2, by=function) in a list')
+    for key in (key for key in keys if keys.count(key) > 1):
+        raise InvalidOption(name, key, "is listed twice: give each limit a key of its own")
+    stored_key((each, each.key) for each in value)
+    return tuple(value)
+
+
+def limits_in(option: Limit | tuple[Limit, ...] | None) -> tuple[Limit, ...]:
+    """Return each limit of a checked option."""
+    return (option,) if isinstance(option, Limit) else option or ()
+
+
+def stored_key(keys: Iterable[tuple[Limit, str | None]]) -> str | None:
+    """Return the stored form of a job's keys. Raises ``InvalidOption`` if they are too long."""
+    found = [(limit.by is not None, key) for limit, key in keys if key is not None]
+    fixed = sorted(key for varies, key in found if not varies)
+    every = [*fixed, *(key for varies, key in found if varies)]
+    stored = join_keys(every, common=len(fixed) or 1)
+    if stored is not None and (excess := len(stored) - MAX_LIMIT_KEY_CHARS) > 0:
+        total = sum(map(len, every))
+        hint = (
+            f"these keys have {total} characters together, and {total - excess} fit: shorten them"
+        )
+        raise InvalidOption("limit", every, hint)
+    return stored
+
+
+def keys_by_limit(limits: Sequence[Limit], stored: str | None) -> dict[str, str]:
+    """Map the key or pattern of each limit to the job's key for it, if the job has one."""
+    found: dict[str, str] = {}
+    # A key belongs to the limit that describes it best, and has not got a key yet.
+    closest = sorted(limits, key=lambda limit: (limit.by is not None, -len(limit.key)))
+    for key in own_keys(stored):
+        for limit in closest:
+            if limit.key not in found and limit.covers(key):
+                found[limit.key] = key
+                break
+    return found
 
 
 def _validate_key(key: object) -> str:

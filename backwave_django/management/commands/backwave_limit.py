@@ -77,6 +77,9 @@ class Command(DatabaseCommand):
             help="How many jobs start in a period, retries included: 10/second, 100/5 minutes, or "
             "none.",
         )
+        parser.add_argument(
+            "--lift-hold", action="store_true", help="End the hold that a job has put on this key."
+        )
         add_queue_check(parser)
         add_actor_arguments(parser)
 
@@ -86,6 +89,11 @@ class Command(DatabaseCommand):
         change: CapChange = {  # type: ignore[assignment]  # argparse made them what they must be
             name: value for name, value in given.items() if value is not KEEP
         }
+        if options["lift_hold"]:
+            if change or options["key"] is None:
+                raise CommandError("Pass --lift-hold with a --key, and without a LIMIT or --rate.")
+            self._lift_hold(monitor.read_limit_key(options["key"]), options)
+            return
         if not change:
             raise CommandError("Pass a LIMIT, a --rate, or both.")
         undo = all(each is None for each in change.values())
@@ -99,3 +107,10 @@ class Command(DatabaseCommand):
         subject = f"key {key}" if queue is None else f"queue {queue}"
         notes = " ".join(monitor.limit_notes(view)) or "No limit applies."
         self.stdout.write(f"Changed the limit of {subject}. {notes}")
+
+    def _lift_hold(self, key: str, options: dict[str, Any]) -> None:
+        now = monitor.database_clock()
+        if not operations.lift_hold(key, actor=actor_from(options), now=now):
+            held = [view.key for view in monitor.known_limits(clock=now) if view.hold]
+            raise CommandError(f"Key {key} is not on hold. Held keys: {', '.join(held) or 'none'}.")
+        self.stdout.write(f"Lifted the hold of key {key}.")

@@ -1,7 +1,8 @@
 """Which work should have happened by now and has not, and what holds it up.
 
-Only jobs that nothing holds back on purpose count: a pause, a window or a limit is no fault. A
-queue gets one finding at most. Most facts are read only once some job has waited or run for long.
+Only jobs that nothing holds back on purpose count: a pause, a window, a limit or a hold is no
+fault. A queue gets one finding at most. Most facts are read only once some job has waited or run
+for long.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from backwave_django.conf.queues import ANY_QUEUE
 from backwave_django.core.durations import stored_duration
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, PERIOD
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from backwave_django.core.limits.keys import UNLIMITED, is_pattern, own_key
+from backwave_django.core.limits.keys import UNLIMITED, is_pattern, own_keys
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window, stored_window
 from backwave_django.jobs.declare.registry import registry
@@ -169,24 +170,24 @@ class Movement:
         """Yield how many due jobs of each queue the concurrency limits of their keys let start."""
         for view, lanes in self._lanes(views):
             unseen = max(view.counts.due.number - sum(lane.jobs for lane, _limit in lanes), 0)
-            yield view.name, unseen + sum(_fitting(lane.jobs, limit) for lane, limit in lanes)
+            yield view.name, unseen + _fitting(lanes)
 
     def _lanes(
         self, views: Sequence[QueueView]
-    ) -> Iterator[tuple[QueueView, Sequence[tuple[_Lane, LimitView | None]]]]:
-        """Yield each queue with its lanes, and each of those with the limit of its key."""
+    ) -> Iterator[tuple[QueueView, Sequence[tuple[_Lane, Sequence[LimitView]]]]]:
+        """Yield each queue with its lanes, and each of those with the limits of its keys."""
         if not views:
             return
         names = {f"queue{number}": view.name for number, view in enumerate(views)}
         found = default_store().executor.fetch(_lanes_of(len(views)), {"now": self._clock, **names})
-        types = {key: lane.wire_name for lane in found if (key := own_key(lane.limit_key))}
+        types = {key: lane.wire_name for lane in found for key in own_keys(lane.limit_key)}
         limits: Mapping[str, LimitView] = {}
         if types:
-            running = Counter(job.limit_key or "" for job in self.running)
+            running = Counter(key for job in self.running for key in own_keys(job.limit_key))
             limits = limit_views(list(types), clock=self._clock, job_types=types, running=running)
         for view in views:
             own = (lane for lane in found if lane.queue == view.name)
-            yield view, [(lane, limits.get(lane.limit_key or "")) for lane in own]
+            yield view, [(lane, [limits[key] for key in own_keys(lane.limit_key)]) for lane in own]
 
     def _is_suspect(self, view: QueueView) -> bool:
         oldest = view.counts.oldest_due
@@ -196,29 +197,34 @@ class Movement:
         return self._clock - oldest > patience or bool(self.hung)
 
     def _behind_hung(
-        self, view: QueueView, lanes: Sequence[tuple[_Lane, LimitView | None]]
+        self, view: QueueView, lanes: Sequence[tuple[_Lane, Sequence[LimitView]]]
     ) -> Standstill | None:
         """Return the standstill of jobs that can start only when a hung job ends."""
         pumps = {each.pump.pk: self._usable_slots(each) for each in view.pumps}
         in_slots = [job for job in self.hung if job.pump_id in pumps]
         taken = Counter(job.pump_id for job in in_slots)
         has_no_slot = all(taken[pump] >= size for pump, size in pumps.items())
-        for lane, limit in lanes:
-            if limit is not None and (limit.cap.number == 0 or limit.next_start is not None):
+        for lane, limits in lanes:
+            if any(each.cap.number == 0 or each.next_start or each.hold for each in limits):
                 continue
             in_queue = [job for job in self.hung if job.queue == view.name]
-            in_key = [job for job in self.hung if job.limit_key == lane.limit_key]
+            in_keys = [
+                [j for j in self.hung if each.key in own_keys(j.limit_key)] for each in limits
+            ]
             for holders, is_full in (
                 (in_slots, has_no_slot),
                 (in_queue, _is_reached(view.limit, len(in_queue))),
-                (in_key, _is_reached(limit, len(in_key))),
+                *(
+                    (jobs, _is_reached(each, len(jobs)))
+                    for each, jobs in zip(limits, in_keys, strict=True)
+                ),
             ):
                 if holders and is_full:
                     return Standstill(view, Cause.HUNG, self._waited(lane), holders)
         return None
 
     def _behind_others(
-        self, view: QueueView, lanes: Sequence[tuple[_Lane, LimitView | None]]
+        self, view: QueueView, lanes: Sequence[tuple[_Lane, Sequence[LimitView]]]
     ) -> Standstill | None:
         """Return the standstill of jobs that have waited too long, although no limit holds them."""
         pumps = {each.pump.pk: each.pump.pool_size for each in view.pumps}
@@ -229,13 +235,13 @@ class Movement:
         is_still = not self._has_moved(view, within=patience)
         free = (
             lane
-            for lane, limit in lanes
-            if not self._was_key_changed(lane, within=allowed or PATIENCE)
+            for lane, limits in lanes
+            if not any(self._was_key_changed(each, within=allowed or PATIENCE) for each in limits)
             and _may_start(
                 view.limit,
-                limit,
+                *limits,
                 is_full=is_full,
-                is_unused=is_still and (limit is None or limit.key not in self._busy_keys),
+                is_unused=is_still and not any(each.key in self._busy_keys for each in limits),
             )
         )
         waited = max(map(self._waited, free), default=timedelta(0))
@@ -283,10 +289,10 @@ class Movement:
             return True
         return self._changes.get(("queue", view.name), since) > since
 
-    def _was_key_changed(self, lane: _Lane, *, within: timedelta) -> bool:
-        """Return whether an operator has changed the limit of a lane's key recently."""
-        key, since = lane.limit_key, self._clock - within
-        return key is not None and any(
+    def _was_key_changed(self, limit: LimitView, *, within: timedelta) -> bool:
+        """Return whether a key was on hold recently, or an operator has changed its limit."""
+        key, since = limit.key, self._clock - within
+        return (limit.last_hold is not None and limit.last_hold.until > since) or any(
             key.startswith(target[:-1]) if is_pattern(target) else key == target
             for (kind, target), at in self._changes.items()
             if kind == "limit_key" and at > since
@@ -317,11 +323,11 @@ class Movement:
         return timeout is None or self._clock - job.acquired_at > timeout + PERIOD
 
     @cached_property
-    def _busy_keys(self) -> frozenset[str | None]:
+    def _busy_keys(self) -> frozenset[str]:
         """The limit keys of due jobs in queues that move."""
         due = (view for view in self._queues if view.counts.due and view.pumps)
         moving = self._lanes([view for view in due if self._has_moved(view, within=PATIENCE)])
-        return frozenset(lane.limit_key for _view, lanes in moving for lane, _limit in lanes)
+        return frozenset(each.key for _, lanes in moving for _, limits in lanes for each in limits)
 
     @cached_property
     def _timeouts(self) -> Mapping[str, timedelta]:
@@ -368,11 +374,17 @@ def _is_reached(limit: LimitView | None, running: int) -> bool:
     return limit is not None and limit.cap.number is not None and running >= limit.cap.number
 
 
-def _fitting(jobs: int, limit: LimitView | None) -> int:
-    """Return how many of so many jobs a concurrency limit has room for."""
-    if limit is None or limit.cap.number is None:
-        return jobs
-    return min(jobs, max(limit.cap.number - limit.running, 0))
+def _fitting(lanes: Iterable[tuple[_Lane, Sequence[LimitView]]]) -> int:
+    """Return for how many jobs of ``lanes`` holds and concurrency limits have room together."""
+    taken: Counter[str] = Counter()
+    total = 0
+    for lane, limits in lanes:
+        caps = ((each, 0 if each.hold else each.cap.number) for each in limits)
+        free = [cap - each.running - taken[each.key] for each, cap in caps if cap is not None]
+        count = max(0, min([lane.jobs, *free]))
+        taken.update({each.key: count for each in limits})
+        total += count
+    return total
 
 
 def _is_slow(limit: LimitView) -> bool:

@@ -11,9 +11,12 @@ from django.db.models import Count
 
 from backwave_django.conf import get_config
 from backwave_django.core.limits.keys import keys_of, queue_of
+from backwave_django.core.limits.reservations import Reservation
 from backwave_django.models import Job, Lease, Queue
-from backwave_django.monitor.limits import LimitView, limit_views
+from backwave_django.monitor.limits import LimitView, has_key, limit_views
 from backwave_django.monitor.pumps import PumpView, pump_views
+from backwave_django.store import default_store
+from backwave_django.store.claim.reservations import read_reservations
 
 #: Jobs that are named as holders of a limit.
 MAX_HOLDERS = 5
@@ -43,6 +46,12 @@ class ClaimContext:
         return limit_views(sorted(keys), clock=self._clock)
 
     @cached_property
+    def reservations(self) -> Mapping[str, Reservation]:
+        """The places that are reserved under the jobs' keys."""
+        keys = [key for key in self.limits if queue_of(key) is None]
+        return read_reservations(default_store(), keys, now=self._clock)
+
+    @cached_property
     def pumps(self) -> Sequence[PumpView]:
         """The pumps that claim jobs."""
         return pump_views(clock=self._clock, gone=False)
@@ -57,5 +66,5 @@ class ClaimContext:
 def _holders(key: str) -> list[UUID]:
     """Return jobs that run under a limit: one more than are named, if there are so many."""
     queue, leases = queue_of(key), Lease.objects.using(get_config().database)
-    held = leases.filter(limit_key=key) if queue is None else leases.filter(queue=queue)
+    held = leases.filter(has_key(key)) if queue is None else leases.filter(queue=queue)
     return list(held.order_by("job_id").values_list("job_id", flat=True)[: MAX_HOLDERS + 1])

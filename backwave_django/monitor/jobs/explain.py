@@ -19,7 +19,7 @@ from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import REQUEUEABLE, TERMINAL, Cause, JobState
 from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
-from backwave_django.core.limits.keys import keys_of
+from backwave_django.core.limits.keys import keys_of, own_keys
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.ports import Reason
 from backwave_django.jobs.validators import is_found
@@ -33,6 +33,7 @@ from backwave_django.monitor.limits import (
     LimitView,
     closed_text,
     full_text,
+    hold_text,
     opens_at,
     rate_text,
     set_by,
@@ -209,6 +210,12 @@ def _explain_scheduled(job: Job, clock: datetime, around: ClaimContext) -> Itera
     yield from _queue_reasons(job.queue, clock, around)
     for key in keys_of(job.queue, job.limit_key):
         yield from _limit_reasons(around.limits[key], clock, around)
+    for key in own_keys(job.limit_key):
+        found = around.reservations.get(key)
+        if found and found.waiter.limit_key != job.limit_key:
+            text = _("The next place of limit key %(name)s is reserved for a job with %(keys)s.")
+            words = {"name": key, "keys": ", ".join(own_keys(found.waiter.limit_key))}
+            yield Reason("reserved", text % words, blocks=False)
     yield from _pump_reasons(job, around.pumps)
 
 
@@ -278,6 +285,8 @@ def _limit_reasons(view: LimitView, clock: datetime, around: ClaimContext) -> It
     if rate_from is not None and view.next_start is not None:
         text = rate_text(view, view.next_start, clock=clock)
         yield Reason("rate", f"{text} {set_by(view.key, rate_from)}")
+    if view.hold is not None:
+        yield Reason("hold", hold_text(view.hold, clock=clock))
 
 
 def _append_holders(text: str, holders: Sequence[UUID]) -> str:

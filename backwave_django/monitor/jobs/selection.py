@@ -34,6 +34,7 @@ from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, 
 from backwave_django.models.choices import FAILING_STATES, STATE_CHOICES, TERMINAL_STATES
 from backwave_django.monitor.database import connection, statement_timeout
 from backwave_django.monitor.formats import read_instant, read_time
+from backwave_django.monitor.limits import has_key
 from backwave_django.monitor.pagination import Segment, walk
 from backwave_django.store import load_database
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -175,7 +176,7 @@ _READERS: Final[dict[str, Callable[[str], Q]]] = {
     "schedule": lambda text: Q(schedule=text),
     "workflow": lambda text: Q(workflow=read_id(text, option="workflow")),
     "pump": _pump,
-    "limit_key": lambda text: Q(limit_key=text),
+    "limit_key": has_key,
 }
 #: The names of all conditions, as URL parameters and as options of commands.
 CONDITIONS: Final = (STATE, *_READERS, TIMING, SINCE, UNTIL)

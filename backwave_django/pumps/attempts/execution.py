@@ -28,7 +28,7 @@ from backwave_django.pumps.joblog import JobLog
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
 from backwave_django.pumps.reporting.tracebacks import describe
 from backwave_django.pumps.reporting.variables import hidden
-from backwave_django.pumps.retries import RetryDecision, decide
+from backwave_django.pumps.retries import RetryDecision, decide, holds_of
 
 #: Calls the next middleware or the job function. The result of an async handler is awaited.
 Handler: TypeAlias = "Callable[[JobContext], Any]"
@@ -271,9 +271,10 @@ def make_failure_event(
 ) -> e.AttemptFailed:
     """Return the event for an attempt that ``error`` has ended, and log it."""
     lines = log.text() if log else None  # before our own line about the failure
-    failure = describe(error)
+    holds, problem = holds_of(error, job=job)
+    failure = describe(problem or error)
     end = AttemptEnd(job, OutcomeKind.FAILED, started_at, now)
-    activity.failed(end, error, failure, decision=decision)
+    activity.failed(end, problem or error, failure, decision=decision)
     activity.forget(error, on_loop=on_loop)
     return e.AttemptFailed(
         lease_id=job.lease_id,
@@ -282,6 +283,7 @@ def make_failure_event(
         failure=failure,
         retry_after=decision.retry_after,
         gave_up=decision.gave_up,
+        holds=holds,
         tags=tags,
         output=output,
         log=lines,

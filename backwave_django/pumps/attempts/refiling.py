@@ -16,9 +16,11 @@ from contextlib import nullcontext
 from typing import Final
 from uuid import UUID
 
+from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.limits.keys import own_keys
 from backwave_django.jobs.declare.registry import CannotRun, registry, route
-from backwave_django.jobs.enqueue.limits import Limit
+from backwave_django.jobs.enqueue.limits import Limit, keys_by_limit, stored_key
 from backwave_django.jobs.runtime.carried import applied
 from backwave_django.jobs.tags import CARRIED
 from backwave_django.logs import SafeLogger
@@ -42,13 +44,16 @@ _PART_OF_TIMEOUT: Final = 0.1
 _turn: Final = threading.Lock()
 
 
-def missing_limit(wire_name: str, limit_key: str | None) -> Limit | None:
-    """Return the limit of a job type, unless a job with this key is under it."""
+def missing_limits(wire_name: str, limit_key: str | None) -> list[Limit]:
+    """Return the limits of a job type for which a job with this stored key has no key."""
+    limits = _limits_of(wire_name)
+    present = keys_by_limit(limits, limit_key)
+    return [limit for limit in limits if limit.key not in present]
+
+
+def _limits_of(wire_name: str) -> tuple[Limit, ...]:
     job_type = registry.declared(wire_name)
-    limit = None if job_type is None else job_type.limit
-    if limit is None or limit.covers(limit_key):
-        return None
-    return limit
+    return () if job_type is None else job_type.limits
 
 
 def refile(assignment: Assignment, clock: Clock) -> bool:
@@ -81,14 +86,19 @@ def refile(assignment: Assignment, clock: Clock) -> bool:
 def _refile_behind(store: Session, job: LeasedJob, clock: Clock, *, until: float) -> int:
     behind = read_behind(store, job, limit=_REACH)
     limits = {
-        name: missing_limit(name, job.limit_key) for name in {row.wire_name for row in behind}
+        name: missing_limits(name, job.limit_key) for name in {row.wire_name for row in behind}
     }
-    stale = [(row.id, limit) for row in behind if (limit := limits[row.wire_name])]
+    stale = [row for row in behind if limits[row.wire_name]]
+    fixed = {
+        name: _joined(name, job.limit_key, {limit.key: limit.key for limit in missing})
+        for name, missing in limits.items()
+        if not any(limit.by for limit in missing)
+    }
     count = 0
     for start in range(0, len(stale), _BATCH):
         batch = stale[start : start + _BATCH]
-        keys: dict[UUID, str] = {job_id: limit.key for job_id, limit in batch if limit.by is None}
-        others = [job_id for job_id, _limit in batch if job_id not in keys]
+        keys: dict[UUID, str] = {row.id: key for row in batch if (key := fixed.get(row.wire_name))}
+        others = [row.id for row in batch if row.id not in keys]
         for call in read_calls(store, others) if others else ():
             if clock.mark() < until and (key := _key_of(call, job.limit_key)):
                 keys[call.id] = key
@@ -100,9 +110,27 @@ def _refile_behind(store: Session, job: LeasedJob, clock: Clock, *, until: float
 
 def _key_of(job: LeasedJob | StoredCall, stored: str | None) -> str | None:
     """Return the new key of a job, or ``None`` if it keeps the ``stored`` one."""
-    limit = missing_limit(job.wire_name, stored)
-    if limit is None or limit.by is None:
-        return None if limit is None else limit.key
+    missing = missing_limits(job.wire_name, stored)
+    return _joined(job.wire_name, stored, {limit.key: _one_key(job, limit) for limit in missing})
+
+
+def _joined(wire_name: str, stored: str | None, added: dict[str, str | None]) -> str | None:
+    """Return the stored key with the ``added`` keys of limits, or ``None`` if none is new."""
+    if {*added.values()} <= {None, *own_keys(stored)}:
+        return None
+    limits = _limits_of(wire_name)
+    keys = keys_by_limit(limits, stored) | added
+    try:
+        return stored_key((limit, keys[limit.key]) for limit in limits)
+    except InvalidOption as error:
+        text = "a stored job of %s counts under the patterns of its limits, because %s"
+        logger.warning(text, wire_name, error.hint)
+        return stored_key((limit, limit.key) for limit in limits)
+
+
+def _one_key(job: LeasedJob | StoredCall, limit: Limit) -> str | None:
+    if limit.by is None:
+        return limit.key
     try:
         with applied(job.tags) if CARRIED in job.tags else nullcontext():
             routed = route(job.wire_name, job.payload, job.payload_version)

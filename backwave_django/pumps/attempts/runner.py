@@ -34,7 +34,7 @@ from backwave_django.pumps.attempts.execution import (
     apply_middleware,
     make_failure_event,
 )
-from backwave_django.pumps.attempts.refiling import missing_limit, refile
+from backwave_django.pumps.attempts.refiling import missing_limits, refile
 from backwave_django.pumps.attempts.scope import Scopes, Services
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
@@ -96,7 +96,7 @@ class AttemptRunner:
         if assignment.has_unknown_type and (ended := self._load_job_type(assignment)):
             return ended
         job = assignment.job
-        if job.wire_name in registry.limited and missing_limit(job.wire_name, job.limit_key):
+        if job.wire_name in registry.limited and missing_limits(job.wire_name, job.limit_key):
             is_refiled = self._scopes.run(lambda _services: refile(assignment, self._clock))
             if is_refiled:
                 return self._take_back(assignment)
@@ -146,7 +146,7 @@ class AttemptRunner:
     async def arun(self, assignment: Assignment) -> e.AttemptEnded:
         """Like ``run``, but in a task of the event loop."""
         job = assignment.job
-        if job.wire_name in registry.limited and missing_limit(job.wire_name, job.limit_key):
+        if job.wire_name in registry.limited and missing_limits(job.wire_name, job.limit_key):
             assert self._new_sync_calls is not None, "see runs_on_loop()"
             sync_calls = assignment.sync_calls = self._new_sync_calls()
             call = partial(sync_to_async(refile), assignment, self._clock)

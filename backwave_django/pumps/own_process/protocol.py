@@ -36,6 +36,7 @@ _READERS: Final[dict[str, Callable[[Any], object]]] = {
     **dict.fromkeys(("lease_id", "job_id", "workflow"), UUID),
     **dict.fromkeys(_INSTANTS, datetime.fromisoformat),
     **dict.fromkeys(("delay", "retry_after"), lambda seconds: timedelta(seconds=seconds)),
+    "holds": lambda holds: tuple((key, timedelta(seconds=seconds)) for key, seconds in holds),
     "failure": lambda parts: Failure(*parts),
     "reason": Unroutable,
 }

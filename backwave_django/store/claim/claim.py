@@ -8,9 +8,11 @@ from itertools import groupby
 
 from backwave_django.core.contract import ClaimAnswer, ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
+from backwave_django.core.limits.keys import family_of, join_keys
 from backwave_django.logs import SafeLogger
+from backwave_django.store.claim.crowds import Crowds
 from backwave_django.store.claim.lanes import Cursors, LaneMemory, Survey
-from backwave_django.store.claim.limited import next_tokens, take_within_limits
+from backwave_django.store.claim.limited import measure, next_tokens, rooms_of, take_within_limits
 from backwave_django.store.claim.shares import take_turns
 from backwave_django.store.claim.survey import survey
 from backwave_django.store.sql.edits import repair_and_retry
@@ -76,7 +78,7 @@ def _full_pass(
     """Survey all lanes, lease the due jobs, and survey again if any were due."""
     seen = _survey_lanes(session, request, now=now)
     due = seen.due(now=now)
-    size = request.size
+    size, known = request.size, set(session.memory(Crowds).known)
     before = served = Cursors(request.key_cursor, request.share_cursor)
     if due and len(jobs) < size:
         found, served = _take(session, request, seen, due, size - len(jobs), now=now)
@@ -96,6 +98,11 @@ def _full_pass(
             request.queues, cursors=before, reached=seen.reached, next_due=next_due
         )
         next_due = rotation.next_due if short else now
+    crowded = _review_crowds(session, request, seen, now=now)
+    if crowded is not None:
+        next_due = min(crowded, next_due or crowded)
+    if known - session.memory(Crowds).known:
+        short, next_due = False, now  # The survey has stepped over jobs that may be able to start.
     key, share = _cursors(seen, served, full=len(jobs) >= size)
     return ClaimAnswer(
         jobs=tuple(jobs),
@@ -105,6 +112,26 @@ def _full_pass(
         key_cursor=key,
         share_cursor=share,
     )
+
+
+def _review_crowds(
+    session: Session, request: ClaimRequest, seen: Survey, *, now: datetime
+) -> datetime | None:
+    """Keep the crowds whose common keys have no room. Return when the first may have some."""
+    crowds = session.memory(Crowds)
+    suspects = crowds.suspects(request.queues, seen.lanes if seen.reached.key else ())
+    if not suspects:
+        return None
+    crowds.move_on()
+    common = [Lane(queue, 0, join_keys(family.keys), None) for queue, family in suspects]
+    rooms = rooms_of(session, request, common)
+    measure(session, rooms, now=now)
+    full = {key for key, room in rooms.items() if room.free <= (room.reservation is not None)}
+    waiting = {(lane.queue, family_of(lane.key)) for lane in seen.lanes if lane.key}
+    shut = {each for each in suspects if each in waiting and full.intersection(each[1].keys)}
+    crowds.known = crowds.known - suspects | shut
+    opening = (max(rooms[key].opens_at(now=now) for key in family.keys) for _, family in shut)
+    return min(opening, default=None)
 
 
 def _cursors(seen: Survey, served: Cursors, *, full: bool) -> Cursors:

@@ -8,26 +8,32 @@ So a key needs no row, and a claim never waits for an operator who changes a lim
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.keys import (
+    JOINED_RANGE,
     UNLIMITED,
     Cap,
     Limits,
+    is_joined,
     keys_of,
     own_key,
     queue_of,
     resolve_limit,
+    split_keys,
 )
 from backwave_django.core.limits.rates import Rate, UnreadableRate, stored_rate
+from backwave_django.core.limits.reservations import Room
 from backwave_django.store.claim.lease import candidates, lease_rows
+from backwave_django.store.claim.reservations import read_reservations, reserve, use_reservations
 from backwave_django.store.claim.survey import warn
 from backwave_django.store.sql.rows import Lane
 from backwave_django.store.sql.session import Session
@@ -43,11 +49,12 @@ class _Chosen(NamedTuple):
 
 
 class _Use(NamedTuple):
-    """Leases under a key; or, with ``full_at``, when its bucket is full."""
+    """A count of leases, or the instant in a key's bucket, hold or reservation."""
 
+    kind: str
     key: str
     running: int
-    full_at: datetime | None
+    at: datetime | None
 
 
 # Patterns are few, and read with the keys.
@@ -68,15 +75,25 @@ WHERE j.state = 'scheduled' AND j.limit_key IS NOT NULL
 ORDER BY j.due_at LIMIT 1
 """
 )
+# One statement reads holds and leases, because a report writes a hold when it frees a place.
 _USED: Final = Statement(
     """
-SELECT b.key, 0 AS running, b.full_at FROM {bucket} b WHERE b.key {any:rated}
+SELECT 'bucket' AS kind, b.key, 0 AS running, b.full_at AS at FROM {bucket} b
+WHERE b.key {any:rated}
 UNION ALL
-SELECT {key_of:l.queue}, count(*), NULL FROM {lease} l WHERE l.queue {any:queues}
+SELECT 'hold', h.key, 0, h.until FROM {hold} h WHERE h.key {any:keys}
+UNION ALL
+SELECT 'reservation', r.key, 0, r.until FROM {reservation} r WHERE r.key {any:keys}
+UNION ALL
+SELECT 'lease', {key_of:l.queue}, count(*), NULL FROM {lease} l WHERE l.queue {any:queues}
 GROUP BY l.queue
 UNION ALL
-SELECT l.limit_key, count(*), NULL FROM {lease} l
+SELECT 'lease', l.limit_key, count(*), NULL FROM {lease} l
 WHERE l.limit_key {any:keys} AND l.limit_key IS NOT NULL GROUP BY l.limit_key
+UNION ALL
+SELECT 'joined', l.limit_key, count(*), NULL FROM {lease} l
+WHERE l.limit_key > %(low)s AND l.limit_key < %(high)s AND l.limit_key IS NOT NULL
+GROUP BY l.limit_key
 """,
     _Use,
 )
@@ -88,66 +105,98 @@ INSERT INTO {bucket} ({name:key}, full_at) VALUES (%(key)s, %(full_at)s)
 )
 
 
-class _Capacity(Struct):
-    """How many more jobs may start under one key, and how many did."""
-
-    cap: Cap
-    full_at: datetime | None = None
-    free: int = 0
-    taken: int = 0
-
-    def measure(self, running: int, full_at: datetime | None, *, now: datetime) -> None:
-        """Compute the free capacity from the database's counts."""
-        number, rate = self.cap
-        bounds = [] if number is None else [max(0, number - running)]
-        bounds += [] if rate is None else [rate.tokens(full_at, now=now)]
-        self.full_at, self.free = full_at, min(bounds)
-
-
-Rooms = dict[str, _Capacity]
+Rooms = dict[str, Room]
 
 
 def take_within_limits(
     session: Session, request: ClaimRequest, lanes: Sequence[Lane], limit: int, *, now: datetime
 ) -> list[LeasedJob]:
     """Lease at most ``limit`` due jobs of ``lanes``, in their order, within all limits."""
-    rooms = rooms_of(session, request, lanes)
-    measure(session, rooms, now=now)
+    rooms = look(session, request, lanes, now=now)
     left = [lane for lane in lanes if most_of(rooms, lane, limit)]
     if not left:
         return []
     with session.executor.transaction():
         picked: list[UUID] = []
-        held: Rooms = {}
+        started: set[Lane] = set()
+        locks = Locks(session, rooms, now)
         while left and len(picked) < limit:
             # Nearly each lane has a job, so this locks no more keys than there are jobs to take.
             wanted = limit - len(picked)
             batch, left = left[:wanted], left[wanted:]
-            held |= hold(session, rooms, batch, besides=held, now=now)
+            locks.take(batch)
             for lane in batch:
-                maximum = most_of(rooms, lane, limit - len(picked))
-                if maximum:
-                    found = candidates(session, request, lane, maximum, now=now)
-                    fill(rooms, lane, len(found))
-                    picked += found
-        take_tokens(session, held, now=now)
+                maximum = locks.most_of(lane, limit - len(picked))
+                found = candidates(session, request, lane, maximum, now=now) if maximum else []
+                fill(rooms, lane, len(found))
+                picked += found
+                started.update([lane] if found else [])
+            left = [lane for lane in left if locks.most_of(lane, 1)]
+        locks.settle(request, lanes, started)
         return lease_rows(session, request, picked, now=now)
+
+
+def look(session: Session, request: ClaimRequest, lanes: Sequence[Lane], *, now: datetime) -> Rooms:
+    """Measure the keys of ``lanes`` without locks. If no job can start, let them reserve places."""
+    rooms = rooms_of(session, request, lanes)
+    measure(session, rooms, now=now)
+    is_stopped = not any(most_of(rooms, lane, 1) for lane in lanes)
+    if is_stopped and reserve(session, request, rooms, lanes, now=now):
+        measure(session, rooms, now=now)
+    return rooms
+
+
+class Locks(Struct):
+    """The keys that one claim has ``locked``, and those that are ``busy`` with another claim."""
+
+    session: Session
+    rooms: Rooms
+    now: datetime
+    locked: Rooms = field(default_factory=dict)
+    busy: set[str] = field(default_factory=set)
+
+    def take(self, lanes: Iterable[Lane]) -> None:
+        """Try to lock the limited keys of ``lanes``, then count again."""
+        rooms = self.rooms
+        keys = {key for lane in lanes for key in _keys(lane) if key in rooms}
+        keys = {key for key in keys - self.locked.keys() - self.busy if rooms[key].cap != UNLIMITED}
+        if keys:
+            won = self.session.database.try_locks(self.session.executor, sorted(keys))
+            self.busy |= keys - won
+            self.locked |= {key: rooms[key] for key in won}
+            measure(self.session, {key: rooms[key] for key in won}, now=self.now)
+
+    def most_of(self, lane: Lane, wanted: int) -> int:
+        """Return how many jobs of ``lane`` this claim may lease, at most ``wanted``."""
+        return most_of(self.rooms, lane, wanted) if self.busy.isdisjoint(_keys(lane)) else 0
+
+    def settle(self, request: ClaimRequest, lanes: Iterable[Lane], started: set[Lane]) -> None:
+        """Store what the ``started`` lanes have used, and let the stopped ones reserve places."""
+        session, now = self.session, self.now
+        spent = [
+            {"key": key, "full_at": room.cap.rate.taken(room.full_at, room.taken, now=now)}
+            for key, room in self.locked.items()
+            if room.taken and isinstance(room.cap.rate, Rate)
+        ]
+        session.executor.execute_many(_TAKE_TOKENS, spent)
+        use_reservations(session, self.locked, started, now=now)
+        served = {lane.key for lane in started}
+        stopped = [
+            one for one in lanes if one.key not in served and not most_of(self.rooms, one, 1)
+        ]
+        reserve(session, request, self.rooms, stopped, now=now)
 
 
 def next_tokens(
     session: Session, request: ClaimRequest, lanes: Sequence[Lane], *, now: datetime
 ) -> dict[Lane, datetime]:
-    """Return when the rates that concern each lane let its next job start: ``now`` if they do."""
+    """Return when rates and holds let the next job of each lane start: ``now`` if they do."""
     rooms = rooms_of(session, request, lanes)
-    rated = {key: room for key, room in rooms.items() if room.cap.rate is not None}
-    measure(session, rated, now=now)
-    tokens = {
-        key: room.cap.rate.next_token(room.full_at, now=now)
-        for key, room in rated.items()
-        if room.cap.rate is not None
-    }
+    timed = {key: room for key, room in rooms.items() if room.cap.rate or queue_of(key) is None}
+    measure(session, timed, now=now)
+    opens = {key: room.opens_at(now=now) for key, room in timed.items()}
     return {
-        lane: max((tokens[key] for key in _keys(lane) if key in tokens), default=now)
+        lane: max((opens[key] for key in _keys(lane) if key in opens), default=now)
         for lane in lanes
     }
 
@@ -157,7 +206,7 @@ def _keys(lane: Lane) -> tuple[str, ...]:
 
 
 def rooms_of(session: Session, request: ClaimRequest, lanes: Sequence[Lane]) -> Rooms:
-    """Return the limited keys of ``lanes``. Nothing is known of their use yet."""
+    """Return the limit keys and the limited queues of ``lanes``. Their use is not known yet."""
     keys = sorted({key for lane in lanes for key in _keys(lane)})
     rows = session.executor.fetch(_CHOSEN, {"keys": keys})
     chosen = Limits({key: Cap(number, stored_rate(rate)) for key, number, rate in rows})
@@ -166,7 +215,7 @@ def rooms_of(session: Session, request: ClaimRequest, lanes: Sequence[Lane]) -> 
     for key, cap in caps.items():
         if isinstance(cap.rate, UnreadableRate):
             warn(f"nothing starts under {key}", f"rate {cap.rate.text!r}", cap.rate.problem)
-    return {key: _Capacity(cap) for key, cap in caps.items() if cap != UNLIMITED}
+    return {key: Room(cap) for key, cap in caps.items() if cap != UNLIMITED or not queue_of(key)}
 
 
 def _job_types_of(session: Session, request: ClaimRequest, lanes: Iterable[Lane]) -> dict[str, str]:
@@ -181,7 +230,7 @@ def _job_types_of(session: Session, request: ClaimRequest, lanes: Iterable[Lane]
 
 
 def measure(session: Session, rooms: Rooms, *, now: datetime) -> None:
-    """Count the leases of each key, and look how full its bucket is."""
+    """Count the leases of each key, and read its bucket, its hold and its reservation."""
     if not rooms:
         return
     queues = {key: queue_of(key) for key in rooms}
@@ -191,47 +240,33 @@ def measure(session: Session, rooms: Rooms, *, now: datetime) -> None:
             "queues": [queue for queue in queues.values() if queue is not None],
             "keys": [key for key, queue in queues.items() if queue is None],
             "rated": [key for key, room in rooms.items() if room.cap.rate is not None],
+            **dict(zip(("low", "high"), JOINED_RANGE, strict=True)),
         },
     )
-    running = {key: count for key, count, full_at in rows if full_at is None}
-    full = {key: full_at for key, _count, full_at in rows if full_at is not None}
+    running = Counter({row.key: row.running for row in rows if row.kind == "lease"})
+    joined: Counter[str] = Counter()
+    for row in rows:
+        if row.kind == "joined" and is_joined(row.key):
+            joined.update(dict.fromkeys(split_keys(row.key), row.running))
+    ahead = {(kind, key): at for kind, key, _running, at in rows if at is not None and at > now}
+    reserved = read_reservations(
+        session, [k for kind, k in ahead if kind == "reservation"], now=now
+    )
     for key, room in rooms.items():
-        room.measure(running.get(key, 0), full.get(key), now=now)
+        room.full_at, room.held_until = ahead.get(("bucket", key)), ahead.get(("hold", key))
+        room.reservation, room.is_contested = reserved.get(key), key in joined
+        room.measure(running[key] + joined[key], now=now)
 
 
-def hold(
-    session: Session, rooms: Rooms, lanes: Iterable[Lane], *, besides: Rooms, now: datetime
-) -> Rooms:
-    """Lock the keys of ``lanes``, then count. A key that another claim holds has no room now."""
-    keys = {key for lane in lanes for key in _keys(lane) if key in rooms} - besides.keys()
-    if not keys:
-        return {}
-    locked = session.database.try_locks(session.executor, sorted(keys))
-    for key in keys - locked:
-        rooms[key].free = 0
-    held = {key: rooms[key] for key in locked}
-    measure(session, held, now=now)
-    return held
+def most_of(rooms: Mapping[str, Room], lane: Lane, wanted: int) -> int:
+    """Return for how many jobs of ``lane`` its limits have room, at most ``wanted``."""
+    free = (rooms[key].free_for(lane.key, lane.priority) for key in _keys(lane) if key in rooms)
+    return min((wanted, *free))
 
 
-def most_of(rooms: Mapping[str, _Capacity], lane: Lane, wanted: int) -> int:
-    """Return how many jobs of ``lane`` may be leased, at most ``wanted``."""
-    return min((wanted, *(rooms[key].free for key in _keys(lane) if key in rooms)))
-
-
-def fill(rooms: Mapping[str, _Capacity], lane: Lane, count: int) -> None:
+def fill(rooms: Mapping[str, Room], lane: Lane, count: int) -> None:
     """Note that ``count`` jobs of ``lane`` take their slots and their tokens."""
     for key in _keys(lane):
         if key in rooms:
             rooms[key].free -= count
             rooms[key].taken += count
-
-
-def take_tokens(session: Session, rooms: Mapping[str, _Capacity], *, now: datetime) -> None:
-    """Store the tokens that were taken from the buckets of these keys."""
-    spent = [
-        {"key": key, "full_at": room.cap.rate.taken(room.full_at, room.taken, now=now)}
-        for key, room in rooms.items()
-        if room.taken and isinstance(room.cap.rate, Rate)
-    ]
-    session.executor.execute_many(_TAKE_TOKENS, spent)

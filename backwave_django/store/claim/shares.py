@@ -16,17 +16,14 @@ from msgspec import Struct, field
 
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.limits.keys import own_key
+from backwave_django.core.limits.keys import own_keys
 from backwave_django.store.claim.lanes import Cursors
 from backwave_django.store.claim.lease import candidates, lease_rows
 from backwave_django.store.claim.limited import (
-    Rooms,
+    Locks,
     fill,
-    hold,
-    measure,
+    look,
     most_of,
-    rooms_of,
-    take_tokens,
 )
 from backwave_django.store.sql.rows import Lane
 from backwave_django.store.sql.session import Session
@@ -50,7 +47,7 @@ class _LastServed(Struct):
         self._rotate(order, range(len(order)), (pump_id, *lines[order[0]][0][:2]))
         rivals: dict[str, set[str]] = {}
         for share, lanes in lines.items():
-            for key in filter(None, (own_key(lane.key) for lane in lanes)):
+            for key in (key for lane in lanes for key in own_keys(lane.key)):
                 rivals.setdefault(key, set()).add(share)
         for key in sorted(key for key, shares in rivals.items() if len(shares) > 1):
             places = [place for place, share in enumerate(order) if share in rivals[key]]
@@ -62,7 +59,8 @@ class _LastServed(Struct):
         if len(self.shares) > _MAX_REMEMBERED:
             self.shares.clear()
         for lane in served:
-            self.shares[pump_id, *lane[:2]] = self.shares[pump_id, lane.key] = lane.share
+            self.shares[pump_id, *lane[:2]] = lane.share
+            self.shares.update({(pump_id, key): lane.share for key in own_keys(lane.key)})
 
     def _rotate(self, order: list[str], places: Sequence[int], where: tuple[object, ...]) -> None:
         last = self.shares.get(where)
@@ -85,8 +83,7 @@ def take_turns(
 
     Return them with the share that was served last. ``lanes`` are in the order of the turns.
     """
-    rooms = rooms_of(session, request, lanes)
-    measure(session, rooms, now=now)
+    rooms = look(session, request, lanes, now=now)
     shares: dict[str, list[Lane]] = {}
     for lane in lanes:
         if most_of(rooms, lane, 1):
@@ -95,15 +92,16 @@ def take_turns(
         return [], cursors
     with session.executor.transaction():
         at_once = -(-limit // len(shares))
-        turns = _Turns(session=session, request=request, rooms=rooms, now=now, at_once=at_once)
+        locks = Locks(session, rooms, now)
+        turns = _Turns(session=session, request=request, locks=locks, now=now, at_once=at_once)
         last = session.memory(_LastServed)
         order = last.order(request.pump_id, shares)
         lines = {share: _in_order(share, shares[share], now=now) for share in order}
-        turns.hold([line[0] for line in list(lines.values())[:limit]])
+        locks.take([line[0] for line in list(lines.values())[:limit]])
         picked = turns.take(lines, limit)
-        take_tokens(session, turns.held, now=now)
-        jobs = lease_rows(session, request, [job_id for job_id, _ in picked], now=now)
         served = [lane for _, lane in picked]
+        locks.settle(request, lanes, set(served))
+        jobs = lease_rows(session, request, [job_id for job_id, _ in picked], now=now)
         last.note(request.pump_id, served)
         keys = (lane.key for lane in reversed(served) if lane.key and not lane.share)
         share = served[-1].share if served else cursors.share
@@ -125,15 +123,10 @@ class _Turns(Struct, kw_only=True):
 
     session: Session
     request: ClaimRequest
-    rooms: Rooms
+    locks: Locks
     now: datetime
     at_once: int
-    held: Rooms = field(default_factory=dict)
     _jobs: dict[Lane, Iterator[UUID]] = field(default_factory=dict)
-
-    def hold(self, lanes: Iterable[Lane]) -> None:
-        """Lock the limit keys of ``lanes``, unless they are locked."""
-        self.held |= hold(self.session, self.rooms, lanes, besides=self.held, now=self.now)
 
     def take(self, lines: dict[str, list[Lane]], limit: int) -> list[tuple[UUID, Lane]]:
         """Return at most ``limit`` jobs with their lanes, one of each share in turn."""
@@ -151,11 +144,11 @@ class _Turns(Struct, kw_only=True):
         """Return the next job of a share, passing over limit keys that are full."""
         while line:
             lane = line[0]
-            self.hold([lane])
-            if most_of(self.rooms, lane, 1):
+            self.locks.take([lane] if self.locks.most_of(lane, 1) else [])
+            if self.locks.most_of(lane, 1):
                 job_id = next(self._jobs.setdefault(lane, self._jobs_of(lane)), None)
                 if job_id is not None:
-                    fill(self.rooms, lane, 1)
+                    fill(self.locks.rooms, lane, 1)
                     return job_id
             line.pop(0)
         return None

@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import cache
-from itertools import islice
+from itertools import islice, pairwise
 from typing import Any, Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_KEYS_PER_CLAIM
 from backwave_django.core.limits.keys import Declared, queue_key
 from backwave_django.core.limits.windows import UnreadableWindow, stored_window
 from backwave_django.logs import SafeLogger
+from backwave_django.store.claim.crowds import SAMPLE, Crowds
 from backwave_django.store.claim.lanes import Cursors, Survey
+from backwave_django.store.claim.reservations import reserving_lanes
 from backwave_django.store.claim.rotation import in_round
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.rows import Lane
@@ -188,6 +190,13 @@ _KEYS_UP_TO: Final = _keyed(
     *["(j.share, j.limit_key) <= ('', %(cursor)s)"] * 2,
     simply="j.share = '' AND j.limit_key <= %(cursor)s",
 )
+KEYS_BETWEEN: Final = _keyed(
+    "(j.share, j.limit_key, j.priority) > ('', %(cursor)s, 32767)"
+    " AND (j.share, j.limit_key) <= ('', %(key)s)",
+    "(j.share, j.limit_key) <= ('', %(key)s)",
+    simply="j.share = '' AND j.limit_key > %(cursor)s AND j.limit_key <= %(key)s",
+)
+_SORTED: Final = Statement("SELECT s.value FROM {texts:names} ORDER BY s.value")
 _REST_OF_SHARE: Final = _keyed(
     "j.share = %(cursor)s AND (j.limit_key, j.priority) > (%(key)s, 32767)",
     "j.share = %(cursor)s",
@@ -228,9 +237,9 @@ def survey(
     shares = {row.name: row.last_share for row in rows if row.name not in closed}
     for queue, last_share in shares.items():
         if last_share is not None:
-            after, up_to = _rotation(session, queue, (KEYS_AFTER, _KEYS_UP_TO), cursor=cursors.key)
-            keys_reached += _last_complete([lane.key or "" for lane in (*after, *up_to)])
-            lanes += [*after, *up_to][:MAX_KEYS_PER_CLAIM]
+            keyed = _keys(session, queue, cursor=cursors.key)
+            keys_reached += _last_complete([lane.key or "" for lane in keyed])
+            lanes += [*keyed[:MAX_KEYS_PER_CLAIM], *_samples(session, queue)]
         if last_share:
             after, up_to = _shares(session, queue, cursor=cursors.share)
             looked_at = [*after, *up_to][: MAX_KEYS_PER_CLAIM + 1]
@@ -238,6 +247,11 @@ def survey(
             # Jobs without a share have their turn between the last share and the first.
             lanes = [*after[:MAX_KEYS_PER_CLAIM], *lanes]
             lanes += up_to[: max(0, MAX_KEYS_PER_CLAIM - len(after))]
+    if keys_reached or shares_reached or session.memory(Crowds).known:
+        # A reserved place would stand idle until the rotation reaches its lane.
+        listed = {lane._replace(first_due=None) for lane in lanes}
+        reserving = reserving_lanes(session, list(shares), now=now)
+        lanes += [lane for lane in reserving if lane._replace(first_due=None) not in listed]
     # Stable: keys and shares stay in their rotations.
     lanes.sort(key=lambda lane: (place[lane.queue], lane.priority))
     if not rows:
@@ -256,6 +270,43 @@ def survey(
             _first(keys_reached, after=cursors.key), _first(shares_reached, after=cursors.share)
         ),
     )
+
+
+def _keys(session: Session, queue: str, *, cursor: str) -> list[Lane]:
+    """Return the lanes without a share, from the cursor on, except for those of crowds."""
+    crowds = session.memory(Crowds).of(queue)
+    if not crowds:
+        after, up_to = _rotation(session, queue, (KEYS_AFTER, _KEYS_UP_TO), cursor=cursor)
+        return after + up_to
+    # Only the database knows where the cursor stands in its collation.
+    names = list({cursor, "", *(name for family in crowds for name in family[:2])})
+    order = [name for (name,) in session.executor.fetch(_SORTED, {"names": names})]
+    skipped = {n for low, high, _ in crowds for n in order[order.index(low) : order.index(high)]}
+    ranges, first = list(pairwise([*order, ""])), order.index(cursor)
+    ranges = [each for each in (*ranges[first:], *ranges[:first]) if each[0] not in skipped]
+    return _ranges(session, queue, ranges, most=MAX_KEYS_PER_CLAIM + 1)
+
+
+def _samples(session: Session, queue: str) -> list[Lane]:
+    """Return the next lanes of each crowd in a queue."""
+    crowds, lanes = session.memory(Crowds), []
+    for family, cursor in crowds.of(queue).items():
+        sample = _ranges(session, queue, [(cursor, family.high), (family.low, cursor)], most=SAMPLE)
+        crowds.ends[queue, family] = (sample[-1].key if sample else None) or family.low
+        lanes += sample
+    return lanes
+
+
+def _ranges(
+    session: Session, queue: str, ranges: Sequence[tuple[str, str]], *, most: int
+) -> list[Lane]:
+    """Return the first lanes without a share in these ranges of keys. An empty end means none."""
+    rows: list[_Keyed] = []
+    for after, up_to in ranges:
+        if len(rows) < most:
+            parameters = {"queue": queue, "cursor": after, "key": up_to, "most": most - len(rows)}
+            rows += session.executor.fetch(KEYS_BETWEEN if up_to else KEYS_AFTER, parameters)
+    return [Lane(queue, row.priority, row.limit_key, row.first_due) for row in rows]
 
 
 def _shares(session: Session, queue: str, *, cursor: str) -> list[list[Lane]]:

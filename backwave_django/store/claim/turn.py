@@ -37,8 +37,10 @@ def _report_and_claim(
 ) -> tuple[ReportAnswer, list[LeasedJob]] | None:
     """Do both at one commit. Return ``None`` if that is impossible, or a row must be isolated."""
     once = len({outcome.lease_id for outcome in outcomes}) == len(outcomes)
-    # Unroutable and snoozed jobs need statements of their own.
-    plain = all(one.unroutable is None and one.kind is not OutcomeKind.SNOOZED for one in outcomes)
+    # Unroutable and snoozed jobs, and holds, need statements of their own.
+    plain = all(
+        not (one.unroutable or one.holds or one.kind is OutcomeKind.SNOOZED) for one in outcomes
+    )
     if not (outcomes and once and plain) or is_watched(session, outcomes):
         return None
     remember_failures(session, outcomes, now=now)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Final, Unpack
+from typing import Final, NamedTuple, Unpack
 
 from backwave_django.core.actions import Actor
 from backwave_django.core.limits.keys import (
@@ -43,6 +43,14 @@ _WINDOW: Final = Statement('SELECT q."window" FROM {queue} q WHERE q.name = %(qu
 _SET_WINDOW: Final = Statement('UPDATE {queue} SET "window" = %(window)s WHERE name = %(queue)s')
 
 
+class _Until(NamedTuple):
+    until: datetime
+
+
+_HELD: Final = Statement("SELECT h.until FROM {hold} h WHERE h.key = %(key)s {lock:h}", _Until)
+_LIFT: Final = Statement("DELETE FROM {hold} WHERE {name:key} = %(key)s")
+
+
 def set_limit(
     session: Session, key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]
 ) -> None:
@@ -61,6 +69,20 @@ def set_limit(
         audit = Audit(session, actor, now)
         audit.note("set_limit", audit_target(key), cap_view(before), cap_view(after))
         audit.write()
+
+
+def lift_hold(session: Session, key: str, *, actor: Actor, now: datetime) -> bool:
+    """End the hold of a limit key; see ``Store.lift_hold``."""
+    with session.executor.transaction():
+        found = session.executor.fetch(_HELD, {"key": key})
+        if not found or found[0].until <= now:
+            return False
+        session.executor.execute(_LIFT, {"key": key})
+        audit = Audit(session, actor, now)
+        before = {"held_until": found[0].until.isoformat()}
+        audit.note("lift_hold", audit_target(key), before, {"held_until": None})
+        audit.write()
+    return True
 
 
 def audit_target(key: str) -> tuple[str, str]:

@@ -13,6 +13,7 @@ from backwave_django.core.texts import make_storable
 from backwave_django.logs import SafeLogger
 from backwave_django.store.report.dependents import leave_queue, settle_dependents
 from backwave_django.store.report.failing import remember_failures
+from backwave_django.store.report.holds import write_holds
 from backwave_django.store.report.observers import is_watched, observe_applied
 from backwave_django.store.report.unroutable import notify_other_pumps, resolve_unroutable
 from backwave_django.store.report.waits import resume_or_await
@@ -86,12 +87,13 @@ def apply_and_settle(
 def _apply_and_observe(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
-    """Apply outcomes; the jobs of their observers come at the same commit, or neither does."""
+    """Apply outcomes; their holds and the jobs of their observers come at the same commit."""
     snoozed = [one.job_id for one in outcomes if one.kind is OutcomeKind.SNOOZED]
-    if not (snoozed or is_watched(session, outcomes)):
+    if not (snoozed or any(one.holds for one in outcomes) or is_watched(session, outcomes)):
         return session.database.apply(session, outcomes, fence=fence, now=now)
     with session.executor.transaction():
         answers, clock = session.database.apply(session, outcomes, fence=fence, now=now)
+        write_holds(session, outcomes, answers)
         observe_applied(session, outcomes, answers, now=now)
         if snoozed:
             back = {one.job_id for one in answers if one.reported.state is JobState.SCHEDULED}

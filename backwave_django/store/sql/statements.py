@@ -43,6 +43,7 @@ from backwave_django.models import (
     Workflow,
 )
 from backwave_django.models.choices import FAILING_STATES, TERMINAL_STATES
+from backwave_django.models.queue import Hold, Reservation
 
 #: A function of an executor and parameters, which returns the rows of a statement.
 Steps: TypeAlias = "Callable[[Any, Mapping[str, Any]], list[Any]]"
@@ -63,6 +64,8 @@ _MODELS: Final[dict[str, type[models.Model]]] = {
     "queue": Queue,
     "limit": Limit,
     "bucket": Bucket,
+    "hold": Hold,
+    "reservation": Reservation,
     "action": OperatorAction,
     "schedule": Schedule,
     "attempt_count": AttemptCount,

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from backwave_django.core.bounds import PURGE_BATCH, PURGE_INTERVAL
+from backwave_django.core.bounds import KEEP_ENDED_FOR, PURGE_BATCH, PURGE_INTERVAL
 from backwave_django.core.contract import SweepAnswer
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.models.choices import TERMINAL_STATES
@@ -162,12 +162,20 @@ _KEEP_NAMES: Final = Statement(
 )
 _FORGET_NAMES: Final = Statement("DELETE FROM {former_pump} WHERE seen_at < %(horizon)s")
 # A pump may wait for this when it takes tokens, so it is not part of the larger transaction.
-_BUCKETS: Final = Statement(
-    """
-DELETE FROM {bucket} WHERE full_at < %(horizon)s AND key IN (
-  SELECT b.key FROM {bucket} b WHERE b.full_at < %(horizon)s LIMIT %(most)s)
-""",
-    stepwise="DELETE FROM {bucket} WHERE full_at < %(horizon)s LIMIT %(most)s",
+_BY_KEY: Final = tuple(
+    (
+        Statement(
+            f"DELETE FROM {table} WHERE {end} < %(horizon)s AND key IN ("  # noqa: S608 - constants
+            f"SELECT b.key FROM {table} b WHERE b.{end} < %(horizon)s LIMIT %(most)s)",
+            stepwise=f"DELETE FROM {table} WHERE {end} < %(horizon)s LIMIT %(most)s",  # noqa: S608
+        ),
+        kept_for,
+    )
+    for table, end, kept_for in (
+        ("{bucket}", "full_at", PURGE_INTERVAL),
+        ("{hold}", "until", KEEP_ENDED_FOR),
+        ("{reservation}", "until", KEEP_ENDED_FOR),
+    )
 )
 # As long as jobs fail like that, people want to know since when.
 _FAILURES: Final = delete_where(
@@ -202,7 +210,8 @@ def past_retention(
 
 def purge(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
     """Delete rows past their retention; see ``Store.purge``."""
-    session.executor.execute(_BUCKETS, {"horizon": now - PURGE_INTERVAL, "most": PURGE_BATCH})
+    for statement, kept_for in _BY_KEY:
+        session.executor.execute(statement, {"horizon": now - kept_for, "most": PURGE_BATCH})
     counted_until = session.settings.retention.horizon("attempt_counts", now=now)
     if counted_until is not None:
         forget_attempts(session, before=counted_until)

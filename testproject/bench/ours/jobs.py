@@ -17,6 +17,14 @@ NAP = backwave.job("bench.nap", queue="bench")(bodies.nap)
 LIMITED = backwave.job("bench.limited", queue="bench", limit=backwave.Limit("bench.gateway", 5))(
     bodies.limited
 )
+#: Limits that never bind. Ten customers make ten lanes.
+_VENDOR = backwave.Limit("bench.vendor", 10_000)
+_QUOTA = backwave.Limit("bench.quota", rate="1000000/second")
+_CUSTOMER = backwave.Limit("bench.customer:*", 10_000, by=lambda number: number % 10)
+ONE_LIMIT = backwave.job("bench.one_limit", queue="bench", limit=_CUSTOMER)(bodies.orm)
+THREE_LIMITS = backwave.job(
+    "bench.three_limits", queue="bench", limit=[_VENDOR, _QUOTA, _CUSTOMER]
+)(bodies.orm)
 #: The jobs of three tenants, in the order in which they are enqueued.
 TENANTS = {"big": 10_000, "middle": 100, "small": 10}
 
@@ -66,5 +74,7 @@ TYPES: dict[str, backwave.JobType[[int], Any]] = {
     "mail": MAIL,
     "nap": NAP,
     "limited": LIMITED,
+    "orm-1-limit": ONE_LIMIT,
+    "orm-3-limits": THREE_LIMITS,
     "ordered": ORDERED,
 }

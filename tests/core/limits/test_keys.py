@@ -11,12 +11,15 @@ from backwave_django.core.limits.keys import (
     EffectiveLimit,
     Limits,
     Origin,
+    family_of,
     is_pattern,
+    join_keys,
     keys_of,
     queue_key,
     queue_of,
     resolve_limit,
     source_of,
+    split_keys,
 )
 from backwave_django.core.limits.rates import Rate
 
@@ -104,3 +107,16 @@ def test_key_without_a_pattern_has_the_limit_of_its_job_type():
     assert declared.limits_of({}) == DECLARED
     known = declared.limits_of({"depot-7": "shop.pack", "gateway": "shop.pack"})
     assert (known.caps["depot-7"], known.caps["gateway"]) == (Cap(2), Cap(4))
+
+
+@given(st.lists(st.text("ab|%7C*é", min_size=1), min_size=2, unique=True), st.integers(1, 2))
+def test_joined_keys_come_back_as_they_were_and_lie_within_their_family(keys, common):
+    stored = join_keys(keys, common=common) or ""
+    family = family_of(stored)
+    assert family is not None
+    assert (split_keys(stored), family.keys) == (tuple(keys), tuple(keys[:common]))
+    assert family.low < stored < family.high
+
+
+def test_one_key_is_stored_as_it_is():
+    assert (join_keys([]), join_keys(["a|b", "a|b"]), family_of("a|b")) == (None, "a|b", None)

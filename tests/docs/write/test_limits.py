@@ -1,4 +1,4 @@
-from datetime import datetime
+from datetime import datetime, timedelta
 from unittest.mock import Mock
 from zoneinfo import ZoneInfo
 
@@ -51,6 +51,39 @@ def test_each_tenant_runs_two_imports_under_an_operators_rate(imports, harness):
     assert "100/minute" in manage(GUIDE.command("tenant:*"))
     imports.import_file.enqueue_many([(1, "a.csv"), (2, "b.csv")] * 3)
     assert harness.crash_pump() == 4
+
+
+@pytest.fixture
+def billing(project):
+    refusal = Mock(status_code=429, headers={"Retry-After": "600"})
+    project.module("billing", vendor=Mock(refund=Mock(return_value=refusal)))
+    project.run(GUIDE.block("def bill"))
+    return project.run(GUIDE.block("def refund"))
+
+
+@pytest.mark.parametrize(("customers", "running"), [(1, 2), (9, 10)])
+def test_vendor_and_customer_limit_the_same_jobs(billing, settings, customers, running):
+    settings.BACKWAVE = {"GROUPS": {"default": {"POOL_SIZE": 20}}}
+    with Harness() as harness:
+        billing.bill.enqueue_many([(n % customers, n) for n in range(30)])
+        assert harness.crash_pump() == running
+
+
+def test_quota_allows_ten_thousand_starts_in_the_worst_day(billing):
+    rate, began = billing.QUOTA.cap.rate, datetime(2025, 3, 1, tzinfo=ZoneInfo("UTC"))
+    now, full_at, starts = began, None, 0
+    while (now := rate.next_token(full_at, now=now)) <= began + timedelta(days=1):
+        full_at, starts = rate.taken(full_at, 1, now=now), starts + 1
+    assert starts == 10_000
+
+
+def test_429_stops_one_customer_until_an_operator_lifts_the_hold(billing, harness):
+    billing.refund.enqueue(7, 1)
+    harness.run_until_idle()
+    billing.bill.enqueue_many([(7, 2), (7, 3), (8, 4)])
+    assert harness.advance(seconds=500) == 1
+    manage(GUIDE.command("--lift-hold"))
+    assert harness.run_until_idle() == 2
 
 
 def test_limits_of_queues(project, settings, plain):

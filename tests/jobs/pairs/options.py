@@ -10,8 +10,10 @@ from types import SimpleNamespace
 from django.contrib.auth.models import Group
 
 import backwave_django as backwave
+from backwave_django.core.limits.keys import own_keys
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Dependency
+from backwave_django.models.queue import Hold
 from tests.support.waiting import PATIENCE_SECONDS
 
 HOUR = timedelta(hours=1)
@@ -33,6 +35,10 @@ def describe(ctx):
 
 def fail(_ctx):
     raise ValueError("planned")
+
+
+def hold(ctx):
+    raise backwave.RetryAfter(0, hold=ctx.leased.limit_key)
 
 
 def write_and_give_up(_ctx):
@@ -174,6 +180,16 @@ ROWS = {
     "limit.by": Row(
         {"limit": backwave.Limit("pairs:*", 1, by=lambda word: word)},
         lambda seen: seen.output["key"] == "pairs:a",
+    ),
+    "limit.several": Row(
+        {"limit": [backwave.Limit("pairs", 1), backwave.Limit("pairs:*", 1, by=lambda word: word)]},
+        lambda seen: own_keys(seen.output["key"]) == ("pairs", "pairs:a"),
+    ),
+    "limit.hold": Row(
+        {"limit": backwave.Limit("pairs.held", 1)},
+        lambda _seen: Hold.objects.filter(key="pairs.held").exists(),
+        hold,
+        {"retry": ONCE},
     ),
     "share": Row({"share": "word"}, has(share="a")),
     "aliases": Row({"aliases": ["pairs.earlier"]}, has(state="succeeded")),

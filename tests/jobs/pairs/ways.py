@@ -35,6 +35,8 @@ timeout                   y y y y y y y y y y y y y
 timeout_mode              y y y y y y y y y y y y y
 limit                     y y y y y y y y y y y y y
 limit.by                  y y y y y y y y R y y y y
+limit.several             y y y y y y y y R y y y y
+limit.hold                y y y y y y y y y y y y y
 share                     y y y y y y y y R y y y y
 aliases                   y y y y y y y y y y y y y
 version                   y y y y y y y y y y y y y

@@ -337,3 +337,37 @@ def next_in_line(path: str, ctx: backwave.JobContext = _CONTEXT) -> None:
     ledger.write(ctx, "start")
     if not Path(path).exists():
         next_in_line.options(queue=ctx.queue, priority=50).enqueue(path)
+
+
+_VENDOR = backwave.Limit("ground.vendor", 5)
+_RATE = backwave.Limit("ground.rate", rate="20/second")
+_CUSTOMER = backwave.Limit("ground.customer:*", 2, by=lambda customer: customer)
+_SHOP = backwave.Limit("ground.shop:*", 1, by=lambda shop: shop)
+
+
+@backwave.job("ground.call_vendor", retry=QUICK, limit=_VENDOR)
+def call_vendor(ctx: backwave.JobContext = _CONTEXT) -> None:
+    """Take a while under the vendor's limit alone."""
+    ledger.write(ctx, "start")
+    _NEVER.wait(0.15)
+    ledger.write(ctx, "finish")
+
+
+@backwave.job("ground.charge", retry=QUICK, limit=[_VENDOR, _RATE, _CUSTOMER])
+def charge(customer: int, ctx: backwave.JobContext = _CONTEXT) -> None:
+    """Take a while under three limits."""
+    ledger.write(ctx, "start")
+    _NEVER.wait(0.15)
+    ledger.write(ctx, "finish")
+
+
+@backwave.job("ground.refused_async", retry=ONCE, limit=[_VENDOR, _SHOP])
+async def refused_async(shop: int) -> None:
+    """Get a 429 on the event loop."""
+    raise backwave.RetryAfter(600, hold="ground.shop:*")
+
+
+@backwave.job("ground.refused_apart", retry=ONCE, limit=_SHOP, own_process=True)
+def refused_apart(shop: int) -> None:
+    """Get a 429 in a process of its own."""
+    raise backwave.RetryAfter(600, hold="ground.shop:*")

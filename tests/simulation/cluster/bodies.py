@@ -8,6 +8,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure, Unroutable
+from backwave_django.core.limits.keys import own_keys
 from tests.simulation.plans import Behaviour, JobPlan
 
 if TYPE_CHECKING:
@@ -111,4 +112,9 @@ class Body:
                     output=f'"{REPORTED} {self.job.run}"',
                     retry_after=timedelta(seconds=1) if kind == "retry after" else None,
                     gave_up=final,
+                    holds=tuple(
+                        (key, timedelta(seconds=1))
+                        for key in own_keys(self.job.limit_key)[-1:]
+                        if kind == "retry after"
+                    ),
                 )

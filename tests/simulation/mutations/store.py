@@ -18,16 +18,28 @@ STORE = (
     ),
     Mutation(
         "a limit is off by one",
-        "memory.claims:_Room._is_full",
-        ">= cap.number",
-        "> cap.number",
+        "memory.claims:_Room._room",
+        "self.running[key]",
+        "self.running[key] - 1",
     ),
     Mutation(
         "a key's limit is not looked at",
         "memory.claims:_Room.admits",
-        "any(map(self._is_full, keys))",
-        "self._is_full(keys[0])",
+        "for key in keys",
+        "for key in keys[:1]",
         first=81,
+    ),
+    Mutation(
+        "only the first of several limits is looked at",
+        "memory.claims:_Room.admits",
+        "for key in keys",
+        "for key in keys[:2]",
+    ),
+    Mutation(
+        "a hold is not looked at",
+        "memory.claims:_Room._room",
+        "tables.holds.get(key, now) > now",
+        "False",
     ),
     Mutation(
         "what code declares is not looked at",
@@ -37,9 +49,9 @@ STORE = (
     ),
     Mutation(
         "rates are not looked at",
-        "memory.claims:_Room.admits",
-        "self.next_token(*keys) <= self.now",
-        "True",
+        "memory.claims:_Room._room",
+        "tables.buckets.get(key)",
+        "None",
         first=42,
     ),
     Mutation(

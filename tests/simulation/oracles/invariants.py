@@ -9,7 +9,7 @@ from backwave_django.core.lifecycle.dependencies import is_dead
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.outcomes import SPENDING, OutcomeKind
 from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
-from backwave_django.core.limits.keys import queue_key
+from backwave_django.core.limits.keys import own_keys, queue_key
 from tests.simulation.cluster.bodies import REPORTED
 
 if TYPE_CHECKING:
@@ -222,11 +222,13 @@ def queue_limits_hold(step: "Step") -> Iterator[str]:
 def key_limits_hold(step: "Step") -> Iterator[str]:
     if step.kind != "Claim":
         return
-    for key in {job.limit_key for job in step.answer.jobs if job.limit_key is not None}:
-        count = sum(lease.limit_key == key for lease in step.leases)
+    for key in {key for job in step.answer.jobs for key in own_keys(job.limit_key)}:
+        count = sum(key in own_keys(lease.limit_key) for lease in step.leases)
         limit = step.cap_of(key).number
         if limit is not None and count > limit:
             yield f"key {key} has {count} leases"
+        if step.tables.holds.get(key, step.now) > step.now:
+            yield f"key {key} is on hold"
 
 
 @invariant("paused-never-claimed")

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from backwave_django.core.limits.keys import queue_key
+from backwave_django.core.limits.keys import keys_of, own_keys, queue_key
 from backwave_django.core.limits.rates import Rate
 from tests.simulation.oracles.invariants import invariant
 
@@ -25,14 +25,14 @@ def rates_hold(step: "Step") -> Iterator[str]:
         return
     for kind, name, rate in _rates(step):
         seen = starts.setdefault((kind, name), [])
-        field = "queue" if kind == "queue rate" else "limit_key"
-        seen += [step.now for job in step.answer.jobs if getattr(job, field) == name]
+        key = queue_key(name) if kind == "queue rate" else name
+        seen += [step.now for job in step.answer.jobs if key in keys_of(job.queue, job.limit_key)]
         if not step.watch.has_faults(CLOCK_FAULTS) and _most_over(seen, rate) > 0:
             yield f"{kind} {rate} of {name}: too many starts by {step.now}"
 
 
 def _rates(step: "Step") -> Iterator[tuple[str, str, Rate]]:
-    keys = {job.limit_key for job in step.answer.jobs if job.limit_key is not None}
+    keys = {key for job in step.answer.jobs for key in own_keys(job.limit_key)}
     names = [("queue rate", queue, queue_key(queue)) for queue in sorted(step.claimed_queues)]
     for kind, name, key in names + [("key rate", key, key) for key in sorted(keys)]:
         rate = step.cap_of(key).rate

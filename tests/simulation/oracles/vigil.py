@@ -227,7 +227,7 @@ class Vigil:
         moved = any(action.target == str(job.id) for action in tables.actions[-3:])
         held = self._watch.held_until.get(job.id, -1e9) >= self._world.time - 60
         limited = any(
-            tables.cap_of(key, node.declared) != UNLIMITED
+            tables.cap_of(key, node.declared) != UNLIMITED or key in tables.holds
             for key in keys_of(job.new.queue, job.new.limit_key)
             for node in self._world.nodes
         )

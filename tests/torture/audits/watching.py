@@ -4,6 +4,7 @@ from typing import Any
 
 from django.db import connection
 
+from backwave_django.core.limits.keys import own_keys
 from backwave_django.models import Job, Lease
 from tests.torture import jobs
 from tests.torture.actors.loops import Random, Stop, rounds, tried
@@ -66,7 +67,7 @@ def problems(rows: list[tuple[Any, ...]]) -> list[tuple[str, str]]:
     capped = sum(row[3] == "capped" for row in rows)
     if capped > jobs.CAPPED_LIMIT:
         found.append(("limit-never-exceeded", f"{capped} leases of the queue"))
-    keyed = sum(row[4] == jobs.GATEWAY for row in rows)
+    keyed = sum(jobs.GATEWAY in own_keys(row[4]) for row in rows)
     if keyed > jobs.GATEWAY_LIMIT:
         found.append(("key-limit-never-exceeded", f"{keyed} leases of the key"))
     return found

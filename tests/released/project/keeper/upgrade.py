@@ -77,7 +77,7 @@ def check_api(handles):
     assert "no such order" in handles["failed"].history().attempts[0].failure.message
     assert handles["leased"].refresh().state == "leased"
     limits = dict(Limit.objects.exclude(source="code").values_list("key", "limit"))
-    assert limits == {"gateway": 1, "queue:mail": 3}
+    assert limits == {"gateway": 1, "queue:mail": 3, "backwave.keys|*": 0}
 
 
 def check_admin(handles):

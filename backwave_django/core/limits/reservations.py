@@ -1,0 +1,135 @@
+"""Reservations, which keep jobs with several limit keys from starving.
+
+Such a job needs room under all its keys at the same moment, and other jobs may take each place as
+soon as it is free. So the job reserves the next place of a key that stops it. It reserves one key
+after the other, the narrowest first, so that few places stand idle. A key has one reservation.
+
+The job that has waited longer takes a reservation over, so two jobs never wait for each other. When
+a job uses a reservation, all jobs with its keys begin to wait again. So a backlog cannot take every
+place. Reservations only change the order of starts: no limit depends on them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from backwave_django.core.bounds import MAX_CAP, RESERVE_AFTER
+from backwave_django.core.limits.keys import Cap, is_joined, keys_of, own_keys
+from backwave_django.core.limits.rates import Rate
+
+#: Nobody keeps a place idle for a key that lets nothing start for longer than this.
+_LONG: Final = timedelta(seconds=1)
+
+
+class Waiter(NamedTuple):
+    """Due jobs with one stored limit key. Waiters sort by their right to a place, best first.
+
+    ``priority`` is as stored, low first.
+    """
+
+    priority: int
+    since: datetime
+    limit_key: str
+    queue: str
+    share: str
+
+
+class Reservation(NamedTuple):
+    """The next place of a key belongs to ``waiter``, unless ``until`` passes first."""
+
+    waiter: Waiter
+    until: datetime
+
+
+class Room(Struct):
+    """How many more jobs may start under one key, and how many did.
+
+    ``is_contested`` means that a job with several keys is running under it.
+    """
+
+    cap: Cap
+    full_at: datetime | None = None
+    held_until: datetime | None = None
+    reservation: Reservation | None = None
+    is_contested: bool = False
+    free: int = 0
+    taken: int = 0
+
+    def measure(self, running: int, *, now: datetime) -> None:
+        """Compute the free places from the number of leases, the bucket and the hold."""
+        number, rate = self.cap
+        places = MAX_CAP if number is None else max(0, number - running)
+        tokens = MAX_CAP if rate is None else rate.tokens(self.full_at, now=now)
+        self.free = 0 if self.held_until else min(places, tokens)
+
+    def free_for(self, limit_key: str | None, priority: int) -> int:
+        """Return how many jobs may start, without a place that is reserved for other jobs."""
+        other = self.reservation and self.reservation.waiter
+        if other and other.limit_key != limit_key and other.priority <= priority:
+            return max(0, self.free - 1)
+        return self.free
+
+    def is_reserved_for(self, limit_key: str | None) -> bool:
+        """Return whether the next place belongs to the jobs with this stored limit key."""
+        return self.reservation is not None and self.reservation.waiter.limit_key == limit_key
+
+    def opens_at(self, *, now: datetime) -> datetime:
+        """Return when the rate and the hold let the next job start."""
+        rate, full_at = self.cap.rate, self.full_at
+        if self.taken and isinstance(rate, Rate):
+            full_at = rate.taken(full_at, self.taken, now=now)
+        token_at = now if rate is None else rate.next_token(full_at, now=now)
+        return max(token_at, self.held_until or now)
+
+
+def may_reserve(limit_key: str | None, rooms: Mapping[str, Room]) -> bool:
+    """Return whether jobs have several keys, or compete with jobs that have several."""
+    return limit_key is not None and any(
+        is_joined(limit_key) or rooms[key].is_contested or rooms[key].reservation
+        for key in own_keys(limit_key)
+    )
+
+
+def plan_reservations(
+    waiters: Iterable[Waiter], rooms: Mapping[str, Room], *, lasts: timedelta, now: datetime
+) -> dict[str, Reservation | None]:
+    """Return the reservations to store for jobs that could not start. ``None`` ends one."""
+    changes: dict[str, Reservation | None] = {}
+    for waiter in sorted(waiters):
+        wanted, start_at = _wanted(waiter, rooms, now=now)
+        for key in own_keys(waiter.limit_key):
+            there = changes.get(key, rooms[key].reservation)
+            is_own = there is not None and there.waiter.limit_key == waiter.limit_key
+            if key not in wanted:
+                if is_own:
+                    changes[key] = None
+            elif there is None or (
+                there.until < start_at + lasts / 2 if is_own else waiter < there.waiter
+            ):
+                changes[key] = Reservation(waiter, start_at + lasts)
+    return changes
+
+
+def _wanted(
+    waiter: Waiter, rooms: Mapping[str, Room], *, now: datetime
+) -> tuple[set[str], datetime]:
+    """Return the keys that a waiter should have reserved, and when rates let it start."""
+    keys = own_keys(waiter.limit_key)
+    every = [rooms[key] for key in keys_of(waiter.queue, waiter.limit_key) if key in rooms]
+    start_at = max(room.opens_at(now=now) for room in every)
+    if any(room.held_until or room.cap.number == 0 for room in every):
+        return set(), start_at
+    mine = {key for key in keys if rooms[key].is_reserved_for(waiter.limit_key)}
+    full = {key for key in keys if not rooms[key].free_for(waiter.limit_key, waiter.priority)}
+    if start_at > now + _LONG:
+        # Only slow rates stay reserved, because the job would otherwise never get two of them.
+        rates = {key: rooms[key].cap.rate for key in mine | full}
+        slow = {k for k, rate in rates.items() if isinstance(rate, Rate) and rate.interval > _LONG}
+        mine, full = mine & slow, full & slow
+    if full and not full & mine and (mine or waiter.since <= now - RESERVE_AFTER):
+        mine.add(min(full, key=lambda key: (rooms[key].cap.number or MAX_CAP, key)))
+    return mine, start_at

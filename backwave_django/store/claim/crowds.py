@@ -1,0 +1,50 @@
+"""Crowds: more lanes behind one full limit key than a survey examines.
+
+Thousands of customers may wait for one vendor. A survey takes only a sample of such a family, in a
+rotation of its own, and steps over the rest. The pump remembers a crowd only while its common keys
+have no room after a claim, so no job that could start is overlooked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from msgspec import Struct, field
+
+from backwave_django.core.limits.keys import Family, family_of
+from backwave_django.store.sql.rows import Lane
+
+#: How many lanes of a crowd one survey examines.
+SAMPLE: Final = 16
+#: Each crowd costs a survey three statements.
+_MAX_CROWDS: Final = 16
+_MAX_CURSORS: Final = 1_000
+
+
+class Crowds(Struct):
+    """The crowds that one pump knows, each with its queue.
+
+    The next sample begins after the key in ``cursors``. The last one ended at the key in ``ends``.
+    """
+
+    known: set[tuple[str, Family]] = field(default_factory=set)
+    cursors: dict[tuple[str, Family], str] = field(default_factory=dict)
+    ends: dict[tuple[str, Family], str] = field(default_factory=dict)
+
+    def of(self, queue: str) -> dict[Family, str]:
+        """Return the crowds of a queue, each with the key after which its sample begins."""
+        families = sorted(family for name, family in self.known if name == queue)
+        return {family: self.cursors.get((queue, family), family.low) for family in families}
+
+    def suspects(self, queues: Sequence[str], lanes: Iterable[Lane]) -> set[tuple[str, Family]]:
+        """Return the known crowds of ``queues``, and families with more ``lanes`` than a sample."""
+        found = [(lane.queue, family_of(lane.key)) for lane in lanes if lane.key and not lane.share]
+        large = {(q, f) for q, f in set(found) if f and found.count((q, f)) > SAMPLE}
+        room = max(0, _MAX_CROWDS - len(self.known))
+        return {each for each in self.known if each[0] in queues} | {*sorted(large)[:room]}
+
+    def move_on(self) -> None:
+        """Let the next samples begin where the last ones ended."""
+        self.cursors = (self.cursors if len(self.cursors) < _MAX_CURSORS else {}) | self.ends
+        self.ends = {}

@@ -1,0 +1,205 @@
+"""Several limits on a job type, and holds, as authors and operators meet them."""
+
+from contextlib import suppress
+from datetime import timedelta
+from io import StringIO
+
+import pytest
+from django.core.management import CommandError, call_command
+from django.urls import reverse
+
+import backwave_django as backwave
+from backwave_django import Limit, monitor
+from backwave_django.core.limits.keys import join_keys, own_keys
+from backwave_django.models import Job, OperatorAction, Outcome
+from backwave_django.models.queue import Hold
+from backwave_django.monitor.health.standstill import Movement
+from backwave_django.monitor.limits import has_key
+from backwave_django.testing import Harness
+from tests.admin.conftest import confirm
+from tests.docs.conftest import project  # noqa: F401 - It forgets the job types of a test.
+
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("project")]
+
+VENDOR = Limit("several.vendor", 3)
+SHOP = Limit("several.shop:*", rate="100/second", by=lambda shop: shop)
+
+
+@pytest.fixture
+def harness():
+    with Harness() as harness:
+        yield harness
+
+
+def declare(limit, error=None, **options):
+    def call(shop):
+        if error is not None:
+            raise error
+
+    return backwave.job("several.call", limit=limit, **options)(call)
+
+
+def keys_of(handle):
+    return own_keys(Job.objects.get(pk=handle.id).limit_key)
+
+
+def run(*arguments):
+    call_command(*map(str, arguments), stdout=(out := StringIO()))
+    return out.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("limit", "text"),
+    [
+        ([VENDOR, VENDOR], "is listed twice"),
+        ([Limit(f"k{n}", 1) for n in range(9)], "at most 8 limits, not 9"),
+        ([VENDOR, "shop"], "or a list of them"),
+        ([Limit("a" * 100, 1), Limit("b" * 100, 1)], "200 characters together, and 173 fit"),
+    ],
+)
+def test_bad_list_is_refused_at_the_declaration(limit, text):
+    with pytest.raises(backwave.InvalidOption, match=text):
+        declare(limit)
+
+
+def test_key_in_a_list_must_have_the_numbers_that_it_has_elsewhere():
+    backwave.job("several.other", limit=Limit(VENDOR.key, 4))(lambda: None)
+    with pytest.raises(backwave.InvalidDeclaration, match="use the same"):
+        declare([SHOP, VENDOR])
+
+
+def test_keys_of_an_enqueue():
+    call = declare([SHOP, VENDOR])
+    assert keys_of(call.enqueue("a|b")) == (VENDOR.key, "several.shop:a|b")
+    assert keys_of(call.enqueue(None)) == (VENDOR.key,)
+    with pytest.raises(backwave.InvalidOption, match="shorten them"):
+        call.enqueue("x" * 180)
+    keys = [VENDOR.key, "several.shop:a|b", "several.shop:A|b", "several.shop:a", "b"]
+    assert [Job.objects.filter(has_key(key)).count() for key in keys] == [2, 1, 0, 0, 0]
+
+
+@pytest.mark.parametrize("stored", [None, VENDOR.key, "several.shop:7", join_keys(["x", "y"])])
+def test_stored_jobs_get_the_limits_that_are_deployed_later(harness, stored):
+    handles = declare([SHOP, VENDOR]).enqueue_many([(7,)] * 5)
+    Job.objects.update(limit_key=stored)
+    harness.run_until_idle()
+    assert Job.objects.filter(state="succeeded", spent=0).count() == 5
+    assert {keys_of(each) for each in handles} == {(VENDOR.key, "several.shop:7")}
+
+
+def test_stored_job_whose_new_keys_are_too_long_counts_under_the_patterns(harness):
+    handle = declare(None).enqueue("x" * 180)
+    declare([SHOP, VENDOR])
+    assert handle.wait(5).state == "succeeded"
+    assert keys_of(handle) == (VENDOR.key, SHOP.key)
+
+
+def test_removed_limit_stops_no_stored_job(harness):
+    declare([SHOP, VENDOR]).enqueue_many([(7,)] * 5)
+    declare(SHOP)
+    assert harness.crash_pump() == 5
+
+
+def test_why_names_the_key_that_is_full(harness):
+    *_, last = declare([SHOP, VENDOR]).enqueue_many([(7,)] * 4)
+    assert harness.crash_pump() == 3
+    assert "several.vendor is at its limit: 3 of 3 jobs are running. Held by" in run(
+        "backwave_why", last.id
+    )
+    views = monitor.known_limits("several", clock=monitor.database_clock())
+    assert {v.key: v.running for v in views} == {SHOP.key: 0, "several.shop:7": 3, VENDOR.key: 3}
+
+
+def test_why_names_a_reserved_place(harness):
+    plain = backwave.job("several.plain", limit=VENDOR)(lambda: None)
+    *_, last = plain.enqueue_many([()] * 4)
+    assert harness.crash_pump() == 3
+    plain_waits_from = harness.now + timedelta(seconds=1)
+    Job.objects.filter(pk=last.id).update(due_at=plain_waits_from)
+    declare([SHOP, VENDOR]).enqueue(7)
+    harness.advance(seconds=2)
+    text = "is reserved for a job with several.vendor, several.shop:7."
+    assert text in run("backwave_why", last.id)
+
+
+def held(seconds=600, key=SHOP.key):
+    return backwave.RetryAfter(seconds, hold=key)
+
+
+@pytest.mark.parametrize("attempts", [1, 2])
+@pytest.mark.parametrize(
+    "error", [held(), held(key="several.shop:7"), ExceptionGroup("", [held(5), held()])]
+)
+def test_hold_stops_one_shop_also_after_the_last_attempt(harness, attempts, error):
+    declare([SHOP, VENDOR], error, retry=backwave.Retry(max_attempts=attempts)).enqueue(7)
+    with suppress(ExceptionGroup):  # The harness takes a group for a mistake.
+        harness.run_until_idle()
+    waiting, other = declare([SHOP, VENDOR]).enqueue_many([(7,), (8,)])
+    assert (harness.advance(seconds=599), other.refresh().state) == (1, "succeeded")
+    assert "several.shop:7 is on hold" in run("backwave_why", waiting.id)
+    harness.advance(seconds=1)
+    assert waiting.refresh().state == "succeeded"
+
+
+@pytest.mark.parametrize("key", ["shop:*", "several.shop:8", 7, [SHOP.key]])
+def test_hold_of_another_limit_is_an_error_and_the_job_is_retried(harness, key):
+    handle = declare([SHOP, VENDOR], held(key=key), retry_on=()).enqueue(7)
+    with pytest.raises(backwave.InvalidOption, match="no key was held"):
+        handle.wait(5)
+    job, outcome = Job.objects.get(), Outcome.objects.get()
+    assert (job.state, job.due_at - outcome.finished_at) == ("scheduled", timedelta(seconds=600))
+    assert "('several.shop:*', 'several.vendor')" in outcome.message
+
+
+@pytest.mark.parametrize("keys", [(SHOP.key, SHOP.key), (VENDOR.key, SHOP.key)])
+def test_each_task_of_an_async_job_may_hold_a_key(harness, keys):
+    @backwave.job("several.tasks", limit=[SHOP, VENDOR])
+    async def tasks(shop):
+        raise ExceptionGroup("", [held(5, keys[0]), held(600, keys[1])])
+
+    tasks.enqueue(7)
+    with suppress(ExceptionGroup):
+        harness.run_until_idle()
+    assert Hold.objects.count() == len(set(keys))
+    assert harness.advance(seconds=599) == 0
+
+
+def test_health_counts_no_job_that_a_hold_or_any_full_key_stops(harness):
+    declare([SHOP, VENDOR], held()).enqueue(7)
+    harness.run_until_idle()
+    call = declare([SHOP, VENDOR])
+
+    def startable():
+        clock = monitor.database_clock()
+        queues = monitor.queue_views(clock=clock)
+        return dict(Movement(queues, [], clock=clock).startable(queues))["default"]
+
+    call.enqueue_many([(7,)] * 5)
+    assert startable() == 0
+    call.enqueue_many([(8,), (9,)] * 2)
+    assert startable() == 3
+
+
+def test_job_that_by_has_exempted_holds_nothing(harness):
+    declare([SHOP, VENDOR], held()).enqueue_many([(None,)] * 5)
+    assert harness.run_until_idle() == 5
+
+
+@pytest.mark.parametrize("where", ["command", "admin"])
+def test_operator_sees_and_lifts_a_hold(harness, admin_client, where):
+    declare(SHOP, held()).enqueue(7)
+    harness.run_until_idle()
+    declare(SHOP).enqueue(7)
+    if where == "command":
+        with pytest.raises(CommandError, match=r"Held keys: several\.shop:7"):
+            run("backwave_limit", "--key", SHOP.key, "--lift-hold")
+        run("backwave_limit", "--key", "several.shop:7", "--lift-hold")
+    else:
+        page = admin_client.get(reverse("admin:backwave_limit_changelist")).content.decode()
+        url = reverse("admin:backwave_limit_lift", args=["several.shop_3A7"])
+        assert ("several.shop:7 is on hold" in page, url in page) == (True, True)
+        confirm(admin_client, url, reason="the vendor is back")
+    assert [*OperatorAction.objects.values_list("action", "target")] == [
+        ("lift_hold", "several.shop:7")
+    ]
+    assert harness.run_until_idle() == 1
