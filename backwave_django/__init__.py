@@ -47,7 +47,7 @@ from backwave_django.jobs.operators import QueueHandle, find_jobs, status
 from backwave_django.jobs.ports import Alert, JobHistory, JobRecord, PastAttempt, Reason
 from backwave_django.jobs.runtime.context import JobContext, current
 from backwave_django.jobs.runtime.injection import context, service
-from backwave_django.jobs.schedules import add_schedule, schedule
+from backwave_django.jobs.schedules import add_schedule, delete_schedule, save_schedule, schedule
 from backwave_django.jobs.tasks.adapter import job_of, job_options
 from backwave_django.jobs.workflows import Graph, Workflow, chain, parallel, workflow
 
@@ -109,6 +109,7 @@ __all__ = [
     "chain",
     "context",
     "current",
+    "delete_schedule",
     "enqueue",
     "find_jobs",
     "job",
@@ -116,6 +117,7 @@ __all__ = [
     "job_options",
     "on_outcome",
     "parallel",
+    "save_schedule",
     "schedule",
     "service",
     "status",

@@ -327,6 +327,12 @@ def trigger_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswe
     return default_store().trigger_schedule(name, actor=actor, now=now)
 
 
+def acknowledge_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+    """End the alert about a run that a schedule has skipped."""
+    _check_reason(actor)
+    return default_store().acknowledge_schedule(name, actor=actor, now=now)
+
+
 def save_schedule(spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Create or change a schedule that code does not declare."""
     _check_reason(actor)

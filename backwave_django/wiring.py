@@ -134,9 +134,11 @@ def _sync_schedules(
 ) -> None:
     """Bring the schedules that code declares into the database, once it has all our tables.
 
-    ``flush`` sends the signal too, without ``stdout``.
+    ``flush`` sends the signal too, without ``stdout``. So does the creation of a tenant, in a web
+    process whose code may be older than the schedules.
     """
-    if using != get_config().database or monitor.find_unapplied(connections[using]):
+    is_ours = using == get_config().database and carried.private_schema() is None
+    if not is_ours or monitor.find_unapplied(connections[using]):
         return
     from backwave_django.store.declared_schedules import sync_schedules  # noqa: PLC0415
 

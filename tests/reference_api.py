@@ -17,7 +17,7 @@ SUBJECTS = {
     "Follow a job": "JobHandle JobRecord JobHistory PastAttempt JobState Cause Reason",
     "Inside a job function": "JobContext current Snooze RetryAfter GiveUp Cancelled",
     "Operate from code": "find_jobs QueueHandle status Alert",
-    "Schedules": "schedule add_schedule",
+    "Schedules": "schedule add_schedule save_schedule delete_schedule",
     "Workflows and reactions": "workflow Workflow WorkflowHandle WorkflowStatus RetryScope "
     "chain parallel Graph on_outcome OutcomeEvent",
 }

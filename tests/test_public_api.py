@@ -12,7 +12,7 @@ import backwave_django as backwave
 PUBLIC = {
     # declaring
     *("job", "context", "service", "Limit", "Retry", "schedule", "add_schedule", "Signature"),
-    *("job_of", "job_options"),
+    *("job_of", "job_options", "save_schedule", "delete_schedule"),
     # enqueueing, and what is made of it
     *("enqueue", "aenqueue", "BoundOptions", "JobHandle", "JobState", "JobType", "Cause"),
     *("ActionAnswer", "ActionResult", "Actor", "JobHistory", "JobRecord", "PastAttempt", "Reason"),

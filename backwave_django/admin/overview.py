@@ -185,7 +185,16 @@ class _Panel:
         elif kind == "pump":
             yield Link(_("Show pumps"), self._url("pump", "changelist"))
         elif kind == "schedule":
-            yield Link(_("Show schedule"), self._url("schedule", "change", key))
+            yield from self._schedule_links(alert.code, key)
+
+    def _schedule_links(self, code: str, name: str) -> Iterator[Link]:
+        if not name:
+            yield Link(_("Show schedules"), self._url("schedule", "changelist"))
+            return
+        if code == "missed" and has_perm(self._request, "trigger_schedule"):
+            yield Link(_("Run now…"), self._url("schedule", "run", name))
+            yield Link(_("Acknowledge…"), self._url("schedule", "acknowledge", name))
+        yield Link(_("Show schedule"), self._url("schedule", "change", name))
 
     def _queue_links(self, code: str, queue: str) -> Iterator[Link]:
         if code == "paused" and has_perm(self._request, "pause_queue"):

@@ -20,7 +20,7 @@ from backwave_django.core.signals import GiveUp
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.runtime.context import current
-from backwave_django.jobs.schedules import add_schedule
+from backwave_django.jobs.schedules import describe_schedule, schedules
 from backwave_django.store import celery_results as tables
 
 _DEFAULT_SCHEDULER: Final = "celery.beat:PersistentScheduler"
@@ -91,7 +91,7 @@ def declare_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[tuple[
             cron = _cron(rule) if type(rule) is rules.crontab else None
             if cron is None and (type(rule) is not rules.schedule or rule.relative):
                 raise InvalidOption("schedule", rule, "must be a crontab or a plain interval")
-            add_schedule(
+            declared = describe_schedule(
                 name,
                 cron,
                 job=publisher.options(queue=queue).s(name),
@@ -99,6 +99,7 @@ def declare_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[tuple[
                 timezone=str(_zone(rule, app)) if has_zone or rule.nowfun else None,
                 catch_up="coalesce",
             )
+            schedules.add(declared)
         except KeyError as error:
             yield name, f"it has no {error}"
         except UsageError as error:

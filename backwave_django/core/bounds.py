@@ -57,8 +57,9 @@ MAX_KEYS_PER_CLAIM = 256
 #: Rows that one maintenance command touches, so that ordinary claims alternate with it.
 SWEEP_BATCH = 500
 PURGE_BATCH = 1_000
-#: How many schedules a pump reads in one call, and how many one transaction updates.
-SCHEDULE_BATCH = 500
+#: How many schedules a pump checks for edits in each round of upkeep, although they are not due.
+SCHEDULE_BATCH = 50
+#: How many due schedules a pump reads in one call, and updates in one transaction.
 RUN_BATCH = 100
 #: Rows sent in one INSERT; more are sent as several statements of the same transaction.
 ENQUEUE_CHUNK = 1_000

@@ -49,6 +49,7 @@ from backwave_django.core.limits.keys import CapChange, Declared
 from backwave_django.core.schedules.schedule import (
     Decision,
     DeclareRow,
+    DueQuery,
     RunsAnswer,
     SchedulesAnswer,
     ScheduleSpec,
@@ -459,11 +460,33 @@ class Store(Protocol):
     def request_drain(self, pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
         """Ask a pump to drain; false when no such live pump is registered. Audited."""
 
-    def load_schedules(self, *, after: str, limit: int) -> SchedulesAnswer:
-        """Return the next ``limit`` active schedules after the name ``after``.
+    def load_due_schedules(self, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
+        """Return active schedules whose next time is at or before ``query.until``, or ``now``.
 
-        Paused and retired ones are left out. Order: by code points of the name.
+        Order: by that time, then by name, as the store sorts texts. A schedule with a problem is
+        left out unless the pump knows its job type. The cost does not grow with the schedules that
+        are not due.
         """
+
+    def load_schedules(self, *, after: str, limit: int) -> SchedulesAnswer:
+        """Return the next ``limit`` active schedules after the name ``after``, due or not.
+
+        Those that code has saved are left out. Order: by name, as the store sorts texts.
+        """
+
+    def put_schedule(self, spec: ScheduleSpec, *, owner: str, now: datetime) -> ScheduleAnswer:
+        """Create or change a schedule that code saves at run time.
+
+        The same values change nothing. Only a new rule changes the next run, and nothing changes
+        whether the schedule is paused. A schedule of another owner is ``refused``. Calls for one
+        name wait for each other, and none fails.
+        """
+
+    def drop_schedule(self, name: str, *, owner: str) -> ScheduleAnswer:
+        """Delete a schedule that code has saved; its jobs stay. ``refused`` for another owner's."""
+
+    def acknowledge_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+        """Clear a schedule's ``missed_at``; ``refused`` if it has none. Audited."""
 
     def enqueue_runs(self, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
         """Apply each decision, unless its schedule has changed since the pump read it.
@@ -473,6 +496,7 @@ class Store(Protocol):
         now and records its scheduled time. No scheduled time gets a second job. With
         ``no_overlap``, the store skips a run while a job of the schedule is unfinished. The
         schedule counts its skipped runs, and keeps the time and reason of the last one.
+        ``missed_at`` is set if a decision skips runs and enqueues none. The next job clears it.
         """
 
     def declare_schedules(
@@ -492,8 +516,8 @@ class Store(Protocol):
         one that a person created, is ``refused``.
 
         ``aliases`` has the earlier names of schedules. If the owner has a schedule under an earlier
-        name only, the renamed schedule continues from there. With ``only_missing``, the store keeps
-        the old one and does not create the new one.
+        name only, the renamed schedule continues from there, and takes over the unfinished jobs.
+        With ``only_missing``, the store keeps the old one and does not create the new one.
         """
 
     def save_schedule(self, spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:

@@ -162,6 +162,14 @@ class Cron(Struct, frozen=True, dict=True):
             return iter(())
         return self._fixed_ticks(instant) if self._fixed else self._running_ticks(instant)
 
+    def loses_run(self, tick: datetime, following: datetime) -> bool:
+        """Return whether a clock change between two runs leaves a named hour with fewer runs."""
+        begin, end = (at.astimezone(self._zone).replace(tzinfo=UTC) for at in (tick, following))
+        if end - begin <= following - tick or self.expression.split()[1] == "*":
+            return False
+        on_the_wall = takewhile(end.__ge__, Cron(self.expression).times_after(begin))
+        return len(list(islice(on_the_wall, 2))) > 1
+
     def last_by(self, until: datetime, *, since: datetime) -> datetime | None:
         """Return the last scheduled time after ``since`` and by ``until``, however long ago."""
         span = _NEAR

@@ -14,18 +14,19 @@ from uuid import UUID
 from django.core.exceptions import AppRegistryNotReady
 from msgspec import Struct
 
-from backwave_django.core.actions import ActionAnswer, Actor, WorkflowAnswer
+from backwave_django.core.actions import ActionAnswer, Actor, ScheduleAnswer, WorkflowAnswer
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.job import Enqueued, NewJob
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
 from backwave_django.core.limits.keys import CapChange
+from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.jobs.payload.codec import UNNAMED, decode_call
 
 
 class Intake(Protocol):
-    """Inserts new jobs and events, and tells the time."""
+    """Inserts new jobs, events and schedules, and tells the time."""
 
     def clock(self) -> datetime:
         """Return the database's time, or that of an open harness."""
@@ -43,6 +44,14 @@ class Intake(Protocol):
         self, job_id: UUID, name: str, value: str, *, actor: Actor | None, now: datetime
     ) -> ActionAnswer:
         """Save an event for a job, in the same transaction."""
+        ...
+
+    def put_schedule(self, spec: ScheduleSpec, *, owner: str, now: datetime) -> ScheduleAnswer:
+        """Create or change a schedule, in the same transaction."""
+        ...
+
+    def drop_schedule(self, name: str, *, owner: str) -> ScheduleAnswer:
+        """Delete a schedule, in the same transaction."""
         ...
 
 

@@ -1,15 +1,18 @@
-"""``@backwave.schedule`` and ``backwave.add_schedule``: schedules that code declares."""
+"""The schedules that code declares when Django starts, or saves at run time."""
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from contextvars import copy_context
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from django.apps import apps
 from django.conf import settings
 from msgspec import Struct
 
+from backwave_django.core.actions import ActionResult, ScheduleAnswer
 from backwave_django.core.bounds import MAX_SCHEDULE_CHARS
 from backwave_django.core.cron import read_cron, read_zone
 from backwave_django.core.durations import Duration, as_duration
@@ -18,16 +21,24 @@ from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
 from backwave_django.jobs.declare.job_type import JobType, is_reloaded
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.enqueue.signatures import Signature
+from backwave_django.jobs.enqueue.signatures import Signature, is_importing
+from backwave_django.jobs.ports import get_ports
+from backwave_django.jobs.runtime.carried import private_schema
+from backwave_django.jobs.tags import causes
 from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.jobs.validators import check_key
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
 
     JobOrTask = TypeVar("JobOrTask", bound=JobType[..., Any] | Task[..., Any])
 
+logger = SafeLogger("backwave")
+
 _ANY_INSTANT: Final = datetime(2024, 1, 1, tzinfo=UTC)
+#: The owner of saved schedules. No deploy has it, so ``migrate`` of any release leaves them alone.
+_SAVED: Final = "backwave.save_schedule"
 _RULE_HINT: Final = 'pass a cron expression, "0 2 * * *", or every=timedelta(...), not both'
 
 
@@ -41,7 +52,7 @@ class DeclaredSchedule(Struct, frozen=True, kw_only=True):
     no_overlap: bool
     call: Signature
 
-    def spec(self) -> ScheduleSpec:
+    def spec(self, *, carries: bool = False) -> ScheduleSpec:
         """Return the schedule to store. Raises ``UsageError`` if the job refuses the arguments."""
         zone = self.rule.timezone if self.timezone else settings.TIME_ZONE
         rule = Rule(cron=self.rule.cron, every_seconds=self.rule.every_seconds, timezone=zone)
@@ -51,6 +62,7 @@ class DeclaredSchedule(Struct, frozen=True, kw_only=True):
             rule=rule,
             catch_up=self.catch_up,
             no_overlap=self.no_overlap,
+            carries=carries,
         )
 
 
@@ -66,6 +78,10 @@ class Schedules:
         with self._lock:
             self._declared = [other for other in self._declared if not _replaces(declared, other)]
             self._declared.append(declared)
+
+    def has(self, name: str) -> bool:
+        """Return whether the code declares a schedule of this name."""
+        return any((one.name or one.call.wire_name) == name for one in self._declared)
 
     def specs(self) -> tuple[ScheduleSpec, ...]:
         """Return the schedules to store, sorted by name. Call this when Django is ready.
@@ -131,7 +147,7 @@ def schedule(
             )
         call: Signature = Signature(job_type.options(), (), {})
         call.check_schedulable()
-        schedules.add(
+        _declare(
             DeclaredSchedule(
                 name=checked[0],
                 rule=rule,
@@ -157,26 +173,144 @@ def add_schedule(
     catch_up: CatchUp | str = CatchUp.SKIP,
     no_overlap: bool = False,
 ) -> None:
-    """Run a job with arguments on a schedule.
+    """Run a job with arguments on a schedule. Call this at the top level of a ``jobs`` module.
 
     Of the options that the job was given, only ``queue``, ``priority``, ``tags`` and ``about``
-    apply. The other arguments are those of ``schedule``. Raises ``InvalidOption``.
+    apply. The other arguments are those of ``schedule``. Raises ``InvalidOption``. To make a
+    schedule at run time, use ``save_schedule``.
 
     >>> backwave.add_schedule("hourly sum", job=add.s(1, 2), every="1 hour")
     """
+    _declare(
+        describe_schedule(
+            name,
+            cron,
+            job=job,
+            every=every,
+            timezone=timezone,
+            catch_up=catch_up,
+            no_overlap=no_overlap,
+        )
+    )
+
+
+def save_schedule(
+    name: str,
+    cron: str | None = None,
+    /,
+    *,
+    job: Signature | JobType[Any, Any] | Task[..., Any],
+    every: Duration | None = None,
+    timezone: str | None = None,
+    catch_up: CatchUp | str = CatchUp.SKIP,
+    no_overlap: bool = False,
+) -> None:
+    """Create or change a schedule now, in the current transaction.
+
+    The arguments are those of ``add_schedule``. The jobs carry the current values of ``CARRY``, and
+    each tenant has its own names. Only a new rule or time zone moves the next run. A paused
+    schedule stays paused, and deploys leave the schedule alone.
+
+    Raises what ``enqueue`` raises. Raises ``InvalidOption`` for an invalid rule, and for the name
+    of a schedule that code declares or an operator has created. Nothing has been written then.
+
+    >>> backwave.save_schedule("sum:7", "0 8 * * *", timezone="Europe/Zurich", job=add.s(7, 1))
+    """
+    stored_name, owner = _stored_as(name)
+    if timezone == "":  # An empty field of a form must not silently stand for TIME_ZONE.
+        raise InvalidOption("timezone", timezone, 'must be an IANA name like "Europe/Zurich"')
+    if type(no_overlap) is not bool:
+        raise InvalidOption("no_overlap", no_overlap, "must be True or False")
+    described = describe_schedule(
+        stored_name,
+        cron,
+        job=job,
+        every=every,
+        timezone=timezone,
+        catch_up=catch_up,
+        no_overlap=no_overlap,
+    )
+    # An observer that saves a schedule must still observe the schedule's jobs.
+    context = copy_context()
+    context.run(causes.set, "")
+    spec = context.run(described.spec, carries=True)
+    store = get_ports().intake
+    _check_answer(name, store.put_schedule(spec, owner=owner, now=store.clock()))
+
+
+def delete_schedule(name: str, /) -> bool:
+    """Delete a schedule of ``save_schedule``, in the current transaction. Its jobs remain.
+
+    Returns ``False`` if there is no such schedule. Raises ``InvalidOption`` for the name of a
+    schedule that code declares or an operator has created.
+
+    >>> backwave.delete_schedule("sum:8")
+    False
+    """
+    stored_name, owner = _stored_as(name)
+    answer = get_ports().intake.drop_schedule(stored_name, owner=owner)
+    _check_answer(name, answer)
+    return answer.result is ActionResult.DONE
+
+
+def _stored_as(name: str) -> tuple[str, str]:
+    """Return the name and the owner with which the current tenant's schedule is stored."""
+    schema = private_schema()
+    prefix = "" if schema is None else f"{schema}/"
+    stored_name = prefix + check_key("name", name, cap=MAX_SCHEDULE_CHARS - len(prefix))
+    if schedules.has(stored_name):
+        raise InvalidOption("name", name, "your code declares this schedule: use another name")
+    return stored_name, _SAVED if schema is None else f"{_SAVED} in {schema}"
+
+
+def _check_answer(name: str, answer: ScheduleAnswer) -> None:
+    if answer.result is ActionResult.REFUSED:
+        hint = f"another schedule has this name, and {answer.detail}: use another name"
+        raise InvalidOption("name", name, hint)
+
+
+def describe_schedule(
+    name: str,
+    cron: str | None,
+    *,
+    job: object,
+    every: Duration | None,
+    timezone: str | None,
+    catch_up: CatchUp | str,
+    no_overlap: bool = False,
+) -> DeclaredSchedule:
+    """Return the checked arguments of ``add_schedule``. Raises ``InvalidOption``."""
     checked = _validate_schedule(name, catch_up)
     call = job if isinstance(job, Signature) else _without_arguments(job)
     call.check_schedulable()
-    schedules.add(
-        DeclaredSchedule(
-            name=checked[0],
-            rule=_rule(cron, every, timezone),
-            timezone=timezone,
-            catch_up=checked[1],
-            no_overlap=no_overlap,
-            call=call,
-        )
+    return DeclaredSchedule(
+        name=checked[0],
+        rule=_rule(cron, every, timezone),
+        timezone=timezone,
+        catch_up=checked[1],
+        no_overlap=no_overlap,
+        call=call,
     )
+
+
+def _declare(declared: DeclaredSchedule) -> None:
+    """Register a schedule, unless it is a tenant's. Warn if ``migrate`` may never see it."""
+    name = declared.name or declared.call.caller.label
+    schema = private_schema()
+    # A tenant's request may be the first to import a module. Its schedules are not the tenant's.
+    if schema is not None and not (apps.ready and is_importing()):
+        raise InvalidDeclaration(
+            f"schedule {name!r} is declared in the tenant {schema!r}, but would run in the public "
+            "schema: use backwave.save_schedule for a tenant's schedule"
+        )
+    if apps.ready:
+        logger.warning(
+            "schedule %r was declared after Django started, so it has no effect unless this "
+            "process runs migrate or starts a pump: declare it in an app's jobs module, or use "
+            "backwave.save_schedule",
+            name,
+        )
+    schedules.add(declared)
 
 
 def _without_arguments(job: object) -> Signature:

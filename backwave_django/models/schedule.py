@@ -54,6 +54,10 @@ class Schedule(PartlyIndexed):
     last_skipped_at = models.DateTimeField(null=True)
     last_skip_reason = models.CharField(max_length=16, null=True)  # noqa: DJ001
     problem = models.TextField(_("problem"), default="", blank=True)
+    #: A run that was skipped unasked, until the schedule runs again or somebody acknowledges it.
+    missed_at = models.DateTimeField(null=True)
+    #: Empty unless code has saved the schedule at run time: see ``ScheduleRow``.
+    shape = models.CharField(max_length=16, default="", db_default="", blank=True)
     created_at = models.DateTimeField()
 
     class Meta:
@@ -75,6 +79,10 @@ class Schedule(PartlyIndexed):
             models.Index(
                 name="backwave_schedule_next", fields=["next_at"], condition=Q(enabled=True)
             ),
+            models.Index(name="backwave_schedule_due", fields=["enabled", "next_at", "name"]),
+            models.Index(name="backwave_schedule_shape", fields=["shape", "name"]),
+            models.Index(name="backwave_schedule_owner", fields=["owner"]),
+            models.Index(name="backwave_schedule_missed", fields=["missed_at"]),
         ]
 
     def __str__(self) -> str:

@@ -15,6 +15,7 @@ from backwave_django.jobs.ports import JobRecord
 from backwave_django.models import Job, Lease, Queue, Schedule
 from backwave_django.monitor.jobs.records import record_of
 from backwave_django.monitor.limits import limit_views, opens_at
+from backwave_django.monitor.schedules import saved_samples
 
 
 def next_instant(
@@ -34,13 +35,14 @@ def next_instant(
         (scheduled, "due_at"),
         (scheduled, "deadline"),
         (Lease.objects.using(using), "expires_at"),
-        (of_schedules, "next_at"),
         (Queue.objects.using(using).filter(paused=True), "paused_until"),
     )
     found = [
         rows.filter(**{f"{field}__gt": after}).aggregate(first=Min(field))["first"]
         for rows, field in sources
     ]
+    later = of_schedules.filter(next_at__gt=after).order_by("next_at")
+    found += later.values_list("next_at", flat=True)[:1]
     found += _openings_and_next_starts(
         scheduled.filter(due_at__lte=after), after=after, using=using
     )
@@ -69,7 +71,8 @@ def queues_in_use(*, using: str) -> tuple[str, ...]:
     named = sorted(registry.queues())
     waiting_in = Job.objects.using(using).filter(state=JobState.SCHEDULED)
     used = sorted(waiting_in.values_list("queue", flat=True).distinct())
-    of_schedules = sorted(Schedule.objects.using(using).values_list("queue", flat=True).distinct())
+    unsaved = Schedule.objects.using(using).filter(shape="").values_list("queue", flat=True)
+    of_schedules = sorted({*unsaved.distinct(), *(row.queue for row in saved_samples(using=using))})
     return tuple(dict.fromkeys(filter(None, [*served, *named, *used, *of_schedules])))
 
 
@@ -81,6 +84,11 @@ def list_waiting_jobs(wire_name: str | None, *, using: str) -> list[JobRecord]:
     return [record_of(job) for job in rows.order_by("due_at", "priority", "pk")]
 
 
-def list_schedule_names(*, using: str) -> list[tuple[str, str]]:
-    """Return the name and the wire name of each stored schedule."""
-    return list(Schedule.objects.using(using).values_list("name", "wire_name"))
+def has_schedule(name: str, *, using: str) -> bool:
+    """Return whether a stored schedule has this name, or a job type of this wire name."""
+    return Schedule.objects.using(using).filter(Q(name=name) | Q(wire_name=name)).exists()
+
+
+def first_schedule_names(*, using: str) -> list[str]:
+    """Return the names of the first 50 stored schedules."""
+    return list(Schedule.objects.using(using).order_by("name").values_list("name", flat=True)[:50])

@@ -20,7 +20,11 @@ from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.lifecycle.workflows import FAILURES
 from backwave_django.core.schedules.rules import Rule, Timetable
-from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
+from backwave_django.core.schedules.schedule import (
+    ScheduleRow,
+    ScheduleSpec,
+    describe_clock_problem,
+)
 from backwave_django.core.schedules.transitions import differences
 from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Schedule
@@ -93,6 +97,8 @@ def is_failing(runs: Sequence[Run]) -> bool:
 
 #: The maximum number of schedules in a list.
 MAX_SCHEDULES: Final = 500
+#: How many of the further schedules a list shows for each reason, such as being due next.
+MAX_FURTHER: Final = 50
 NEXT_RUNS: Final = 10
 #: A run this late means that no pump takes care of the schedule.
 OVERDUE_AFTER: Final = timedelta(minutes=1)
@@ -141,8 +147,16 @@ class ScheduleView(NamedTuple):
 
     @property
     def of_code(self) -> bool:
-        """Whether code declares it."""
+        """Whether code declares it, or has saved it."""
         return self.schedule.owner is not None
+
+    @property
+    def missed_at(self) -> datetime | None:
+        """The time of a run that was skipped unasked, unless somebody has dealt with that."""
+        at = self.schedule.missed_at
+        # A pump of an older release does not clear the column when it enqueues a run.
+        is_over = at is not None and any(run.scheduled_for > at for run in self.runs)
+        return None if is_over or self.standing is ScheduleStatus.RETIRED else at
 
     @property
     def next_at(self) -> datetime | None:
@@ -161,13 +175,38 @@ _ENQUEUING: Final = frozenset(
 )
 
 
-def schedule_views(*, clock: datetime) -> Sequence[ScheduleView]:
-    """Return every schedule by name, in a constant number of statements.
+def schedule_views(*, clock: datetime, begin: str = "") -> Sequence[ScheduleView]:
+    """Return schedules by name, in a bounded number of bounded statements.
 
-    Those with a problem come first, and retired ones last.
+    Those with a problem come first, and retired ones last. If there are too many, this returns the
+    first, those that are due next, and some of each problem. With ``begin``, it returns the
+    schedules from that name on instead.
     """
-    views = _views(_rows().order_by("name")[:MAX_SCHEDULES], clock=clock)
-    return sorted(views, key=lambda view: _SORT_ORDER.get(view.standing, 0))
+    if begin:
+        return _views(_rows().filter(name__gte=begin).order_by("name")[:MAX_FURTHER], clock=clock)
+    # The keys come first, because MariaDB would sort the table to return whole rows.
+    first = list(_rows().order_by("shape", "name").values_list("name", "shape")[:MAX_SCHEDULES])
+    shown = first[: sum(not shape for _name, shape in first) + MAX_FURTHER]
+    rows = list(_rows().filter(pk__in=[name for name, _shape in shown]))
+    if len(shown) < len(first) or len(first) == MAX_SCHEDULES:
+        active = _rows().filter(enabled=True, retired_at=None)
+        # A schedule with an error has no next time, or one that is overdue.
+        rows += active.filter(next_at=None)[:MAX_FURTHER]
+        rows += active.filter(next_at__isnull=False).order_by("next_at")[:MAX_FURTHER]
+        missed = _rows().filter(missed_at__isnull=False, retired_at=None)
+        rows += missed.order_by("-missed_at")[:MAX_FURTHER]
+    views = _views(sorted(set(rows), key=lambda row: row.name), clock=clock)
+    return sorted(views, key=lambda view: _SORT_ORDER.get(view.standing, -bool(view.missed_at)))
+
+
+def saved_samples(*, using: str) -> Iterator[Schedule]:
+    """Yield one schedule of each shape that code has saved, without reading the others."""
+    # Preflight may run before the migrations of further columns.
+    columns = ("shape", "wire_name", "queue", "payload", "payload_version")
+    rows, shape = Schedule.objects.using(using).only(*columns).order_by("shape"), ""
+    while (row := rows.filter(shape__gt=shape).first()) is not None:
+        yield row
+        shape = row.shape
 
 
 def schedule_view(name: str, *, clock: datetime) -> ScheduleView | None:
@@ -248,6 +287,8 @@ def _view(
 ) -> ScheduleView:
     rule, broken = _describe_rule(row)
     problem = broken or row.problem
+    if row.shape and row.cursor is not None:  # Pumps read a saved schedule only when it is due.
+        problem = problem or describe_clock_problem(row.cursor, now=clock)
     standing = _find_status(row, problem=problem, clock=clock)
     if standing is ScheduleStatus.ACTIVE and is_failing(runs):
         standing = ScheduleStatus.FAILING

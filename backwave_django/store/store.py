@@ -77,6 +77,10 @@ class DatabaseStore(Session):
     lift_hold = translate_errors(limits.lift_hold)
     set_window = translate_errors(limits.set_window)
 
+    put_schedule = translate_errors(actions.put_schedule)
+    drop_schedule = translate_errors(actions.drop_schedule)
+    acknowledge_schedule = translate_errors(actions.acknowledge_schedule)
+    load_due_schedules = translate_errors(runs.load_due_schedules)
     load_schedules = translate_errors(runs.load_schedules)
     enqueue_runs = translate_errors(runs.enqueue_runs)
     declare_schedules = translate_errors(actions.declare_schedules)

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
-import sys
+from datetime import datetime
+from typing import Final
 
 from msgspec.structs import replace
 
-from backwave_django.core.schedules.schedule import ScheduleRow, SchedulesAnswer
+from backwave_django.core.schedules.schedule import DueQuery, SchedulesAnswer
 from backwave_django.core.schedules.transitions import restart
-from backwave_django.monitor.next_due import list_schedule_names
-from backwave_django.store.schedules.rows import read_active_schedules, update_schedules
+from backwave_django.monitor.next_due import first_schedule_names, has_schedule
+from backwave_django.store.schedules.rows import read_schedules, select_active, update_schedules
 from backwave_django.store.store import DatabaseStore
+
+_CHOSEN: Final = select_active(
+    "(s.name {any:chosen} OR s.wire_name {any:chosen}) AND (s.shape = '' OR s.next_at <= %(now)s)"
+    " ORDER BY s.next_at, s.name"
+)
+_LATER: Final = select_active("s.created_at > %(now)s")
 
 
 class HarnessStore(DatabaseStore):
@@ -19,31 +26,23 @@ class HarnessStore(DatabaseStore):
     #: Names of schedules and wire names of their job types. ``None`` stands for all.
     chosen: frozenset[str] | None = None
 
-    def load_schedules(self, *, after: str, limit: int) -> SchedulesAnswer:
-        """Return the next of the chosen schedules."""
+    def load_due_schedules(self, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
+        """Return a page of due schedules, or all chosen ones that may need a decision."""
         if self.chosen is None:
-            return super().load_schedules(after=after, limit=limit)
-        rows = [row for row in self._active(after) if self.chosen & _names(row)][:limit]
-        return SchedulesAnswer(schedules=tuple(rows), full=len(rows) == limit, clock=self.clock())
+            return super().load_due_schedules(query, now=now)
+        rows = read_schedules(self, _CHOSEN, chosen=[*self.chosen], now=now) if self.chosen else ()
+        return SchedulesAnswer(schedules=tuple(rows), full=False, clock=self.clock())
 
     def check_chosen(self) -> None:
         """Raise ``ValueError`` if the test has chosen a schedule that is not stored."""
-        if not self.chosen:
-            return
-        stored = list_schedule_names(using=self.executor.using)
-        for name in sorted(self.chosen.difference(*stored)):
-            known = ", ".join(sorted(name for name, _wire_name in stored)) or "none"
-            raise ValueError(f"schedules={name!r}: no such schedule; stored schedules: {known}")
+        using = self.executor.using
+        for name in sorted(self.chosen or ()):
+            if not has_schedule(name, using=using):
+                known = ", ".join(first_schedule_names(using=using)) or "none"
+                raise ValueError(f"schedules={name!r}: no such schedule; stored schedules: {known}")
 
     def restart_later_schedules(self) -> None:
         """Let schedules that were stored after the virtual time count from that time."""
         now = self.clock()
-        later = [row for row in self._active() if row.created_at > now]
+        later = read_schedules(self, _LATER, now=now)
         update_schedules(self, [restart(replace(row, created_at=now), now=now) for row in later])
-
-    def _active(self, after: str = "") -> list[ScheduleRow]:
-        return read_active_schedules(self, after=after, limit=sys.maxsize)
-
-
-def _names(row: ScheduleRow) -> set[str]:
-    return {row.name, row.spec.wire_name}

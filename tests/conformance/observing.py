@@ -61,7 +61,7 @@ _SCHEDULE_SPEC = (
 )
 _SCHEDULE = (
     *("owner", "enabled", "retired_at", "cursor", "next_at", "skipped"),
-    *("last_skipped_at", "last_skip_reason", "problem", "created_at"),
+    *("last_skipped_at", "last_skip_reason", "problem", "created_at", "missed_at", "shape"),
 )
 _PUMP_INFO = (
     *("id", "group", "node", "hostname", "pid", "boot_id", "pid_namespace", "version"),

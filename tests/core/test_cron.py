@@ -1,5 +1,5 @@
 from datetime import UTC, datetime, timedelta
-from itertools import islice, takewhile
+from itertools import islice, pairwise, takewhile
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -329,3 +329,16 @@ def test_a_rule_says_what_it_means():
     assert Cron("*/15 8-17 * * MON-FRI").describe() == (
         "Every 15th minute from 08:00 through 17:59 on Monday through Friday"
     )
+
+
+@pytest.mark.parametrize(
+    ("expression", "loses"),
+    [
+        *((each, True) for each in ("*/15 2 * * *", "0 2,3 * * *", "0,30 2 * * *", "0 */2 * * *")),
+        *((each, False) for each in ("30 2 * * *", "0 * * * *", "0 8 * * *", "*/15 4 * * *")),
+    ],
+)
+def test_rule_knows_whether_the_skipped_hour_costs_it_a_run(expression, loses):
+    rule = Cron(expression, "Europe/Berlin")
+    ticks = list(islice(rule.times_after(datetime(2025, 3, 29, tzinfo=UTC)), 40))
+    assert sum(rule.loses_run(*pair) for pair in pairwise(ticks)) == loses

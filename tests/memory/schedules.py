@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from backwave_django.core.actions import ActionResult, ScheduleAnswer
 from backwave_django.core.schedules import transitions as rows
 from backwave_django.core.schedules.schedule import RunResult, RunRow, RunsAnswer, SchedulesAnswer
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
     from backwave_django.core.schedules.schedule import (
         Decision,
         DeclareRow,
+        DueQuery,
         ScheduleRow,
         ScheduleSpec,
     )
@@ -28,9 +31,49 @@ if TYPE_CHECKING:
 _GONE = (ActionResult.GONE, "")
 
 
+def load_due_schedules(tables: Tables, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
+    """Return a page of due schedules; see the contract."""
+    until = query.until or now
+    active = [row for row in tables.schedules.values() if row.is_active]
+    places = sorted((row.next_at, row.name) for row in active if row.next_at is not None)
+    due = [
+        tables.schedules[name]
+        for at, name in places
+        if at <= until and (query.after is None or (at, name) > query.after)
+    ]
+    page = [row for row in due if not row.problem or row.spec.wire_name in query.known]
+    full = len(page) >= query.limit
+    return SchedulesAnswer(
+        schedules=tuple(page[: query.limit]),
+        full=full,
+        clock=tables.clock(),
+        next_at=None if full else next((at for at, _name in places if at > until), None),
+        has_unsaved=query.after is None and any(not row.shape for row in active),
+    )
+
+
+def put_schedule(
+    tables: Tables, spec: ScheduleSpec, *, owner: str, now: datetime
+) -> ScheduleAnswer:
+    """Save a schedule for code; see the contract."""
+    moved, answer = rows.apply_save(tables.schedules.get(spec.name), spec, owner=owner, now=now)
+    if moved is not None:
+        tables.schedules[spec.name] = moved
+    return answer
+
+
+def drop_schedule(tables: Tables, name: str, *, owner: str) -> ScheduleAnswer:
+    """Delete a schedule for code; see the contract."""
+    answer = rows.check_owner(tables.schedules.get(name), name, owner=owner)
+    if answer.result is ActionResult.DONE:
+        del tables.schedules[name]
+    return answer
+
+
 def load_schedules(tables: Tables, *, after: str, limit: int) -> SchedulesAnswer:
-    """Return the next schedules that may mint; see the contract."""
-    names = sorted(name for name, row in tables.schedules.items() if row.is_active and name > after)
+    """Return the next schedules to check for edits; see the contract."""
+    unsaved = (row.name for row in tables.schedules.values() if row.is_active and not row.shape)
+    names = sorted(name for name in unsaved if name > after)
     return SchedulesAnswer(
         schedules=tuple(tables.schedules[name] for name in names[:limit]),
         full=len(names[:limit]) == limit,
@@ -57,6 +100,10 @@ def declare_schedules(
     changed, answers = rows.declare(
         tables.schedules, specs, owner=owner, only_missing=only_missing, now=now, aliases=aliases
     )
+    new_names = rows.renamed(tables.schedules, changed, aliases)
+    for job in (job for state in LIVE for job in tables.by_state[state].values()):
+        if job.new.schedule in new_names:
+            job.new = replace(job.new, schedule=new_names[job.new.schedule])
     tables.schedules.update(changed)
     return tuple(answers)
 
@@ -99,6 +146,7 @@ class ScheduleDesk:
         if result is not ActionResult.DONE:
             return self._told("trigger", name, {}, {}, (result, detail))
         job_id = _add_job(self._tables, row, tick=None, now=self._now)
+        self._tables.schedules[name] = replace(row, missed_at=None)
         self._told("trigger", name, {}, {"job": str(job_id)}, (result, detail))
         return ScheduleAnswer(name=name, result=result, job_id=job_id)
 
@@ -110,12 +158,16 @@ class ScheduleDesk:
         """Let a schedule begin anew."""
         return self._switch("resume", name)
 
+    def acknowledge(self, name: str) -> ScheduleAnswer:
+        """End the report of a skipped run."""
+        return self._switch("acknowledge", name)
+
     def _switch(self, action: str, name: str) -> ScheduleAnswer:
         row = self._tables.schedules.get(name)
         if row is None:
             return self._told(action, name, {}, {}, _GONE)
         change = rows.pause(row) if action == "pause" else rows.resume(row, now=self._now)
-        moved, result, detail = change
+        moved, result, detail = rows.acknowledge(row) if action == "acknowledge" else change
         if moved is not None:
             self._tables.schedules[name] = moved
         enabled = self._tables.schedules[name].enabled

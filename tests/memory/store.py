@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from backwave_django.core.schedules.schedule import (
         Decision,
         DeclareRow,
+        DueQuery,
         RunsAnswer,
         SchedulesAnswer,
         ScheduleSpec,
@@ -293,6 +294,22 @@ class MemoryStore:
     def request_drain(self, pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
         """See ``Store.request_drain``."""
         return self._desk(actor, now).request_drain(pump_id)
+
+    def load_due_schedules(self, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
+        """See ``Store.load_due_schedules``."""
+        return schedules.load_due_schedules(self.tables, query, now=now)
+
+    def put_schedule(self, spec: ScheduleSpec, *, owner: str, now: datetime) -> ScheduleAnswer:
+        """See ``Store.put_schedule``."""
+        return schedules.put_schedule(self.tables, spec, owner=owner, now=now)
+
+    def drop_schedule(self, name: str, *, owner: str) -> ScheduleAnswer:
+        """See ``Store.drop_schedule``."""
+        return schedules.drop_schedule(self.tables, name, owner=owner)
+
+    def acknowledge_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
+        """See ``Store.acknowledge_schedule``."""
+        return self._schedules(actor, now).acknowledge(name)
 
     def load_schedules(self, *, after: str, limit: int) -> SchedulesAnswer:
         """See ``Store.load_schedules``."""

@@ -434,6 +434,16 @@ def test_started_pump_runs_an_overdue_schedule():
     assert "overdue" not in alerts()
 
 
+@follows("alert missed")
+def test_skipped_run_is_made_up_for_with_its_button(admin_client):
+    f.ScheduleFactory.create(wire_name="remedies.step", missed_at=timezone.now() - HOUR)
+    assert "run the schedule now" in alert("missed").remedy
+    confirm(admin_client, links(admin_client)["Run now…"].url)
+    run_pumps()
+    assert_finished()
+    assert "missed" not in alerts()
+
+
 @follows("alert schedule")
 def test_schedule_continues_when_its_error_is_fixed(admin_client):
     a_schedule(cron="at night")

@@ -9,7 +9,7 @@ from django.db import connection
 from django.db.migrations.executor import MigrationExecutor
 
 from backwave_django.core.limits.keys import join_keys
-from backwave_django.models import Job, Outcome
+from backwave_django.models import Job, Outcome, Schedule
 from tests.processes.faults.servers import fetch
 from tests.processes.processes import Field
 from tests.released.archives import RELEASES, last_release, unpack
@@ -27,6 +27,12 @@ while count < 20 or not os.path.exists(sys.argv[1]):
     count += bool(echo.enqueue(count))
     threading.Event().wait(0.03)
 print(count)
+"""
+SAVE = """
+import django, backwave_django as backwave
+django.setup()
+from keeper.jobs import echo
+backwave.save_schedule("echo:7", every=1, job=echo.s(7))
 """
 
 
@@ -103,3 +109,22 @@ def test_pump_of_ab0cb6a_leaves_jobs_with_several_keys(field, tmp_path):
     new = {"PYTHONPATH": os.pathsep.join(map(str, (ROOT, HERE / "project")))}
     field.start(*command, "-m", "django", "runpumps", environ=new)
     field.until(lambda: succeeded() == 20)
+
+
+def test_old_pump_runs_a_saved_schedule_and_old_migrate_leaves_it_alone(field, tmp_path):
+    def start(code, *arguments):
+        path = os.pathsep.join(map(str, (code, HERE / "project")))
+        return field.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})
+
+    old = unpack(last_release(), directory=tmp_path)
+    call_command("migrate", verbosity=0)
+    connection.close()
+    assert start(ROOT, "-c", SAVE).wait() == 0
+    assert start(old, "-m", "django", "migrate").wait() == 0
+    pump = start(old, "-m", "django", "runpumps")
+    field.until(succeeded)
+    pump.terminate()
+    assert (pump.wait(), "halted" in pump.log) == (0, False)
+    row = Schedule.objects.get(name="echo:7")
+    assert (row.retired_at, bool(row.shape)) == (None, True)
+    assert Job.objects.filter(schedule="echo:7", output="7").exists()

@@ -73,6 +73,8 @@ class SchedulePlan:
     wire_name: str = "twice"
     no_overlap: bool = False
     catch_up: str = "skip"
+    #: Whether code saves it at run time, instead of declaring it.
+    is_saved: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -36,7 +36,7 @@ COMMANDS = (
     "ExpireLeases",
     "Settle",
     "Dispose",
-    "LoadSchedules",
+    "LoadDueSchedules",
     "EnqueueRuns",
 )
 #: What may become of the statements of an atomic body's worker.
@@ -280,7 +280,8 @@ def _schedules(rng: Random) -> list[SchedulePlan]:
             queue=rng.choice(QUEUES),
             wire_name=rng.choice(("twice", "rare")),
             no_overlap=rng.random() < 0.5,
-            catch_up=rng.choice(("skip", "coalesce")),
+            catch_up=(catch_up := rng.choice(("skip", "coalesce"))),
+            is_saved=catch_up == "coalesce",
         )
         for number in range(rng.choice((0, 0, 0, 1, 2)))
     ]
@@ -296,6 +297,10 @@ def _actions(
 ) -> list[Action]:
     actions = []
     for schedule in schedules:
+        steps = {0.3: "save", 0.6: "save", 0.7: "delete", 0.8: "save"} if schedule.is_saved else {}
+        for part, verb in steps.items():
+            at = round(part * ends, 3)
+            actions.append(Action(at=at, kind=f"{verb} schedule", target=schedule.name))
         if rng.random() < 0.4:
             kind = rng.choice(("pause schedule", "resume schedule", "trigger"))
             at = round(rng.uniform(0, ends), 3)

@@ -25,7 +25,7 @@ from tests.torture.actors.children import runpumps, runpumps_on
 from tests.torture.actors.crew import Crew
 from tests.torture.actors.faults import Tormentor, delete_doomed
 from tests.torture.actors.loops import Stop, stream, tried
-from tests.torture.actors.operators import PAUSABLE, TENANTS
+from tests.torture.actors.operators import PAUSABLE, SAVED, TENANTS, save_schedule
 from tests.torture.audits import evidence, reactions
 from tests.torture.audits.audit import Violation, audit
 from tests.torture.databases import Database
@@ -123,6 +123,7 @@ class Run:
             no_overlap=True,
         )
         operations.save_schedule(spec, actor=actor, now=now)
+        save_schedule()
         connections.close_all()  # nobody may inherit one
 
     def _torment(self) -> None:
@@ -194,7 +195,8 @@ class Run:
             operations.set_limit(queue_key(queue), number=None, actor=actor, now=now)
         for key in TENANTS:
             operations.set_limit(key, number=None, actor=actor, now=now)
-        operations.pause_schedule(SCHEDULE, actor=actor, now=now)
+        for name in (SCHEDULE, SAVED):
+            operations.pause_schedule(name, actor=actor, now=now)
         delete_doomed()
         connections.close_all()
         return True

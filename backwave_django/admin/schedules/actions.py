@@ -120,6 +120,17 @@ ACTIONS: Final[tuple[Action[ScheduleView], ...]] = (
         ),
     ),
     Action(
+        name="acknowledge",
+        permission="trigger_schedule",
+        label=gettext_lazy("Acknowledge skipped run"),
+        effect=gettext_lazy("The alert ends. The skipped run gets no job."),
+        applies_to=lambda view: view.missed_at is not None,
+        run=_make_runner(
+            operations.acknowledge_schedule,
+            gettext_lazy("Acknowledged the skipped run of schedule %(schedule)s."),
+        ),
+    ),
+    Action(
         name="edit",
         permission="change_schedule",
         label=gettext_lazy("Change schedule"),
@@ -134,7 +145,11 @@ ACTIONS: Final[tuple[Action[ScheduleView], ...]] = (
         permission="delete_schedule",
         label=gettext_lazy("Delete schedule"),
         effect=gettext_lazy("You cannot undo this. Jobs that the schedule has enqueued remain."),
-        applies_to=lambda view: not view.of_code or view.standing is monitor.ScheduleStatus.RETIRED,
+        applies_to=lambda view: (
+            not view.of_code
+            or bool(view.schedule.shape)
+            or view.standing is monitor.ScheduleStatus.RETIRED
+        ),
         run=_make_runner(
             operations.delete_schedule, gettext_lazy("Deleted schedule %(schedule)s.")
         ),

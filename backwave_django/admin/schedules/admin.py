@@ -23,7 +23,7 @@ IN_CODE: Final = gettext_lazy("This schedule is defined in code. Change it there
 
 
 class ScheduleAdmin(OnePageAdmin, ActingAdmin):
-    """One page with every schedule, and a page for each."""
+    """A list of schedules, and a page for each."""
 
     row_actions = ACTIONS
     adds = ADD
@@ -42,14 +42,21 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
         return About(target.schedule, [row.badge, f"{row.rule or '-'} · {row.raw}", *owner])
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return every schedule."""
+        """Return the schedules, or some of them if they are many."""
         from backwave_django.admin.display.charts import day_chart  # noqa: PLC0415
         from backwave_django.admin.schedules.pages import row_of  # noqa: PLC0415
+        from backwave_django.monitor.schedules import MAX_FURTHER  # noqa: PLC0415
 
-        views = monitor.schedule_views(clock=clock)
+        begin = request.GET.get("from", "").strip()
+        views = monitor.schedule_views(clock=clock, begin=begin)
+        is_part = bool(begin) or (
+            len(views) >= MAX_FURTHER and self.get_queryset(request)[len(views) :].exists()
+        )
         return {
+            "begin": begin,
+            "is_part": is_part,
             "rows": [(row_of(view, clock=clock), self.row_url(view.schedule.pk)) for view in views],
-            "chart": day_chart(views, clock=clock),
+            "chart": None if is_part else day_chart(views, clock=clock),
             "may_add": self.has_add_permission(request),
         }
 

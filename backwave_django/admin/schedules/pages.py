@@ -34,7 +34,8 @@ _ICONS: Final = {
     "failing": ("pulse-halted", "✖"),
 }
 _SKIPPED: Final[dict[str, StrPromise]] = {
-    SkipReason.MISSED: gettext_lazy("no pump was running"),
+    SkipReason.MISSED: gettext_lazy("no pump enqueued it in time"),
+    SkipReason.CHANGED: gettext_lazy("the rule was changed while it was due"),
     SkipReason.OVERLAP: gettext_lazy("an earlier job was still running"),
 }
 
@@ -108,6 +109,8 @@ def _notes(view: ScheduleView) -> Iterator[str]:
         yield _("The last run did not start. Start a pump that knows this job type.")
     if view.standing is monitor.ScheduleStatus.FAILING:
         yield _("The last runs failed.")
+    if view.missed_at is not None:
+        yield _("The run of %(at)s was skipped.") % {"at": cells.exact(view.missed_at)}
     if view.drift:
         text = _("Differs from the code (%(what)s). Run migrate to update the schedule.")
         yield text % {"what": ", ".join(view.drift)}
@@ -125,7 +128,7 @@ def _facts(view: ScheduleView, clock: datetime) -> Iterator[tuple[str, object]]:
     yield _("Overlap"), overlap if row.no_overlap else _("allowed")
     yield _("Skipped"), _skipped(view)
     if view.of_code:
-        yield _("Declared in code by"), row.owner
+        yield _("Saved by") if row.shape else _("Declared in code by"), row.owner
     yield _("Created"), cells.instant(row.created_at, now=clock)
     if row.retired_at is not None:
         yield _("Retired"), cells.instant(row.retired_at, now=clock)

@@ -19,7 +19,7 @@ from msgspec import Struct
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
-from backwave_django.core.schedules.schedule import Decision
+from backwave_django.core.schedules.schedule import Decision, DueQuery
 from backwave_django.core.signals import CancelReason as CancelReason  # noqa: PLC0414 - part of the commands
 
 
@@ -85,10 +85,16 @@ class Purge(Struct, frozen=True, kw_only=True):
 
 
 class LoadSchedules(Struct, frozen=True, kw_only=True):
-    """Read the enabled schedules whose names follow ``after``. Answered by ``SchedulesLoaded``."""
+    """Read schedules after the name ``after`` to find edits. Answered by ``SchedulesLoaded``."""
 
     limit: int
     after: str = ""
+
+
+class LoadDueSchedules(Struct, frozen=True, kw_only=True):
+    """Read schedules whose runs are due. Answered by ``SchedulesLoaded``."""
+
+    query: DueQuery
 
 
 class EnqueueRuns(Struct, frozen=True, kw_only=True):
@@ -169,6 +175,7 @@ StoreCommand: TypeAlias = (
     | Settle
     | Purge
     | LoadSchedules
+    | LoadDueSchedules
     | EnqueueRuns
 )
 LocalCommand: TypeAlias = (

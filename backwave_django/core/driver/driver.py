@@ -199,7 +199,7 @@ class Driver:
             return ()
         # The jobs of this host's dead pumps are about to be recovered, so they count as due.
         disposing = self._in_flight.holds(c.Dispose) or self._upkeep.disposes()
-        idle = self._held.empty() and not disposing
+        idle = self._held.empty() and not disposing and not self._upkeep.has_more_runs
         if answer.jobs:
             self._owed.note_work()
         elif idle:
@@ -255,9 +255,9 @@ class Driver:
 
     def _on_schedules_loaded(self, answer: SchedulesAnswer) -> None:
         self._contact.note_answer(now=self._now)
-        self._upkeep.note_schedules(
-            self._in_flight.pop_answered(c.LoadSchedules), answer, now=self._now
-        )
+        asked = self._in_flight.pop_answered(c.LoadSchedules, c.LoadDueSchedules)
+        assert isinstance(asked, c.LoadSchedules | c.LoadDueSchedules)
+        self._upkeep.note_schedules(asked, answer, now=self._now)
 
     def _on_runs_enqueued(self, answer: RunsAnswer) -> None:
         self._contact.note_answer(now=self._now)
@@ -297,6 +297,7 @@ class Driver:
                     | c.Settle()
                     | c.Purge()
                     | c.LoadSchedules()
+                    | c.LoadDueSchedules()
                     | c.EnqueueRuns()
                 ):
                     self._upkeep.note_fault(command)

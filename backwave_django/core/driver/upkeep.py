@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
+
+from msgspec.structs import replace
 
 from backwave_django.core.bounds import (
     PURGE_BATCH,
@@ -18,21 +20,24 @@ from backwave_django.core.driver.commands import (
     Dispose,
     EnqueueRuns,
     ExpireLeases,
+    LoadDueSchedules,
     LoadSchedules,
     Purge,
     Settle,
     StoreCommand,
 )
 from backwave_django.core.driver.config import DriverConfig
-from backwave_django.core.schedules.schedule import SchedulesAnswer, decide
+from backwave_django.core.schedules.schedule import Decision, DueQuery, SchedulesAnswer, decide
 
-LOAD = LoadSchedules(limit=SCHEDULE_BATCH)
 EXPIRE = ExpireLeases(limit=SWEEP_BATCH)
 SETTLE = Settle(limit=SWEEP_BATCH)
 
 
 class ScheduleWatcher:
-    """Tracks the next scheduled time among the schedules that one pump last read.
+    """Decides when one pump reads schedules, and which.
+
+    The pump reads the due schedules, page by page. In each round of upkeep, it also reviews one
+    page of the others, because somebody may have edited their rows.
 
     ``known`` maps the wire names that this process can run to the newest payload version of each:
     the pump enqueues runs for those. ``None`` leaves schedules to others.
@@ -40,26 +45,27 @@ class ScheduleWatcher:
 
     def __init__(self, *, known: Mapping[str, int] | None) -> None:
         self._known = known
-        self._next_at: datetime | None = None
+        self._owes_review = False
+        self._review = LoadSchedules(limit=SCHEDULE_BATCH)
+        self.load = LoadDueSchedules(query=DueQuery(limit=RUN_BATCH, known=(*sorted(known or ()),)))
+        #: The next scheduled time that this pump knows of.
+        self.look_at: datetime | None = None
+        #: Whether the pump has read some pages of the due schedules, and not yet the last.
+        self.is_paging = False
 
-    @property
-    def look_at(self) -> datetime | None:
-        """The next scheduled time that this pump knows of."""
-        return self._next_at
-
-    def due(self, *, upkeep: bool, now: datetime) -> tuple[LoadSchedules, ...]:
-        """Return the command to read schedules if a run is due, or if ``upkeep`` is true."""
-        ticks = self._next_at is not None and self._next_at <= now
+    def due(self, *, upkeep: bool, now: datetime) -> tuple[LoadDueSchedules, ...]:
+        """Return the command to read due schedules if a run is due, or if ``upkeep`` is true."""
+        ticks = self.look_at is not None and self.look_at <= now
         if self._known is None or not (upkeep or ticks):
             return ()
-        self._next_at = None
-        return (LOAD,)
+        self.look_at = None
+        self._owes_review |= upkeep
+        return () if self.is_paging else (self.load,)
 
-    def note_schedules(
-        self, asked: LoadSchedules, answer: SchedulesAnswer, *, now: datetime
-    ) -> tuple[StoreCommand, ...]:
-        """Return the commands that enqueue the due runs and read the next schedules."""
+    def decide(self, answer: SchedulesAnswer, *, now: datetime) -> tuple[Decision, ...]:
+        """Return the decisions about the schedules that were read, and note their next times."""
         decisions = []
+        times = [self.look_at, answer.next_at]
         for schedule in answer.schedules:
             decision = decide(schedule, now=now, known=self._known)
             next_at = schedule.next_at if decision is None else decision.next_at
@@ -68,14 +74,28 @@ class ScheduleWatcher:
             # A due schedule that was left to other pumps would make this pump read schedules
             # constantly.
             if next_at is not None and next_at > now:
-                self._next_at = min(self._next_at or next_at, next_at)
-        commands = [
-            EnqueueRuns(decisions=tuple(decisions[begin : begin + RUN_BATCH]))
-            for begin in range(0, len(decisions), RUN_BATCH)
-        ]
-        if not answer.full:
-            return tuple(commands)
-        return (*commands, LoadSchedules(limit=asked.limit, after=answer.schedules[-1].name))
+                times.append(next_at)
+        self.look_at = min(filter(None, times), default=None)
+        return tuple(decisions)
+
+    def follow_due(
+        self, asked: DueQuery, answer: SchedulesAnswer, *, now: datetime
+    ) -> Iterator[StoreCommand]:
+        """Yield the reads that follow a page of due schedules."""
+        self.is_paging = answer.full
+        if answer.full:
+            last = answer.schedules[-1]
+            after = (last.next_at or now, last.name)
+            yield LoadDueSchedules(query=replace(asked, after=after, until=asked.until or now))
+        if answer.has_unsaved and self._owes_review:
+            self._owes_review = False
+            yield self._review
+
+    def follow_review(self, answer: SchedulesAnswer, *, has_found: bool) -> Iterator[StoreCommand]:
+        """Yield the next page of the review if this one had edits. Otherwise it can wait."""
+        self._review = replace(self._review, after=answer.schedules[-1].name if answer.full else "")
+        if answer.full and has_found:
+            yield self._review
 
 
 #: A store that is down is asked again at least this often, however slow the polls are.
@@ -221,7 +241,10 @@ class OwedSweeps:
 
 
 class Upkeep:
-    """The queue of due maintenance commands. Each round trip carries one of them."""
+    """The queue of due maintenance commands. Each round trip carries one of them.
+
+    A duty with more work than one command does goes to the end of the queue, so none starves.
+    """
 
     def __init__(self, *, config: DriverConfig, now: datetime) -> None:
         self._every = config.maintenance_interval
@@ -235,7 +258,7 @@ class Upkeep:
     def tick(self, *, now: datetime) -> None:
         """Queue the commands that have become due."""
         for look in self._schedules.due(upkeep=now >= self.due_at, now=now):
-            self.first(look)
+            self.again(look)
         if now >= self.due_at:
             self.due_at = now + self._every
             self.again(EXPIRE)
@@ -258,20 +281,38 @@ class Upkeep:
         while self._repeated:
             self.again(self._repeated.popleft())
 
-    def first(self, command: Dispose | LoadSchedules) -> None:
+    def first(self, command: Dispose | EnqueueRuns) -> None:
         """Put a command before all others, once."""
         if command not in self._due:
             self._due.appendleft(command)
 
     def note_schedules(
-        self, asked: LoadSchedules, answer: SchedulesAnswer, *, now: datetime
+        self, asked: LoadSchedules | LoadDueSchedules, answer: SchedulesAnswer, *, now: datetime
     ) -> None:
-        """Queue the commands that follow from the loaded schedules, before all others."""
-        self._due.extendleft(reversed(self._schedules.note_schedules(asked, answer, now=now)))
+        """Queue the decisions about loaded schedules first, and further reads last."""
+        watcher = self._schedules
+        if decisions := watcher.decide(answer, now=now):
+            self.first(EnqueueRuns(decisions=decisions))
+        if isinstance(asked, LoadDueSchedules):
+            reads = watcher.follow_due(asked.query, answer, now=now)
+        else:
+            reads = watcher.follow_review(answer, has_found=bool(decisions))
+        for read in reads:
+            # It replaces a read that was queued meanwhile, which would go through the same rows.
+            self._due = deque(each for each in self._due if type(each) is not type(read))
+            self.repeat(read)
 
     def note_fault(self, command: StoreCommand) -> None:
         """Queue an unanswered command again. Decisions about schedules are made again."""
-        self.again(LOAD if isinstance(command, EnqueueRuns) else command)
+        if not isinstance(command, EnqueueRuns):
+            self.again(command)
+        elif not self._schedules.is_paging:
+            self.again(self._schedules.load)
+
+    @property
+    def has_more_runs(self) -> bool:
+        """Whether further pages of due schedules are still to be read."""
+        return self._schedules.is_paging
 
     def take(self, *, may_expire: bool) -> tuple[StoreCommand, ...]:
         """Return the next maintenance command, if any. ``ExpireLeases`` needs ``may_expire``."""

@@ -15,6 +15,7 @@ from enum import StrEnum
 from uuid import UUID
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django.core.bounds import MAX_PRIORITY, MIN_PRIORITY
 from backwave_django.core.errors import InvalidOption
@@ -41,6 +42,8 @@ class SkipReason(StrEnum):
 
     MISSED = "missed"
     OVERLAP = "overlap"
+    #: The rule was changed while the run was due.
+    CHANGED = "changed"
 
 
 class ScheduleSpec(Struct, frozen=True, kw_only=True):
@@ -82,7 +85,11 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
     """One schedule as it is kept. ``owner`` is ``None`` if an operator created it.
 
     ``next_at`` is the next time that the last decision expected. If the rule now gives another,
-    somebody has edited the row.
+    somebody has edited the row. ``missed_at`` is the time of a skipped run that nobody asked to
+    skip, until the schedule runs again or an operator acknowledges it.
+
+    ``shape`` is empty unless code has saved the schedule at run time. Saved schedules have the same
+    shape if they differ in their rules and in the values of their arguments only.
     """
 
     spec: ScheduleSpec
@@ -96,6 +103,8 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
     last_skipped_at: datetime | None = None
     last_skip_reason: str | None = None
     problem: str = ""
+    missed_at: datetime | None = None
+    shape: str = ""
 
     @property
     def name(self) -> str:
@@ -176,9 +185,12 @@ def _decide(
     expected = timetable.next_after(schedule.cursor)
     if schedule.next_at != expected:
         begin = expected is not None and expected <= now
-        return _plan(schedule, timetable, cursor=now if begin else schedule.cursor)
+        plan = _plan(schedule, timetable, cursor=now if begin else schedule.cursor)
+        # The run was due by both rules, as when an update of time zones has moved it.
+        is_lost = begin and schedule.next_at is not None and schedule.next_at <= now
+        return replace(plan, skipped=1, skipped_at=schedule.next_at) if is_lost else plan
     if schedule.next_at is None or now < schedule.next_at:
-        return _note_problem(schedule, _describe_clock_problem(schedule.cursor, now=now))
+        return _note_problem(schedule, describe_clock_problem(schedule.cursor, now=now))
     if known is not None and known.get(schedule.spec.wire_name, 0) < schedule.spec.payload_version:
         overdue = now - schedule.next_at > UNKNOWN_FOR
         return _note_problem(schedule, _unknown(schedule)) if overdue else None
@@ -226,7 +238,7 @@ def _note_problem(schedule: ScheduleRow, problem: str) -> Decision | None:
     )
 
 
-def _describe_clock_problem(cursor: datetime, *, now: datetime) -> str:
+def describe_clock_problem(cursor: datetime, *, now: datetime) -> str:
     """Return a problem text if the clock was set back by more than clocks differ."""
     if cursor - now <= LATE:
         return ""
@@ -245,12 +257,31 @@ def _unknown(schedule: ScheduleRow) -> str:
     )
 
 
+class DueQuery(Struct, frozen=True, kw_only=True):
+    """A request for at most ``limit`` due schedules, by a pump that knows these wire names.
+
+    A request for a further page has the ``next_at`` and name of the last schedule in ``after``. Its
+    ``until`` is the time of the first page, so that the pages end although more runs become due.
+    """
+
+    limit: int
+    known: tuple[str, ...]
+    after: tuple[datetime, str] | None = None
+    until: datetime | None = None
+
+
 class SchedulesAnswer(Struct, frozen=True, kw_only=True):
-    """Some of the enabled schedules, by name; ``full`` means that more of them follow."""
+    """Some of the enabled schedules; ``full`` means that more of them follow.
+
+    The last page of due schedules has the next scheduled time after them in ``next_at``. The first
+    page says in ``has_unsaved`` whether an active schedule exists that code has not saved.
+    """
 
     schedules: tuple[ScheduleRow, ...]
     full: bool
     clock: datetime
+    next_at: datetime | None = None
+    has_unsaved: bool = False
 
 
 class RunResult(StrEnum):

@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from hashlib import sha256
 
 from msgspec.structs import replace
 
-from backwave_django.core.actions import ActionResult
+from backwave_django.core.actions import ActionResult, ScheduleAnswer
 from backwave_django.core.schedules.rules import first_plan
 from backwave_django.core.schedules.schedule import (
     Decision,
@@ -40,12 +41,14 @@ def apply_decision(
     )
     if decision.skipped_at is not None:
         moved = _note_skip(moved, decision.skipped_at, SkipReason.MISSED)
+        if decision.tick is None:
+            moved = replace(moved, missed_at=decision.skipped_at)
     if decision.tick is None or taken:
         return moved, RunResult.NOTED
     if row.spec.no_overlap and overlaps:
         moved = replace(moved, skipped=moved.skipped + 1)
         return _note_skip(moved, decision.tick, SkipReason.OVERLAP), RunResult.OVERLAPPED
-    return moved, RunResult.MINTED
+    return replace(moved, missed_at=None), RunResult.MINTED
 
 
 def apply_declaration(
@@ -56,15 +59,54 @@ def apply_declaration(
         made = ScheduleRow(spec=spec, owner=owner, created_at=now)
         return restart(made, now=now), DeclareRow(spec.name, DeclareResult.CREATED)
     if row.owner != owner:
-        whose = "an operator created it" if row.owner is None else f"it belongs to {row.owner!r}"
-        return None, DeclareRow(spec.name, DeclareResult.REFUSED, whose)
+        return None, DeclareRow(spec.name, DeclareResult.REFUSED, whose(row))
     differs = differences(row, spec)
     if not differs:
         return None, DeclareRow(spec.name, DeclareResult.UNCHANGED)
-    moved = replace(row, spec=spec, retired_at=None)
-    if row.spec.rule != spec.rule or row.retired_at is not None:
-        moved = restart(moved, now=now)
+    if row.retired_at is None:
+        moved = _change(row, spec, now=now)
+    else:
+        moved = restart(replace(row, spec=spec, retired_at=None, missed_at=None), now=now)
     return moved, DeclareRow(spec.name, DeclareResult.UPDATED, ", ".join(differs))
+
+
+def apply_save(
+    row: ScheduleRow | None, spec: ScheduleSpec, *, owner: str, now: datetime
+) -> tuple[ScheduleRow | None, ScheduleAnswer]:
+    """Apply what code saves at run time. Return the new row, or ``None`` to leave it alone."""
+    answer = check_owner(row, spec.name, owner=owner)
+    if answer.result is ActionResult.REFUSED:
+        return None, answer
+    moved, _declared = apply_declaration(row, spec, owner=owner, now=now)
+    return moved and replace(moved, shape=_shape(spec)), replace(answer, result=ActionResult.DONE)
+
+
+def check_owner(row: ScheduleRow | None, name: str, *, owner: str) -> ScheduleAnswer:
+    """Return whether code may change or delete a schedule at run time."""
+    if row is None:
+        return ScheduleAnswer(name=name, result=ActionResult.GONE)
+    if row.owner != owner:
+        return ScheduleAnswer(name=name, result=ActionResult.REFUSED, detail=whose(row))
+    return ScheduleAnswer(name=name, result=ActionResult.DONE)
+
+
+def whose(row: ScheduleRow) -> str:
+    """Return who has made a schedule, in words."""
+    return "an operator created it" if row.owner is None else f"it belongs to {row.owner!r}"
+
+
+def renamed(
+    rows: Mapping[str, ScheduleRow],
+    changed: Mapping[str, ScheduleRow],
+    aliases: Mapping[str, Sequence[str]] | None,
+) -> dict[str, str]:
+    """Return the new names of the schedules that ``declare`` has renamed, by their old names."""
+    return {
+        old: name
+        for name in changed.keys() - rows.keys()
+        for old in (aliases or {}).get(name, ())
+        if old in changed and changed[old].retired_at is not None
+    }
 
 
 def declare(
@@ -126,12 +168,14 @@ def apply_edit(
         return restart(made, now=now), ActionResult.DONE, ""
     if row.owner is not None:
         return None, ActionResult.REFUSED, "the schedule is declared in code: change it there"
-    moved = replace(row, spec=spec)
-    return (
-        restart(moved, now=now) if row.spec.rule != spec.rule else moved,
-        ActionResult.DONE,
-        "",
-    )
+    return _change(row, spec, now=now), ActionResult.DONE, ""
+
+
+def acknowledge(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
+    """End the report of a skipped run."""
+    if row.missed_at is None:
+        return None, ActionResult.REFUSED, "the schedule has no skipped run to acknowledge"
+    return replace(row, missed_at=None), ActionResult.DONE, ""
 
 
 def pause(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
@@ -167,7 +211,7 @@ def triggerable(row: ScheduleRow, *, overlaps: bool) -> tuple[ActionResult, str]
 
 def deletable(row: ScheduleRow) -> tuple[ActionResult, str]:
     """Return whether a schedule may be deleted. Pumps would recreate one that code declares."""
-    if row.owner is not None and row.retired_at is None:
+    if row.owner is not None and row.retired_at is None and not row.shape:
         return ActionResult.REFUSED, "the schedule is declared in code: remove it there"
     return ActionResult.DONE, ""
 
@@ -197,6 +241,24 @@ def view(row: ScheduleRow | None) -> Mapping[str, object]:
         "no_overlap": spec.no_overlap,
         "enabled": row.enabled,
     }
+
+
+def _change(row: ScheduleRow, spec: ScheduleSpec, *, now: datetime) -> ScheduleRow:
+    """Give a row another spec. A new rule starts from now, so a run that is due is skipped."""
+    moved = replace(row, spec=spec)
+    if row.spec.rule == spec.rule:
+        return moved
+    if row.enabled and row.next_at is not None and row.next_at <= now:
+        moved = replace(moved, skipped=row.skipped + 1, missed_at=row.next_at)
+        moved = _note_skip(moved, row.next_at, SkipReason.CHANGED)
+    return restart(moved, now=now)
+
+
+def _shape(spec: ScheduleSpec) -> str:
+    call = json.loads(spec.payload)
+    arguments = len(call.get("args", ())), sorted(call.get("kwargs", ()))
+    parts = json.dumps([spec.wire_name, spec.payload_version, spec.queue, arguments])
+    return sha256(parts.encode()).hexdigest()[:16]
 
 
 def _as_seen(row: ScheduleRow, seen: ScheduleRow) -> bool:

@@ -64,12 +64,15 @@ class Caller(Protocol):
 def _owner() -> str | None:
     """Return the tenant of a new call. A module has none, though a tenant's request imports it."""
     tenant = carrier.tenant()
-    frame = None if tenant is None else currentframe()
-    while frame is not None:
-        if frame.f_globals.get("__name__") == "importlib._bootstrap":
-            return None
+    return None if tenant is None or is_importing() else tenant
+
+
+def is_importing() -> bool:
+    """Return whether the caller runs because a module is being imported."""
+    frame = currentframe()
+    while frame is not None and frame.f_globals.get("__name__") != "importlib._bootstrap":
         frame = frame.f_back
-    return tenant
+    return frame is not None
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,14 +138,25 @@ class Signature(Generic[R_co]):
             raise InvalidOption("job", option, hint)
 
     def schedule_spec(
-        self, name: str | None, *, rule: Rule, catch_up: CatchUp, no_overlap: bool
+        self,
+        name: str | None,
+        *,
+        rule: Rule,
+        catch_up: CatchUp,
+        no_overlap: bool,
+        carries: bool = False,
     ) -> ScheduleSpec:
         """Return the schedule of this call; its name is the wire name unless one is given.
 
+        With ``carries``, its jobs get the current values of ``CARRY``.
         Raises what an enqueue would raise: for arguments that do not bind, or cannot be serialized.
         """
-        job = self.caller.new_job(self.args, self.kwargs, carries=False)
-        if SECRET_TAG in job.payload:  # Each migrate would change its ciphertext.
+        job = (
+            self.new_job()
+            if carries
+            else self.caller.new_job(self.args, self.kwargs, carries=False)
+        )
+        if SECRET_TAG in job.payload:  # Each migrate or save would change its ciphertext.
             hint = "a schedule cannot have secret arguments: let the job function look them up"
             raise InvalidOption("job", job.wire_name, hint)
         return ScheduleSpec(

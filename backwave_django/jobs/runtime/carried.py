@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from contextvars import Context, copy_context
 from enum import Enum
 from types import ModuleType
-from typing import Any
+from typing import Any, cast
 
 from asgiref.sync import sync_to_async
 from django.apps import apps
@@ -75,6 +75,14 @@ def _reads(path: str, value: TagValue) -> bool:
         return bool(import_string(path)() == value)
     except Exception:  # It may need a tenant.
         return False
+
+
+def private_schema() -> str | None:
+    """Return the schema of the current tenant, whether or not jobs carry it. Public is ``None``."""
+    tenants = load_tenants() if apps.apps_ready else None
+    with suppress(AttributeError):  # The database's backend is not that of django-tenants.
+        return None if tenants is None else cast("str | None", tenants.enqueuing_schema())
+    return None
 
 
 def load_tenants() -> ModuleType | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple
@@ -46,6 +46,8 @@ JUST_NOW = timedelta(minutes=10)
 MAX_FAILURES = 5
 #: Queues without a pump that have an alert each. More of them have one together.
 MAX_QUEUES = 3
+#: Schedules with the same problem that have an alert each. The others have one together.
+MAX_SCHEDULES = 10
 #: How long a queue may be without a pump after one has stopped in order.
 DEPLOY_GAP = timedelta(minutes=1)
 #: How long a queue may wait for a pump that is shutting down.
@@ -96,7 +98,7 @@ def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
     groups = {("pump", str(view.pump.pk)): view.pump.group for view in seen.pumps}
     found: dict[str, Alert] = {}
     for alert in _work_alerts(seen, clock, sums_up=False):
-        if alert.severe or alert.code in {"gone", "halted"}:
+        if alert.severe or alert.code in {"gone", "halted", "missed"}:
             subject = groups.get(alert.about, alert.about[1]) if alert.about else alert.remedy
             found[f"{alert.code} {subject}"] = alert
     for row in seen.failing:
@@ -342,6 +344,17 @@ def _lease_alerts(clock: datetime) -> Iterator[Alert]:
 
 
 def _schedule_alerts(schedules: Iterable[ScheduleView], clock: datetime) -> Iterator[Alert]:
+    counts: Counter[str] = Counter()
+    for alert in _alerts_of_each_schedule(schedules, clock):
+        counts[alert.code] += 1
+        if counts[alert.code] <= MAX_SCHEDULES:
+            yield alert
+        elif counts[alert.code] == MAX_SCHEDULES + 1:
+            text = _("More schedules have the same problem as this one. %(alert)s")
+            yield alert._replace(text=text % {"alert": alert.text}, about=("schedule", ""))
+
+
+def _alerts_of_each_schedule(schedules: Iterable[ScheduleView], clock: datetime) -> Iterator[Alert]:
     for view in schedules:
         about = ("schedule", view.schedule.name)
         words = {"schedule": view.schedule.name, "problem": view.problem}
@@ -356,3 +369,11 @@ def _schedule_alerts(schedules: Iterable[ScheduleView], clock: datetime) -> Iter
             command = remedies.start_command(remedies.group_for(view.schedule.queue))
             remedy %= {"name": view.schedule.wire_name, "command": command}
             yield Alert("overdue", text, remedy, about=about)
+        if view.missed_at is not None:
+            words["at"] = format_instant(view.missed_at, now=clock)
+            text = _("Schedule %(schedule)s skipped a run. It was due %(at)s.") % words
+            remedy = _(
+                "In the admin, run the schedule now or acknowledge the skipped run. To make up for "
+                'late runs automatically, pass catch_up="coalesce".'
+            )
+            yield Alert("missed", text, remedy, severe=False, about=about)

@@ -21,6 +21,7 @@ from backwave_django.monitor.database import connection
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.jobs.selection import segments_of
 from backwave_django.monitor.pagination import walk
+from backwave_django.monitor.schedules import saved_samples
 from backwave_django.store.backends import database_of
 
 #: The columns of a stored call. The tables may still be those of the release before.
@@ -62,11 +63,16 @@ def find_stranded() -> tuple[Counter[Stranded], int]:
     with _read_only():
         # Migrate updates or retires those that code declares.
         by_hand = Schedule.objects.using(get_config().database).filter(owner=None, retired_at=None)
-        for schedule in by_hand.only("name", *_CALL):
+        samples = saved_samples(using=by_hand.db) if _has_saved_schedules() else ()
+        for schedule in (*by_hand.only("name", *_CALL), *samples):
             problem = _problem(schedule)
             if problem is not None:
                 found[Stranded(schedule.wire_name, problem, schedule.name)] += 1
     return found, read
+
+
+def _has_saved_schedules() -> bool:
+    return not any(name.endswith("_saved_schedules") for name in find_unapplied(connection()))
 
 
 def limits_that_gain_a_rate() -> list[str]:

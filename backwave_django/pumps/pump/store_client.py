@@ -211,7 +211,7 @@ class StoreClient:
                 return self._beat(command, now=now, sent_at=sent_at)
             case c.Dispose():
                 return self._dispose(command, now=now, sent_at=sent_at)
-            case c.LoadSchedules() | c.EnqueueRuns():
+            case c.LoadSchedules() | c.LoadDueSchedules() | c.EnqueueRuns():
                 return self._execute_schedules(command, now=now, sent_at=sent_at)
             case _:
                 return self._execute_sweep(command, now=now, sent_at=sent_at)
@@ -239,8 +239,15 @@ class StoreClient:
                 return e.Purged(answer=self._observe_clock(answer, sent_at=sent_at))
 
     def _execute_schedules(
-        self, command: c.LoadSchedules | c.EnqueueRuns, *, now: datetime, sent_at: float
+        self,
+        command: c.LoadSchedules | c.LoadDueSchedules | c.EnqueueRuns,
+        *,
+        now: datetime,
+        sent_at: float,
     ) -> e.Event:
+        if isinstance(command, c.LoadDueSchedules):
+            due = self._store.load_due_schedules(command.query, now=now)
+            return e.SchedulesLoaded(answer=self._observe_clock(due, sent_at=sent_at))
         if isinstance(command, c.LoadSchedules):
             loaded = self._store.load_schedules(after=command.after, limit=command.limit)
             return e.SchedulesLoaded(answer=self._observe_clock(loaded, sent_at=sent_at))

@@ -9,15 +9,23 @@ from functools import partial
 from backwave_django.core.actions import ActionResult, Actor, ScheduleAnswer
 from backwave_django.core.schedules import transitions
 from backwave_django.core.schedules.schedule import DeclareRow, ScheduleRow, ScheduleSpec
+from backwave_django.logs import SafeLogger
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.schedules.rows import (
     insert_schedule,
+    lock_or_insert,
     lock_schedules,
     remove_schedule,
     update_schedules,
 )
-from backwave_django.store.schedules.runs import add_jobs, overlapping_schedules
+from backwave_django.store.schedules.runs import (
+    add_jobs,
+    overlapping_schedules,
+    rename_unfinished_jobs,
+)
 from backwave_django.store.sql.session import Session
+
+logger = SafeLogger("backwave.store")
 
 _GONE = (ActionResult.GONE, "")
 
@@ -37,12 +45,37 @@ def declare_schedules(
         changed, answers = transitions.declare(
             rows, specs, owner=owner, only_missing=only_missing, now=now, aliases=aliases
         )
-        update_schedules(session, [row for name, row in sorted(changed.items()) if name in rows])
+        _rewrite(session, [(rows[name], changed[name]) for name in sorted(changed.keys() & rows)])
         for name, row in sorted(changed.items()):
             if name not in rows:
                 # Pumps that start together make the same rows: the first of them wins.
                 insert_schedule(session, row)
+        for old, new in transitions.renamed(rows, changed, aliases).items():
+            rename_unfinished_jobs(session, old=old, new=new)
     return tuple(answers)
+
+
+def put_schedule(
+    session: Session, spec: ScheduleSpec, *, owner: str, now: datetime
+) -> ScheduleAnswer:
+    """Save a schedule for code; see ``Store.put_schedule``."""
+    new, _created = transitions.apply_save(None, spec, owner=owner, now=now)
+    assert new is not None
+    with session.executor.transaction():
+        row = lock_or_insert(session, new)
+        moved, answer = transitions.apply_save(row, spec, owner=owner, now=now)
+        if moved is not None:
+            _rewrite(session, [(row, moved)])
+    return answer
+
+
+def drop_schedule(session: Session, name: str, *, owner: str) -> ScheduleAnswer:
+    """Delete a schedule for code; see ``Store.drop_schedule``."""
+    with session.executor.transaction():
+        answer = transitions.check_owner(_lock_one(session, name), name, owner=owner)
+        if answer.result is ActionResult.DONE:
+            remove_schedule(session, name)
+    return answer
 
 
 def save_schedule(
@@ -53,7 +86,7 @@ def save_schedule(
         row = _lock_one(session, spec.name)
         moved, result, detail = transitions.apply_edit(row, spec, now=now)
         if moved is not None and row is not None:
-            update_schedules(session, [moved])
+            _rewrite(session, [(row, moved)])
         elif moved is not None and not insert_schedule(session, moved):
             moved, result, detail = None, ActionResult.CONFLICT, "the name was just taken"
         action = "create" if row is None else "change"
@@ -95,6 +128,8 @@ def trigger_schedule(session: Session, name: str, *, actor: Actor, now: datetime
             return _audit(audit, "trigger", name, outcome)
         job = row.job(session.new_id(), tick=None, now=now)
         add_jobs(session, [job])
+        if (moved := transitions.acknowledge(row)[0]) is not None:
+            update_schedules(session, [moved])
         _audit(audit, "trigger", name, outcome, after={"job": str(job.id)})
         return ScheduleAnswer(name=name, result=outcome[0], job_id=job.id)
 
@@ -108,6 +143,13 @@ def resume_schedule(session: Session, name: str, *, actor: Actor, now: datetime)
     """Let a schedule enqueue jobs again; see ``Store.resume_schedule``."""
     resumed = partial(transitions.resume, now=now)
     return _switch(Audit(session, actor, now), "resume", name, resumed)
+
+
+def acknowledge_schedule(
+    session: Session, name: str, *, actor: Actor, now: datetime
+) -> ScheduleAnswer:
+    """End the report of a skipped run; see ``Store.acknowledge_schedule``."""
+    return _switch(Audit(session, actor, now), "acknowledge", name, transitions.acknowledge)
 
 
 def _switch(
@@ -126,6 +168,15 @@ def _switch(
             update_schedules(session, [moved])
         before, after = {"enabled": row.enabled}, {"enabled": (moved or row).enabled}
         return _audit(audit, action, name, (result, detail), before=before, after=after)
+
+
+def _rewrite(session: Session, changes: Sequence[tuple[ScheduleRow, ScheduleRow]]) -> None:
+    """Replace each first row with the second, and log the due runs that new rules skip."""
+    update_schedules(session, [moved for _row, moved in changes])
+    for row, moved in changes:
+        if moved.skipped > row.skipped:
+            text = "schedule %r skipped its run of %s, because its rule was changed"
+            logger.warning(text, row.name, row.next_at)
 
 
 def _lock_one(session: Session, name: str) -> ScheduleRow | None:

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 
 from backwave_django.core.schedules.rules import Rule
-from backwave_django.core.schedules.schedule import ScheduleRow, ScheduleSpec
+from backwave_django.core.schedules.schedule import DueQuery, ScheduleRow, ScheduleSpec
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import in_turn, unless_taken
@@ -41,6 +41,12 @@ class _Stored(NamedTuple):
     last_skipped_at: datetime | None
     last_skip_reason: str | None
     problem: str
+    missed_at: datetime | None
+    shape: str
+
+
+class _Next(NamedTuple):
+    next_at: datetime
 
 
 _VALUES: Final = {name: f"%({name})s" for name in _Stored._fields} | {"tags": "{json:tags}"}
@@ -62,14 +68,24 @@ _LOCKED: Final = Statement(
 _FREE: Final = Statement(
     _SELECT + " FROM {schedule} s WHERE s.name {any:names} ORDER BY s.name {skip_locked:s}", _Stored
 )
-_ACTIVE: Final = Statement(
+_ONE: Final = Statement(_SELECT + " FROM {schedule} s WHERE s.name = %(name)s {lock:s}", _Stored)
+_ACTIVE: Final = " FROM {schedule} s WHERE s.enabled = {true} AND s.retired_at IS NULL AND "
+_UNSAVED: Final = Statement(
+    _SELECT + " FROM {schedule} s WHERE s.shape = '' AND s.name > %(after)s"
+    " AND s.enabled AND s.retired_at IS NULL ORDER BY s.name LIMIT %(limit)s",
+    _Stored,
+)
+_DUE: Final = Statement(
     _SELECT
-    + """
-FROM {schedule} s
-WHERE s.enabled AND s.retired_at IS NULL AND {bytewise:s.name} > %(after)s
-ORDER BY {bytewise:s.name} LIMIT %(limit)s
+    + _ACTIVE
+    + """s.next_at >= %(since)s AND s.next_at <= %(until)s
+  AND (s.next_at > %(since)s OR s.name > %(after)s) AND (s.problem = '' OR s.wire_name {any:known})
+ORDER BY s.next_at, s.name LIMIT %(limit)s
 """,
     _Stored,
+)
+_NEXT: Final = Statement(
+    "SELECT s.next_at" + _ACTIVE + "s.next_at > %(after)s ORDER BY s.next_at LIMIT 1", _Next
 )
 _ADD: Final = (
     "INSERT INTO {schedule} ("  # noqa: S608 - constants
@@ -77,6 +93,9 @@ _ADD: Final = (
     + f") VALUES ({', '.join(_VALUES.values())})"
 )
 _INSERT: Final = Statement(_ADD + " {or_nothing:name}", stepwise=unless_taken(_ADD))
+# On MySQL, this locks a row that exists for writing. A failed INSERT would share the lock with
+# other writers, and they would deadlock.
+_ENSURE: Final = Statement(_INSERT.text)
 _UPDATE: Final = Statement(
     "UPDATE {schedule} SET "  # noqa: S608 - constants
     + ", ".join(f'"{name}" = {value}' for name, value in _VALUES.items())
@@ -85,10 +104,42 @@ _UPDATE: Final = Statement(
 _DELETE: Final = Statement("DELETE FROM {schedule} WHERE name = %(name)s")
 
 
-def read_active_schedules(session: Session, *, after: str, limit: int) -> list[ScheduleRow]:
-    """Return the next active schedules after the name ``after``."""
-    found = session.executor.fetch(_ACTIVE, {"after": after, "limit": limit})
-    return [_row_of(stored) for stored in found]
+def select_active(condition: str) -> Statement[_Stored]:
+    """Return a statement for ``read_schedules``: the active schedules ``s`` with a condition."""
+    return Statement(_SELECT + _ACTIVE + condition, _Stored)
+
+
+def read_schedules(
+    session: Session, statement: Statement[_Stored], **given: object
+) -> list[ScheduleRow]:
+    """Return the schedules that a statement selects."""
+    return [_row_of(stored) for stored in session.executor.fetch(statement, given)]
+
+
+def read_unsaved_schedules(session: Session, *, after: str, limit: int) -> list[ScheduleRow]:
+    """Return the next active schedules after the name ``after`` that code has not saved."""
+    return read_schedules(session, _UNSAVED, after=after, limit=limit)
+
+
+def read_due_schedules(
+    session: Session, query: DueQuery, *, after: tuple[datetime, str], until: datetime
+) -> list[ScheduleRow]:
+    """Return the active schedules that follow a next time and a name, up to ``until``."""
+    given = {"since": after[0], "after": after[1], "until": until}
+    return read_schedules(session, _DUE, known=list(query.known), limit=query.limit, **given)
+
+
+def read_next_run(session: Session, *, after: datetime) -> datetime | None:
+    """Return the first time past ``after`` at which an active schedule is due."""
+    return next((row.next_at for row in session.executor.fetch(_NEXT, {"after": after})), None)
+
+
+def lock_or_insert(session: Session, row: ScheduleRow) -> ScheduleRow:
+    """Lock and return the schedule with the name of ``row``. If there is none, insert ``row``."""
+    while True:  # Another transaction may delete the schedule between the two statements.
+        session.executor.execute(_ENSURE, _parameters(row))
+        for stored in read_schedules(session, _ONE, name=row.name):
+            return stored
 
 
 def lock_schedules(

@@ -11,26 +11,33 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from backwave_django import telemetry
+from backwave_django.core.cron import Cron
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.schedules import transitions
 from backwave_django.core.schedules.schedule import (
     Decision,
+    DueQuery,
     RunResult,
     RunRow,
     RunsAnswer,
     ScheduleRow,
     SchedulesAnswer,
 )
+from backwave_django.logs import SafeLogger
 from backwave_django.store.hints import announce
 from backwave_django.store.insert import insert_plain
 from backwave_django.store.schedules.rows import (
     lock_free_schedules,
-    read_active_schedules,
+    read_due_schedules,
+    read_next_run,
+    read_unsaved_schedules,
     update_schedules,
 )
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.upkeep.due import find_due_sweeps
+
+logger = SafeLogger("backwave.store")
 
 
 class _Run(NamedTuple):
@@ -44,6 +51,12 @@ SELECT DISTINCT j.schedule FROM {job} j
 WHERE j.schedule {any:names} AND j.state IN ('scheduled', 'awaiting', 'leased')
 """
 )
+_RENAME: Final = Statement(
+    """
+UPDATE {job} SET schedule = %(new)s
+WHERE schedule = %(old)s AND state IN ('scheduled', 'awaiting', 'leased')
+"""
+)
 _TAKEN: Final = Statement(
     """
 SELECT j.schedule, j.scheduled_for FROM {job} j
@@ -53,13 +66,31 @@ WHERE j.schedule {any:names} AND j.scheduled_for {any:ticks}
 )
 
 
-def load_schedules(session: Session, *, after: str, limit: int) -> SchedulesAnswer:
-    """Return the next active schedules; see ``Store.load_schedules``."""
-    if not after:
+def load_due_schedules(session: Session, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
+    """Return a page of due schedules; see ``Store.load_due_schedules``."""
+    until, after, has_unsaved = query.until or now, query.after, False
+    if after is None:
         seen = find_due_sweeps(session, now=None)
-        if not seen.scheduled:
-            return SchedulesAnswer(schedules=(), full=False, clock=seen.clock)
-    rows = read_active_schedules(session, after=after, limit=limit)
+        first, has_unsaved = seen.first_run, bool(seen.scheduled)
+        if first is None or first > until:
+            return SchedulesAnswer(
+                schedules=(), full=False, clock=seen.clock, next_at=first, has_unsaved=has_unsaved
+            )
+        after = (first, "")
+    rows = read_due_schedules(session, query, after=after, until=until)
+    full = len(rows) == query.limit
+    return SchedulesAnswer(
+        schedules=tuple(rows),
+        full=full,
+        next_at=None if full else read_next_run(session, after=until),
+        has_unsaved=has_unsaved,
+        clock=session.clock(),
+    )
+
+
+def load_schedules(session: Session, *, after: str, limit: int) -> SchedulesAnswer:
+    """Return the next schedules to check for edits; see ``Store.load_schedules``."""
+    rows = read_unsaved_schedules(session, after=after, limit=limit)
     return SchedulesAnswer(
         schedules=tuple(rows),
         full=len(rows) == limit,
@@ -89,7 +120,24 @@ def enqueue_runs(session: Session, decisions: Sequence[Decision], *, now: dateti
             answers.append(RunRow(decision.name, result, None if job is None else job.id))
         update_schedules(session, moved)
         add_jobs(session, jobs)
+    for decision, answer in zip(decisions, answers, strict=True):
+        _log_skips(decision, answer.result)
     return RunsAnswer(rows=tuple(answers), clock=session.clock())
+
+
+def _log_skips(decision: Decision, result: RunResult) -> None:
+    if decision.skipped and result is not RunResult.STALE:
+        then = "enqueued a later run" if result is RunResult.MINTED else "enqueued no job"
+        text = "schedule %r skipped %d late run(s), the last of %s, and %s"
+        logger.warning(text, decision.name, decision.skipped, decision.skipped_at, then)
+    if result is RunResult.MINTED and decision.tick and decision.next_at:
+        rule = decision.seen.spec.rule.timetable(anchor=decision.seen.created_at)
+        if isinstance(rule, Cron) and rule.loses_run(decision.tick, decision.next_at):
+            text = "schedule %r loses runs before %s, because the clock skips their local times"
+            logger.warning(text, decision.name, decision.next_at)
+    if result is RunResult.OVERLAPPED:
+        text = "schedule %r skipped its run of %s, because an earlier job has not ended"
+        logger.info(text, decision.name, decision.tick)
 
 
 def add_jobs(session: Session, jobs: Sequence[NewJob]) -> None:
@@ -97,6 +145,11 @@ def add_jobs(session: Session, jobs: Sequence[NewJob]) -> None:
     if jobs:
         insert_plain(session, [telemetry.add_creation_span(job) for job in jobs])
         announce(session, [(job.queue, job.priority) for job in jobs])
+
+
+def rename_unfinished_jobs(session: Session, *, old: str, new: str) -> None:
+    """Give a renamed schedule the jobs that are not over, so that ``no_overlap`` sees them."""
+    session.executor.execute(_RENAME, {"old": old, "new": new})
 
 
 def overlapping_schedules(session: Session, names: Iterable[str]) -> set[str]:

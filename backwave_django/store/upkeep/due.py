@@ -33,7 +33,8 @@ class PendingSweeps(NamedTuple):
     - ``left_over``: the settle queue has a parent that has ended.
     - ``linked``: a job waits for another.
     - ``late``: a scheduled job is past its deadline.
-    - ``scheduled``: an active schedule exists.
+    - ``scheduled``: an active schedule exists that code has not saved.
+    - ``first_run``: the earliest next time of the active schedules.
     """
 
     lapsed: bool
@@ -43,6 +44,7 @@ class PendingSweeps(NamedTuple):
     linked: bool
     late: bool
     scheduled: bool
+    first_run: datetime | None
     clock: datetime
 
 
@@ -60,7 +62,10 @@ SELECT EXISTS (SELECT 1 FROM {lease} l WHERE l.expires_at <= COALESCE({instant:n
   EXISTS (SELECT 1 FROM {job} j{index:backwave_job_deadline}
     WHERE j.state = 'scheduled' AND j.deadline IS NOT NULL
     AND j.deadline <= COALESCE({instant:now}, {now})) AS late,
-  EXISTS (SELECT 1 FROM {schedule} s WHERE s.enabled AND s.retired_at IS NULL) AS scheduled,
+  (SELECT s.name FROM {schedule} s WHERE s.shape = '' AND s.enabled AND s.retired_at IS NULL
+    ORDER BY s.name LIMIT 1) IS NOT NULL AS scheduled,
+  (SELECT s.next_at FROM {schedule} s WHERE s.enabled = {true} AND s.retired_at IS NULL
+    AND s.next_at IS NOT NULL ORDER BY s.next_at LIMIT 1) AS first_run,
   {clock} AS clock
 """,
     PendingSweeps,

@@ -11,10 +11,17 @@ from hypothesis.stateful import initialize, rule
 from backwave_django.core.actions import ScheduleAnswer
 from backwave_django.core.contract import Store
 from backwave_django.core.schedules.rules import Rule
-from backwave_django.core.schedules.schedule import CatchUp, Decision, ScheduleSpec, decide
+from backwave_django.core.schedules.schedule import (
+    CatchUp,
+    Decision,
+    DueQuery,
+    ScheduleSpec,
+    decide,
+)
 from tests.conformance.differential.machine import RivalMachine
 from tests.support import builders as b
 
+DUE = DueQuery(limit=10, known=())
 names = st.sampled_from(("Tidy", "nightly", "tidy"))
 specs = st.builds(
     lambda name, rule, **options: b.schedule_spec(name, rule=rule, **options),
@@ -63,16 +70,19 @@ class Clockwork(RivalMachine):
         """A pump looks at schedules and mints; a late one has seen them as they were before."""
         self.rivals.pass_time(span)
         loaded = self.rivals.both(
-            lambda store: store.load_schedules(after="", limit=2),
-            lambda answer: (answer.schedules, answer.full),
+            lambda store: store.load_due_schedules(DUE, now=self.now),
+            lambda answer: (set(answer.schedules), answer.next_at, answer.has_unsaved),
         )
-        found = [decide(schedule, now=self.now) for schedule in loaded.schedules]
+        found = [
+            decide(schedule, now=self.now)
+            for schedule in sorted(loaded.schedules, key=lambda row: row.name)
+        ]
         decisions = [one for one in found if one is not None]
         if late:
             decisions, self.earlier = self.earlier, decisions
         self.take_up(self.rivals.enqueue_runs(decisions))
 
-    @rule(which=st.integers(0, 4), name=names, spec=specs)
+    @rule(which=st.integers(0, 7), name=names, spec=specs)
     def operate(self, which: int, name: str, spec: ScheduleSpec) -> None:
         audit: dict[str, Any] = {"actor": b.ACTOR, "now": self.now}
         acts: tuple[Callable[[Store], ScheduleAnswer], ...] = (
@@ -81,6 +91,9 @@ class Clockwork(RivalMachine):
             lambda store: store.trigger_schedule(name, **audit),
             lambda store: store.pause_schedule(name, **audit),
             lambda store: store.resume_schedule(name, **audit),
+            lambda store: store.acknowledge_schedule(name, **audit),
+            lambda store: store.put_schedule(spec, owner="saved", now=self.now),
+            lambda store: store.drop_schedule(name, owner="saved"),
         )
         made: list[UUID] = self.rivals.operate_schedule(acts[which])
         self.take_up(made)

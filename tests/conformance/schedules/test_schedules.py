@@ -106,6 +106,10 @@ def test_an_update_brings_a_schedule_in_line(store: Store, observe: Observe) -> 
         owner="shop",
         cursor=NOW,
         next_at=T0 + 2 * HOUR + 5 * MINUTE,
+        skipped=1,
+        last_skipped_at=T0 + HOUR,
+        last_skip_reason="changed",
+        missed_at=T0 + HOUR,
     )
 
 
@@ -350,7 +354,7 @@ def test_nothing_is_done_to_a_schedule_that_is_not_there(store: Store, observe: 
 
 
 def test_schedules_are_read_by_name_in_pages(store: Store) -> None:
-    names = ["B", "a", "b", "c", "é"]
+    names = ["a", "b", "c", "d", "é"]
     declare(store, *(schedule_spec(name) for name in names))
     pages = []
     after = ""
@@ -360,7 +364,7 @@ def test_schedules_are_read_by_name_in_pages(store: Store) -> None:
         if not answer.full:
             break
         after = pages[-1][-1]
-    assert pages == [["B", "a"], ["b", "c"], ["é"]]
+    assert pages == [["a", "b"], ["c", "d"], ["é"]]
 
 
 def test_a_read_schedule_says_what_a_pump_has_to_know(store: Store, observe: Observe) -> None:

@@ -4,9 +4,9 @@ from uuid import UUID
 from backwave_django.core.bounds import RUN_BATCH, SCHEDULE_BATCH
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.driver.upkeep import LOAD
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import (
+    DueQuery,
     RunResult,
     RunRow,
     RunsAnswer,
@@ -17,6 +17,15 @@ from tests.core.drivers import SECOND, SETTLE, T0, at, beaten, claimed, due, fre
 from tests.support.builders import schedule_row
 
 KNOWN = {"shop.pack": 1}
+LOAD = c.LoadDueSchedules(query=DueQuery(limit=RUN_BATCH, known=("shop.pack",)))
+REVIEW = c.LoadSchedules(limit=SCHEDULE_BATCH)
+
+
+def load(store, command, *, now):
+    """Return a store's answer to either command that reads schedules."""
+    if isinstance(command, c.LoadDueSchedules):
+        return store.load_due_schedules(command.query, now=now)
+    return store.load_schedules(after=command.after, limit=command.limit)
 
 
 def schedule(name="s", *, every=10.0, cursor=T0, **values):
@@ -31,8 +40,9 @@ def schedule(name="s", *, every=10.0, cursor=T0, **values):
     return schedule_row(**{**given, **values})
 
 
-def loaded(*schedules, full=False):
-    return e.SchedulesLoaded(answer=SchedulesAnswer(schedules=schedules, full=full, clock=T0))
+def loaded(*schedules, full=False, **more):
+    answer = SchedulesAnswer(schedules=schedules, full=full, clock=T0, **more)
+    return e.SchedulesLoaded(answer=answer)
 
 
 def minted(*rows):
@@ -56,10 +66,10 @@ def begun(**settings):
     return driver
 
 
-def looked(driver, *schedules, now):
+def looked(driver, *schedules, now, **more):
     """What a driver says to schedules that it is about to look at."""
     assert driver.step(e.Ticked(), now=now) == (LOAD,)
-    return driver.step(loaded(*schedules), now=now)
+    return driver.step(loaded(*schedules, **more), now=now)
 
 
 def recovered(driver, *, now):
@@ -78,7 +88,6 @@ def test_a_driver_leaves_schedules_alone_by_default():
 
 
 def test_schedules_are_looked_at_with_the_first_maintenance():
-    assert c.LoadSchedules(limit=SCHEDULE_BATCH) == LOAD
     assert resting().wake_at == at(5)
 
 
@@ -133,24 +142,72 @@ def test_what_is_left_to_others_does_not_keep_the_driver_awake():
     assert due(driver.wake_at) == at(5)
 
 
-def test_schedules_are_read_page_by_page():
+def test_a_driver_wakes_for_a_run_that_it_has_not_read():
     driver = begun()
-    following = driver.step(loaded(schedule("a"), schedule("b"), full=True), now=T0)
-    assert following == (c.LoadSchedules(limit=SCHEDULE_BATCH, after="b"),)
-    driver.step(loaded(schedule("c", every=2.0)), now=T0)
+    driver.step(loaded(next_at=at(2)), now=T0)
     driver.step(settled(), now=T0)
     assert driver.wake_at == at(2)
 
 
-def test_many_decisions_are_split_over_several_commands():
+def page_after(name, *, until):
+    query = DueQuery(limit=RUN_BATCH, known=("shop.pack",), after=(at(1), name), until=until)
+    return c.LoadDueSchedules(query=query)
+
+
+def test_sweeps_and_the_inbox_have_their_turn_between_pages_of_due_schedules():
     driver = resting()
-    rows = [schedule(f"{number:04}", every=1.0) for number in range(2 * RUN_BATCH + 1)]
-    sizes = []
-    commands = looked(driver, *rows, now=at(5))
-    while commands and isinstance(commands[0], c.EnqueueRuns):
-        sizes.append(len(commands[0].decisions))
-        commands = driver.step(minted(), now=at(5))
-    assert sizes == [RUN_BATCH, RUN_BATCH, 1]
+    (mint,) = looked(driver, schedule("a", every=1.0), now=at(5), full=True)
+    assert isinstance(mint, c.EnqueueRuns)
+    assert driver.step(minted(), now=at(5)) == (SETTLE,)
+    assert driver.step(settled(), now=at(5)) == ()
+    assert driver.step(e.InboxEmpty(), now=at(5)) == (page_after("a", until=at(5)),)
+
+
+def test_runs_that_become_due_do_not_begin_the_pages_again():
+    driver = resting(schedule(every=1.0))
+    looked(driver, schedule("a", every=1.0), now=at(1), full=True)
+    assert driver.step(minted(), now=at(2)) == ()
+    assert driver.step(e.InboxEmpty(), now=at(2)) == (page_after("a", until=at(1)),)
+    driver.step(loaded(schedule("b", every=1.0), full=True), now=at(2))
+    driver.step(minted(), now=at(3))
+    assert driver.step(e.InboxEmpty(), now=at(3)) == (page_after("b", until=at(1)),)
+    assert driver.step(loaded(next_at=at(2)), now=at(3)) == (LOAD,)
+
+
+def test_pages_continue_after_a_fault():
+    driver = resting(schedule(every=1.0))
+    (mint,) = looked(driver, schedule("a", every=1.0), now=at(1), full=True)
+    driver.step(e.StoreFaulted(commands=(mint,), problem="gone"), now=at(1))
+    assert recovered(driver, now=at(31))[-1] == SETTLE
+    driver.step(claimed(), now=at(31))
+    driver.step(settled(), now=at(31))
+    assert driver.step(e.InboxEmpty(), now=at(31)) == (page_after("a", until=at(1)),)
+
+
+def reviewing():
+    driver = begun()
+    driver.step(loaded(has_unsaved=True), now=T0)
+    driver.step(settled(), now=T0)
+    assert driver.step(e.InboxEmpty(), now=T0) == (REVIEW,)
+    return driver
+
+
+def test_each_round_of_upkeep_reviews_one_page_for_edits():
+    driver = reviewing()
+    assert driver.step(loaded(schedule("a"), full=True), now=T0) == ()
+    assert driver.wake_at == at(5)
+    looked(driver, now=at(5), has_unsaved=True)
+    driver.step(settled(), now=at(5))
+    following = c.LoadSchedules(limit=SCHEDULE_BATCH, after="a")
+    assert driver.step(e.InboxEmpty(), now=at(5)) == (following,)
+
+
+def test_review_continues_while_it_finds_edits():
+    driver = reviewing()
+    driver.step(loaded(schedule("a", next_at=None), full=True), now=T0)
+    driver.step(minted(), now=T0)
+    following = c.LoadSchedules(limit=SCHEDULE_BATCH, after="a")
+    assert driver.step(e.InboxEmpty(), now=T0) == (following,)
 
 
 def test_after_a_fault_decisions_are_made_again():
@@ -179,3 +236,11 @@ def test_a_schedule_without_a_next_run_wakes_nobody():
     assert isinstance(mint, c.EnqueueRuns)
     driver.step(minted(RunRow("s", RunResult.NOTED)), now=at(1))
     assert driver.wake_at == at(5)
+
+
+def test_dead_pumps_that_are_found_twice_go_before_the_sweeps_once():
+    driver = begun()
+    for _ in range(2):
+        driver.step(e.DeadPumpsFound(pumps=(UUID(int=7),)), now=T0)
+    assert driver.step(loaded(), now=T0) == (c.Dispose(pumps=(UUID(int=7),)),)
+    assert driver.step(e.Disposed(answer=settled().answer), now=T0) == (SETTLE,)

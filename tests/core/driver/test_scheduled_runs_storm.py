@@ -18,6 +18,7 @@ from backwave_django.core.lifecycle.leases import Beat, PumpInfo
 from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import RunResult, ScheduleSpec
+from tests.core.driver.test_scheduled_runs import load
 from tests.memory import MemoryStore
 
 pytestmark = pytest.mark.ci
@@ -152,7 +153,9 @@ class Pump:
             self.fault(command)
             return
         event = self.answered(command)
-        if fate < 0.05 and isinstance(command, c.LoadSchedules | c.EnqueueRuns):
+        if fate < 0.05 and isinstance(
+            command, c.LoadSchedules | c.LoadDueSchedules | c.EnqueueRuns
+        ):
             self.fault(command)  # it was done, and nobody was told
         else:
             self.tell(event)
@@ -172,8 +175,8 @@ class Pump:
             case c.Heartbeat(leases=leases):
                 beat = Beat(pump_id=self.id, leases=leases, lease_duration=LEASE)
                 return e.HeartbeatReturned(answer=store.heartbeat(beat, now=now))
-            case c.LoadSchedules(after=after, limit=limit):
-                return e.SchedulesLoaded(answer=store.load_schedules(after=after, limit=limit))
+            case c.LoadDueSchedules() | c.LoadSchedules():
+                return e.SchedulesLoaded(answer=load(store, command, now=now))
             case c.EnqueueRuns():
                 return self.storm.enqueue_runs(command, now=now)
             case _:

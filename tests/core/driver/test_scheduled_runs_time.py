@@ -14,6 +14,7 @@ from backwave_django.core.driver.driver import Driver
 from backwave_django.core.lifecycle.leases import Beat, PumpInfo
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import ScheduleSpec
+from tests.core.driver.test_scheduled_runs import load
 from tests.memory import MemoryStore
 
 pytestmark = pytest.mark.ci
@@ -68,8 +69,8 @@ class World:
                 return e.Expired(answer=store.expire_leases(limit=limit, now=now))
             case c.Settle(limit=limit):
                 return e.Settled(answer=store.settle(limit=limit, now=now))
-            case c.LoadSchedules(after=after, limit=limit):
-                return e.SchedulesLoaded(answer=store.load_schedules(after=after, limit=limit))
+            case c.LoadDueSchedules() | c.LoadSchedules():
+                return e.SchedulesLoaded(answer=load(store, command, now=now))
             case _:
                 assert isinstance(command, c.EnqueueRuns)
                 return self.enqueue_runs(command)

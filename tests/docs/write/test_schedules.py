@@ -25,3 +25,22 @@ def test_schedules_run_after_migrate(project, mailoutbox):
         assert [mail.subject for mail in mailoutbox] == ["Report of 2025-03-01"]
         assert jobs.exports.delete_older_than.mock_calls == [call(30)] * 2
         assert jobs.nightly.enqueue().wait(1).state == "succeeded"
+
+
+def test_customer_chooses_the_time_of_the_report(project, rf, admin_user):
+    project.module("reports", exports=Mock())
+    project.run(GUIDE.block("def nightly"))
+    project.run(GUIDE.block("def cleanup"))
+    jobs = project.run(GUIDE.block("def send_report"))
+    views = project.run(GUIDE.block("def choose_time"))
+
+    def choose(at, zone="Asia/Tokyo"):
+        request = rf.post("/", {"at": at, "zone": zone})
+        request.user = admin_user
+        return views.choose_time(request).status_code
+
+    with Harness(now=datetime(2025, 3, 1, tzinfo=UTC)) as harness:
+        assert [choose("09:30", "Mars"), choose("09:30")] == [400, 200]
+        assert [harness.advance(minutes=29), harness.advance(minutes=1)] == [0, 1]
+        assert (choose(""), harness.advance(days=2)) == (200, 0)
+    assert jobs.exports.send_to.mock_calls == [call(admin_user.pk)]

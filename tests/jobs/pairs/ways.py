@@ -23,61 +23,61 @@ from tests.tasks.framework import task
 #: y: the option has its effect. R: the user gets an error. -: the docs say that the option starts
 #: afresh. A dot: this way takes no options of single jobs.
 TABLE = """
-                          enqueue bulk commit task step gather schedule decorator observer requeue restart admin admin_schedule
-queue                     y y y y y y y y y y y y y
-priority                  y y y y y y y y y y y y y
-tags                      y y y y y y y y y y y y y
-retry                     y y y y y y y y y y y y y
-retry_on                  y y y y y y y y y y y y y
-give_up_on                y y y y y y y y y y y y y
-retry_delay               y y y y y y y y y y y y y
-timeout                   y y y y y y y y y y y y y
-timeout_mode              y y y y y y y y y y y y y
-limit                     y y y y y y y y y y y y y
-limit.by                  y y y y y y y y R y y y y
-limit.several             y y y y y y y y R y y y y
-limit.hold                y y y y y y y y y y y y y
-share                     y y y y y y y y R y y y y
-aliases                   y y y y y y y y y y y y y
-version                   y y y y y y y y y y y y y
-schedulable               y y y y y y y y y y y y y
-atomic                    y y y y y y y y y y y y y
-at_most_once              y y y y y y y y y y y y y
-own_process               y y y y y y y y y y y y y
-memory_limit              y y y y y y y y y y y y y
-about                     y y y y y y y y R y y y y
-unique                    y y y y y y R R R R R y R
-if_duplicate              y y y y y y R R R R R y R
-if_duplicate.wait         y y y y R R R R R R R y R
-debounce                  y y y y R R R R R R R y R
-max_wait                  y y y y R R R R R R R y R
-secret                    y y y y y y R y R y y y R
-options.queue             y y y y y y y . . y y . .
-options.priority          y y y y y y y . . y y . .
-options.tags              y y y y y y y . . y y . .
-options.about             y y y y y y y . . y y . .
-options.retry             y y y y y y R . . y y . .
-options.max_attempts      y y y y y y R . . y y . .
-options.timeout           y y y y y y R . . y y . .
-options.delay             y y y y y y R . . - - . .
-options.due_at            y y y y y y R . . - - . .
-options.deadline          y y y y y y R . . - - . .
-options.after             y y y y y y R . . y y . .
-options.after_mode        y y y y y y R . . y y . .
-options.unique            y y y y y y R . . R R . .
-options.if_duplicate      y y y y y y R . . R R . .
-options.if_duplicate.wait y y y y R R R . . R R . .
+                          enqueue bulk commit task step gather schedule decorator observer requeue restart admin admin_schedule saved
+queue                     y y y y y y y y y y y y y y
+priority                  y y y y y y y y y y y y y y
+tags                      y y y y y y y y y y y y y y
+retry                     y y y y y y y y y y y y y y
+retry_on                  y y y y y y y y y y y y y y
+give_up_on                y y y y y y y y y y y y y y
+retry_delay               y y y y y y y y y y y y y y
+timeout                   y y y y y y y y y y y y y y
+timeout_mode              y y y y y y y y y y y y y y
+limit                     y y y y y y y y y y y y y y
+limit.by                  y y y y y y y y R y y y y y
+limit.several             y y y y y y y y R y y y y y
+limit.hold                y y y y y y y y y y y y y y
+share                     y y y y y y y y R y y y y y
+aliases                   y y y y y y y y y y y y y y
+version                   y y y y y y y y y y y y y y
+schedulable               y y y y y y y y y y y y y y
+atomic                    y y y y y y y y y y y y y y
+at_most_once              y y y y y y y y y y y y y y
+own_process               y y y y y y y y y y y y y y
+memory_limit              y y y y y y y y y y y y y y
+about                     y y y y y y y y R y y y y y
+unique                    y y y y y y R R R R R y R R
+if_duplicate              y y y y y y R R R R R y R R
+if_duplicate.wait         y y y y R R R R R R R y R R
+debounce                  y y y y R R R R R R R y R R
+max_wait                  y y y y R R R R R R R y R R
+secret                    y y y y y y R y R y y y R R
+options.queue             y y y y y y y . . y y . . y
+options.priority          y y y y y y y . . y y . . y
+options.tags              y y y y y y y . . y y . . y
+options.about             y y y y y y y . . y y . . y
+options.retry             y y y y y y R . . y y . . R
+options.max_attempts      y y y y y y R . . y y . . R
+options.timeout           y y y y y y R . . y y . . R
+options.delay             y y y y y y R . . - - . . R
+options.due_at            y y y y y y R . . - - . . R
+options.deadline          y y y y y y R . . - - . . R
+options.after             y y y y y y R . . y y . . R
+options.after_mode        y y y y y y R . . y y . . R
+options.unique            y y y y y y R . . R R . . R
+options.if_duplicate      y y y y y y R . . R R . . R
+options.if_duplicate.wait y y y y R R R . . R R . . R
 """  # noqa: E501 - a table
 WAYS, *_LINES = map(str.split, TABLE.strip().splitlines())
 DECIDED = {name: dict(zip(WAYS, marks, strict=True)) for name, *marks in _LINES}
 #: The modules that make or revive jobs, with the ways that pass through each.
 MAKERS = {
     "jobs/enqueue/enqueue.py": "enqueue bulk commit task admin",
-    "jobs/enqueue/signatures.py": "step gather schedule decorator admin_schedule",
+    "jobs/enqueue/signatures.py": "step gather schedule decorator admin_schedule saved",
     "jobs/workflows.py": "step",
     "jobs/runtime/durable/parts.py": "gather",
     "jobs/observers.py": "observer",
-    "core/schedules/schedule.py": "schedule decorator admin_schedule",
+    "core/schedules/schedule.py": "schedule decorator admin_schedule saved",
     "store/operators/requeue.py": "requeue",
     "store/operators/workflows.py": "restart",
     # Celery's tasks declare no options of ours, and enqueue through ``BoundOptions``.
@@ -168,6 +168,12 @@ class Pair:
     def schedule(self):
         spec_of(self.bound.s("a"), name="checked", every=HOUR)  # as the system check does
         backwave.add_schedule(self.row.name, every=HOUR, job=self.bound.s("a"))
+
+    def saved(self):
+        backwave.save_schedule(self.row.name, every=HOUR, job=self.bound.s("a"))
+        row = Schedule.objects.get(name=self.row.name)
+        times = {name: getattr(row, name) - HOUR for name in ("created_at", "cursor", "next_at")}
+        Schedule.objects.filter(name=row.name).update(**times)
 
     def decorator(self):
         backwave.schedule(every=HOUR)(self.job_type)

@@ -50,6 +50,17 @@ def test_call_keeps_its_tenant_on_the_way_to_the_enqueue_or_is_refused(child_env
     assert seen == {"groups": ["commit", "view"], "content_type": 9001, "language": "fr"}, log
 
 
+def test_each_tenant_has_its_own_saved_schedules_and_changes_no_declared_one(child_environ):
+    seen, log = told(child_environ, "scheduling")
+    assert seen == {
+        "acme": ["of acme"],
+        "globex": ["kept", "of globex"],
+        "public": ["kept", "of public"],
+        "retired by acme": 0,
+        "retired by public": 1,
+    }, log
+
+
 def test_unique_key_of_another_tenant_is_refused_and_costs_no_job(child_environ):
     seen, log = told(child_environ, "colliding")
     assert seen == {"acme": ["first"], "globex": ["own"], "public": []}, log

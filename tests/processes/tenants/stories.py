@@ -9,16 +9,18 @@ from importlib import import_module
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
+from django.apps import apps
 from django.contrib import admin
 from django.contrib.auth.models import Group, User
 from django.db import connection, transaction
+from django.db.models.signals import post_migrate
 from django.test import Client
 from django.utils import translation
 from django_tenants.utils import schema_context, tenant_context
 
 import backwave_django as backwave
 from backwave_django import monitor
-from backwave_django.models import Job
+from backwave_django.models import Job, Schedule
 from backwave_django.monitor.database import database_clock
 from backwave_django.testing import Harness
 from tests.processes.tenants.jobs import KINDS, bridged, child, content_type, debounced, reset, who
@@ -85,6 +87,35 @@ def running(tenants):
         "lost": list(lost.order_by().values_list("state", "run").distinct()),
         "who": {name: asked[name].output for name in LIVING},
     }
+
+
+def scheduling(tenants):
+    with Harness() as harness:
+        for name in LIVING:
+            with tenant_context(tenants[name]):
+                backwave.save_schedule("report", every=60, job=child.s(f"of {name}"))
+                backwave.save_schedule("gone", every=60, job=child.s("kept"))
+        with schema_context("acme"):
+            assert [backwave.delete_schedule("gone") for _ in range(2)] == [True, False]
+            call = child.s("crossed")
+            with pytest.raises(backwave.UsageError, match="save_schedule"):
+                backwave.add_schedule("declared", every=60, job=child.s("declared"))
+        with schema_context("globex"), pytest.raises(backwave.UsageError, match="acme"):
+            backwave.save_schedule("crossed", every=60, job=call)
+        with pytest.raises(backwave.UsageError, match="another schedule"):
+            backwave.delete_schedule("acme/report")
+        harness.advance(seconds=61)
+    seen = {}
+    for name in LIVING:
+        with schema_context(name):
+            seen[name] = sorted(Group.objects.values_list("name", flat=True))
+    Schedule.objects.create(name="new", owner="default", cron="@daily", created_at=database_clock())
+    for name in ("acme", "public"):
+        with schema_context(name):
+            app = apps.get_app_config("backwave")
+            post_migrate.send(app, app_config=app, using="default", verbosity=0)
+        seen[f"retired by {name}"] = Schedule.objects.exclude(retired_at=None).count()
+    return seen
 
 
 def crossing(tenants):

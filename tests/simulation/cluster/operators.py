@@ -11,7 +11,7 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.workflows import RetryScope
 from backwave_django.core.limits.keys import queue_key
 from backwave_django.core.limits.rates import Rate
-from tests.simulation.cluster.work import workflow_id
+from tests.simulation.cluster.work import spec_of, workflow_id
 from tests.simulation.plans import Action
 
 if TYPE_CHECKING:
@@ -69,9 +69,8 @@ class Operators:
                 job_id = self._world.work.ids[int(action.target)]
                 verb = getattr(store, action.kind.replace(" ", "_"))
                 return lambda: verb([job_id], actor=ACTOR, now=now)
-            case "pause schedule" | "resume schedule" | "trigger":
-                verb = getattr(store, SCHEDULE_VERBS[action.kind])
-                return lambda: verb(action.target, actor=ACTOR, now=now)
+            case kind if kind == "trigger" or kind.endswith(" schedule"):
+                return partial(self._on_schedule, action, now=now)
             case "pause":
                 until = now + timedelta(seconds=action.value or 1.0)
                 return lambda: store.pause(action.target, until=until, actor=ACTOR, now=now)
@@ -82,6 +81,18 @@ class Operators:
             case _:
                 pump_id = self._world.nodes[int(action.target)].pump_id
                 return lambda: store.request_drain(pump_id, actor=ACTOR, now=now)
+
+    def _on_schedule(self, action: Action, *, now: datetime) -> Any:
+        """Act on a schedule. A save returns the row before and after it."""
+        store, name = self._world.store, action.target
+        if action.kind == "delete schedule":
+            return store.drop_schedule(name, owner="saved")
+        if action.kind != "save schedule":
+            return getattr(store, SCHEDULE_VERBS[action.kind])(name, actor=ACTOR, now=now)
+        (plan,) = (each for each in self._world.plan.schedules if each.name == name)
+        before = store.tables.schedules.get(name)
+        store.put_schedule(spec_of(plan), owner="saved", now=now)
+        return before, store.tables.schedules[name]
 
     def _bound(self, action: Action, *, now: datetime) -> None:
         """Set what bounds a queue or a key."""

@@ -143,6 +143,7 @@ class Trip:
             c.Settle: e.Settled,
             c.Purge: e.Purged,
             c.LoadSchedules: e.SchedulesLoaded,
+            c.LoadDueSchedules: e.SchedulesLoaded,
             c.EnqueueRuns: e.RunsEnqueued,
         }
         return made[type(command)](answer=answer)
@@ -172,6 +173,8 @@ class Trip:
                 return lambda: store.settle(limit=limit, now=now)
             case c.Purge(limit=limit):
                 return lambda: store.purge(limit=limit, now=now)
+            case c.LoadDueSchedules(query=query):
+                return lambda: store.load_due_schedules(query, now=now)
             case c.LoadSchedules(after=after, limit=limit):
                 return lambda: store.load_schedules(after=after, limit=limit)
             case c.EnqueueRuns(decisions=decisions):

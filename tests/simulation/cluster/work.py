@@ -27,7 +27,7 @@ def workflow_id(batch: int) -> UUID:
     return UUID(int=(1 << 80) + batch)
 
 
-def _spec(plan: SchedulePlan) -> ScheduleSpec:
+def spec_of(plan: SchedulePlan) -> ScheduleSpec:
     return ScheduleSpec(
         name=plan.name,
         rule=Rule(every_seconds=plan.every),
@@ -55,7 +55,10 @@ class Work:
 
     def begin(self) -> None:
         world = self._world
-        specs = [_spec(schedule) for schedule in world.plan.schedules]
+        specs = [spec_of(plan) for plan in world.plan.schedules if not plan.is_saved]
+        for plan in world.plan.schedules:
+            if plan.is_saved:
+                world.store.put_schedule(spec_of(plan), owner="saved", now=world.database_clock())
         world.store.declare_schedules(
             specs, owner="shop", only_missing=True, now=world.database_clock()
         )

@@ -204,6 +204,12 @@ STORE = (
         first=1_006,
     ),
     Mutation(
+        "each save starts a schedule again",
+        "memory.schedules:put_schedule",
+        "tables.schedules.get(spec.name)",
+        "None",
+    ),
+    Mutation(
         "ticks overlap",
         "memory.schedules:_overlaps",
         "job.new.schedule == name",

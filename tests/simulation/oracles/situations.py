@@ -72,7 +72,7 @@ NAMED = (
     "schedule: overlapped",
     "schedule: stale",
     "answer lost: EnqueueRuns",
-    "answer lost: LoadSchedules",
+    "answer lost: LoadDueSchedules",
     "operator: cancel",
     "operator: requeue",
     "operator: run now",

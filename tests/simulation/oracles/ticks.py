@@ -23,6 +23,12 @@ def each_tick_makes_one_job(step: "Step") -> Iterator[str]:
             step.watch.minted.add(tick)
 
 
+@invariant("same-save-changes-nothing")
+def saving_again_keeps_the_row(step: "Step") -> Iterator[str]:
+    if step.kind == "save schedule" and step.answer[0] not in {None, step.answer[1]}:
+        yield f"{step.answer[0]} became {step.answer[1]}"
+
+
 def _alone(step: "Step", schedule: str) -> bool:
     return step.tables.schedules[schedule].spec.no_overlap
 

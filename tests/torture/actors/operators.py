@@ -7,11 +7,13 @@ from uuid import UUID
 from django.db import connection
 from django.db.models import QuerySet
 
+import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.core.actions import ActionAnswer, Actor
 from backwave_django.core.lifecycle.states import REQUEUEABLE, TERMINAL
 from backwave_django.models import Job, Pump
 from backwave_django.monitor import database_clock
+from tests.torture import jobs
 from tests.torture.actors.enqueuers import has_room
 from tests.torture.actors.loops import EXPECTED, Random, Stop, choose, rounds
 from tests.torture.journal import Journal
@@ -20,6 +22,12 @@ PAUSABLE = ("plain", "swing", "lazy")
 TENANTS = ("torture.tenant-0", "torture.tenant-1", "torture.tenant-2")
 #: So that a row of the operator log can be told by it.
 TORTURER = "torturer"
+SAVED = "torture-saved"
+
+
+def save_schedule() -> None:
+    """Save the same values, as each save of a profile does. The audit of ticks covers its runs."""
+    backwave.save_schedule(SAVED, every=1, job=jobs.tick, no_overlap=True)
 
 
 class Operator:
@@ -40,6 +48,7 @@ class Operator:
             self.limit_key: 8,
             self.drain: 2,
             self.many: 5,
+            save_schedule: 10,
         }
 
     def run(self, stop: Stop) -> None:
