@@ -344,11 +344,12 @@ class Node:
         finally:
             # The query opened a connection that this thread will not use again.
             connections.close_all()
+        # This comes first, because a pump that stops when idle may exit after any other event.
+        for pump in self.pumps if has_lost else ():
+            pump.inbox.put(LostJobsFound())
         if dead:
             logger.warning("dead pumps on this host: %d, recovering their jobs", len(dead))
             self.pumps[0].inbox.put(DeadPumpsFound(pumps=dead))
-        for pump in self.pumps if has_lost else ():
-            pump.inbox.put(LostJobsFound())
 
 
 def _sync_schedules_at_start(store: PumpStore, now: datetime) -> None:

@@ -119,7 +119,7 @@ class Node:
             self._inbox.append(e.DeadPumpsFound(pumps=(before,)))
         leases = world.store.tables.leases.values()
         if self._runs_until_idle() and any(one.expires_at <= self.now() for one in leases):
-            self._inbox.append(e.LostJobsFound())
+            self._inbox.appendleft(e.LostJobsFound())
         self.turn()
 
     def crash(self) -> None:
