@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
+from uuid import UUID
 
 from django.db.models import Count, Q, Value
 from django.db.models.functions import StrIndex
@@ -36,10 +37,12 @@ from backwave_django.core.limits.rates import UnreadableRate, stored_rate
 from backwave_django.core.limits.windows import UnreadableWindow, stored_window
 from backwave_django.core.texts import shell_word, trim
 from backwave_django.jobs.declare.registry import declared_limits
-from backwave_django.models import Bucket, Job, Lease, Limit, Queue
+from backwave_django.models import Job, Lease, Limit, Queue
 from backwave_django.models.queue import Hold
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_instant
+from backwave_django.store import default_store
+from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The source of a queue's limit, if it is not ``OPERATOR``.
@@ -49,6 +52,34 @@ MAX_SHOWN: Final = 200
 #: More limits than operators set by hand.
 MAX_LIMITS: Final = 1_000
 _JOINED: Final = Q(limit_key__range=JOINED_RANGE)
+
+
+class _Row(NamedTuple):
+    """A row about a key, from the table that ``kind`` names."""
+
+    kind: str
+    key: str
+    number: int | None
+    rate: str | None
+    at: datetime | None
+    job_id: UUID | None
+
+
+# One statement for all, because pages have a budget. Patterns are few, and read with the keys.
+_ROWS: Final = Statement(
+    """
+SELECT 'hold' AS kind, h.key, NULL AS number, NULL AS rate, h.until AS at, h.job_id FROM {hold} h
+WHERE h.key {any:keys}
+UNION ALL SELECT 'limit', c.key, c."limit", c.rate, NULL, NULL FROM {limit} c
+WHERE c.key {any:keys} AND c.source = 'operator'
+UNION ALL SELECT 'limit', c.key, c."limit", c.rate, NULL, NULL FROM {limit} c
+WHERE c.source = 'pattern'
+UNION ALL SELECT 'bucket', b.key, NULL, NULL, b.full_at, NULL FROM {bucket} b WHERE b.key {any:keys}
+UNION ALL SELECT 'reservation', r.key, NULL, NULL, r.until, NULL FROM {reservation} r
+WHERE r.key {any:keys}
+""",
+    _Row,
+)
 
 
 class LimitView(NamedTuple):
@@ -64,6 +95,7 @@ class LimitView(NamedTuple):
     running: int
     next_start: datetime | None
     last_hold: Hold | None
+    may_be_reserved: bool
     clock: datetime
 
     @property
@@ -94,16 +126,17 @@ def limit_views(
     known = declared.limits_of(
         {k: name for k, name in names.items() if name in declared.by_job_type}
     )
-    chosen = _read_operator_limits(keys)
+    rows = default_store().executor.fetch(_ROWS, {"keys": list(keys)})
+    chosen = Limits({r.key: Cap(r.number, stored_rate(r.rate)) for r in rows if r.kind == "limit"})
     held = {key: resolve_limit(key, chosen=chosen, declared=known) for key in keys}
     running = _count_running(keys) if running is None else running
-    full = _buckets([key for key, found in held.items() if found.cap.rate is not None])
-    holds = Hold.objects.using(get_config().database).in_bulk([k for k in keys if not queue_of(k)])
+    ahead = {(row.kind, row.key): row.at for row in rows if row.at and row.at > clock}
+    holds = {r.key: Hold(key=r.key, until=r.at, job_id=r.job_id) for r in rows if r.job_id and r.at}
     views = {}
     for key, found in held.items():
         at = clock
         if found.cap.rate is not None:
-            at = found.cap.rate.next_token(full.get(key), now=clock)
+            at = found.cap.rate.next_token(ahead.get(("bucket", key)), now=clock)
         views[key] = LimitView(
             key=key,
             holding=found,
@@ -111,6 +144,7 @@ def limit_views(
             running=running.get(key, 0),
             next_start=at if at > clock else None,
             last_hold=holds.get(key),
+            may_be_reserved=("reservation", key) in ahead,
             clock=clock,
         )
     return views
@@ -193,14 +227,6 @@ def _sort_key(key: str) -> tuple[bool, bool, str]:
     return queue_of(key) is None, not is_pattern(key), key
 
 
-def _read_operator_limits(keys: Sequence[str]) -> Limits:
-    """Read the operators' limits of ``keys`` with the patterns, which are few."""
-    which = Q(pk__in=keys, source=OPERATOR) | Q(source=PATTERN)
-    rows = Limit.objects.using(get_config().database).filter(which)
-    found = rows.values_list("key", "limit", "rate")
-    return Limits({key: Cap(number, stored_rate(rate)) for key, number, rate in found})
-
-
 def _count_running(keys: Collection[str]) -> Mapping[str, int]:
     leases = Lease.objects.using(get_config().database).order_by()
     queues = [queue for key in keys if (queue := queue_of(key)) is not None]
@@ -209,11 +235,6 @@ def _count_running(keys: Collection[str]) -> Mapping[str, int]:
     for queue, limit_key, count in held.values_list("queue", "limit_key").annotate(Count("pk")):
         found.update(dict.fromkeys(keys_of(queue, limit_key), count))
     return found
-
-
-def _buckets(keys: Sequence[str]) -> Mapping[str, datetime]:
-    rows = Bucket.objects.using(get_config().database).filter(pk__in=keys)
-    return dict(rows.values_list("key", "full_at"))
 
 
 def opens_at(window: str | None, *, now: datetime) -> datetime | None:

@@ -48,7 +48,7 @@ class ClaimContext:
     @cached_property
     def reservations(self) -> Mapping[str, Reservation]:
         """The places that are reserved under the jobs' keys."""
-        keys = [key for key in self.limits if queue_of(key) is None]
+        keys = [key for key, view in self.limits.items() if view.may_be_reserved]
         return read_reservations(default_store(), keys, now=self._clock)
 
     @cached_property

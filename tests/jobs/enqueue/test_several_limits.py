@@ -203,3 +203,33 @@ def test_operator_sees_and_lifts_a_hold(harness, admin_client, where):
         ("lift_hold", "several.shop:7")
     ]
     assert harness.run_until_idle() == 1
+
+
+def test_line_keeps_its_order_and_a_sleeping_job_has_no_place(harness):
+    seen = []
+    limits = [Limit("several.one", 1), SHOP]
+
+    @backwave.job("several.nap", limit=limits, unique=lambda shop: f"s{shop}", if_duplicate="wait")
+    def nap(shop, ctx=backwave.context()):
+        ctx.snooze("nap", 60)
+        seen.append(ctx.leased.job_id)
+
+    first, second, other = nap.enqueue_many([(7,), (7,), (8,)])
+    harness.advance(seconds=60)
+    assert set(seen) == {first.id, other.id}
+    harness.advance(seconds=60)
+    assert seen[2:] == [second.id]
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+def test_hold_outlasts_the_rollback_of_a_step_or_an_atomic_job(harness, atomic):
+    def call_shop():
+        raise held()
+
+    @backwave.job("several.steps", limit=[SHOP, VENDOR], atomic=atomic)
+    def steps(shop, ctx=backwave.context()):
+        return call_shop() if atomic else ctx.remember("call", call_shop)
+
+    steps.enqueue_many([(7,)])
+    harness.run_until_idle()
+    assert Hold.objects.get().key == "several.shop:7"
