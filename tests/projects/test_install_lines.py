@@ -122,7 +122,8 @@ def test_the_line_installs_what_its_section_needs(  # noqa: PLR0917 - fixtures
     project.append("notes/jobs.py", imports)
     if "CELERY_" in settings:
         project.append("shop/__init__.py", CELERY_APP)
-    project.append("shop/settings.py", f'import os; os.environ["JOB_KEY"] = "{"A" * 43}="')
+    secrets = {"JOB_KEY": f"{'A' * 43}=", "DATABASE_PASSWORD": ""}
+    project.append("shop/settings.py", f"import os; os.environ.update({secrets})")
     project.append(
         "shop/settings.py",
         f"{settings.replace('[..., ', '[*INSTALLED_APPS, ')}\n"

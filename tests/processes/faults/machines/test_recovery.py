@@ -183,10 +183,12 @@ def test_a_wrong_guess_about_who_is_dead_is_harmless(field, ledger, closed):
 @pytest.mark.parametrize(
     "count", [600, pytest.param(100_000, marks=pytest.mark.long)], ids=["small", "large"]
 )
+@pytest.mark.timeout(600)  # It allows the large case 230 s to recover.
 def test_many_leases_that_lapse_at_once_hold_up_nobody(field, ledger, closed, count):
     jobs.query.options(queue="elsewhere").enqueue_many([()] * count)
-    while (left := Job.objects.filter(queue="elsewhere", state="scheduled").count()) > 0:
-        strand("elsewhere", limit=min(left, 100))
+    for _ in range(count // 100):
+        strand("elsewhere", limit=100)
+    assert Lease.objects.count() == count
     process = field.ready()
     fresh = field_jobs.noop.enqueue()
     until(lambda: ledger.of("start"), seconds=15)
