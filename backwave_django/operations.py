@@ -3,7 +3,7 @@
 The admin, the management commands and handles call these and nothing else. Each action is a
 compare-and-set on the state of its target, and records the actor, time, reason and result in the
 same transaction. So an action that comes twice, or too late, changes nothing and reports that. The
-caller must check permissions.
+caller must check permissions. In a tenant of django-tenants, all other jobs are ``gone``.
 
 ``now`` is the database's time, ``monitor.database_clock()``. Jobs that an action makes due are due
 at that time.
@@ -24,10 +24,12 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import F, QuerySet
 
+from backwave_django.compat.deprecation import old_function
 from backwave_django.compat.limits import old_setter
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
 from backwave_django.core.actions import (
+    KEY_SUCCEEDED,
     ActionAnswer,
     ActionResult,
     Actor,
@@ -48,8 +50,9 @@ from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.validators import check_key, check_wait_name, validate_instant
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Checkpoint, FailureGroup, Limit, OperatorAction, Queue
-from backwave_django.store import default_store
+from backwave_django.store import default_store, inputs
 from backwave_django.store.sql.pauses import give_way
+from backwave_django.store.tenant_jobs import foreign_jobs
 
 if TYPE_CHECKING:
     from django.contrib.auth.base_user import AbstractBaseUser
@@ -105,6 +108,7 @@ def requeue(
     *,
     from_beginning: bool = False,
     from_step: str | None = None,
+    repeat_succeeded: bool | None = None,
     actor: Actor,
     now: datetime,
 ) -> tuple[ActionAnswer, ...]:
@@ -112,8 +116,12 @@ def requeue(
 
     Jobs continue from their saved positions, unless ``from_beginning`` or ``from_step``. Jobs that
     were cancelled because of them wait again: see the ``dependents`` of each answer.
+
+    A job whose unique key has succeeded since is a ``conflict``, unless ``repeat_succeeded``. By
+    default, a single job is requeued with a warning, but its dependents are not.
     """
     start: dict[str, Any] = {"from_beginning": from_beginning, "from_step": from_step}
+    start["repeat_succeeded"] = repeat_succeeded
     return tuple(on_jobs("requeue", dict.fromkeys(job_ids), actor=actor, now=now, **start))
 
 
@@ -121,26 +129,60 @@ def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> 
     """End a job's sleep, or time its wait for an event out. ``None`` means its only such wait."""
     _check_reason(actor)
     name = None if name is None else check_wait_name(name)
+    if foreign_jobs(pk=job_id):
+        return _gone(job_id)
     return default_store().end_wait(job_id, name, actor=actor, now=now)
 
 
 def find_parts(job_ids: Iterable[UUID]) -> list[UUID]:
     """Return the unfinished jobs that only these jobs gather, to any depth. Changes nothing."""
-    return default_store().find_parts(list(job_ids))
+    return default_store().find_parts(_own(job_ids))
 
 
 def send_event(
-    job_id: UUID, name: str, value: object, *, actor: Actor, now: datetime
+    job_id: UUID, name: str, value: object, *, actor: Actor | None, now: datetime
 ) -> ActionAnswer:
     """Send an event to a job. The operator log keeps its name, but not its value."""
-    _check_reason(actor)
+    if actor is not None:
+        _check_reason(actor)
     text = encode(value, where="value", limit=bounds.MAX_OUTPUT_BYTES)
+    if foreign_jobs(pk=job_id):
+        return _gone(job_id)
     return default_store().send_event(job_id, check_wait_name(name), text, actor=actor, now=now)
 
 
 def count_dependents(job_ids: Iterable[UUID]) -> int:
     """Return how many other jobs a requeue of these would include now. Changes nothing."""
-    return default_store().count_dependents(list(job_ids))
+    return default_store().count_dependents(_own(job_ids))
+
+
+def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
+    """Return the jobs whose unique key has succeeded since. Changes nothing."""
+    store = default_store()
+    return {each for batch in _batches(job_ids) for each in store.find_repeats(_own(batch))}
+
+
+def left_out(answers: Iterable[ActionAnswer]) -> set[UUID]:
+    """Return the jobs and dependents that a requeue left out, because their key has succeeded."""
+    every = (each for answer in answers for each in (answer, *answer.dependents))
+    return {x.job_id for x in every if x.detail == KEY_SUCCEEDED and not x.result.changed}
+
+
+def _own(job_ids: Iterable[UUID]) -> list[UUID]:
+    foreign = foreign_jobs(pk__in=(ids := list(job_ids)))
+    return [job_id for job_id in ids if job_id not in foreign]
+
+
+def _gone(job_id: UUID) -> ActionAnswer:
+    return ActionAnswer(job_id=job_id, result=ActionResult.GONE, state=None)
+
+
+def _in_tenant(
+    act: Callable[..., tuple[ActionAnswer, ...]], batch: Sequence[UUID], **options: Any
+) -> tuple[ActionAnswer, ...]:
+    """Act on those jobs of one batch that the current tenant may reach."""
+    answers = {answer.job_id: answer for answer in act(_own(batch), **options)}
+    return tuple(answers.get(job_id) or _gone(job_id) for job_id in batch)
 
 
 def run_now(job_ids: Iterable[UUID], *, actor: Actor, now: datetime) -> tuple[ActionAnswer, ...]:
@@ -169,9 +211,11 @@ def on_jobs(
     if action == "move":
         options = _read_move(**options)
     store = default_store()
-    act: Callable[..., tuple[ActionAnswer, ...]] = getattr(store, action)
+    act: Callable[..., tuple[ActionAnswer, ...]] = partial(_in_tenant, getattr(store, action))
+    repeat = options.pop("repeat_succeeded", None) if action == "requeue" else True
     if action == "requeue":
         _check_start(**options)
+        options["may_repeat"] = None if repeat else ()
         act = partial(_requeue_once, act, {})
     if action == "cancel":
         act = partial(_cancel_and_warn, act)
@@ -179,14 +223,14 @@ def on_jobs(
     counts: Counter[ActionResult] = Counter()
     for batch in _batches(job_ids):
         if whole is None and chosen is None and len(batch) == 1:
+            options |= {"may_repeat": batch} if repeat is None else {}
             yield from act(batch, actor=actor, now=now, **options)
             continue
         if whole is not None:
             give_way(store)
         with transaction.atomic(using=get_config().database):
             whole = whole or _create_summary_entry(action, chosen or {}, actor=actor, now=now)
-            part = replace(actor, part_of=whole.pk)
-            answers = act(batch, actor=part, now=now, **options)
+            answers = act(batch, actor=replace(actor, part_of=whole.pk), now=now, **options)
             counts.update(answer.result for answer in answers)
             whole.after = counts
             whole.result = max(counts, key=lambda result: (result.changed, counts[result]))
@@ -224,6 +268,10 @@ def _requeue_once(
     """Requeue one batch. A dependent in ``taken`` from an earlier batch counts as requeued."""
     answers = act([job_id for job_id in batch if job_id not in taken], **options)
     taken |= {each.job_id: each for each in dependents_of(answers) if each.result.changed}
+    for each in (*answers, *dependents_of(answers)):
+        if each.detail == KEY_SUCCEEDED and options["actor"].source in {"code", "trial"}:
+            what = "was requeued, although" if each.result.changed else "was not requeued, because"
+            logger.warning("job %s %s %s", each.job_id, what, each.detail)
     by_id = {answer.job_id: answer for answer in answers}
     return tuple(by_id.get(job_id) or taken[job_id] for job_id in batch)
 
@@ -238,17 +286,15 @@ def _create_summary_entry(
     action: str, chosen: Mapping[str, str], *, actor: Actor, now: datetime
 ) -> OperatorAction:
     """Create the entry of the operator log that sums up an action on many jobs."""
-    return OperatorAction.objects.using(get_config().database).create(
-        at=now,
-        actor_name=actor.name,
-        actor_id=actor.user_id,
-        source=actor.source,
-        action=action,
-        target_kind="jobs",
-        reason=actor.reason,
-        before=redact_conditions(chosen, action=action),
-        result=ActionResult.REFUSED,
-    )
+    before = redact_conditions(chosen, action=action)
+    return _log(action, "jobs", actor, at=now, before=before, result=ActionResult.REFUSED)
+
+
+def _log(action: str, kind: str, actor: Actor, **fields: Any) -> OperatorAction:
+    """Create an entry of the operator log. By default, its result is ``done``."""
+    who = {"actor_name": actor.name, "actor_id": actor.user_id, "source": actor.source}
+    row = {"action": action, "target_kind": kind, "reason": actor.reason, "result": "done"}
+    return OperatorAction.objects.using(get_config().database).create(**who | row | fields)
 
 
 def pause(queue: str, *, until: datetime | None = None, actor: Actor, now: datetime) -> None:
@@ -290,6 +336,8 @@ limit_queue = old_setter(set_limit, "limit_queue")
 rate_queue = old_setter(set_limit, "rate_queue")
 limit_key = old_setter(set_limit, "limit_key")
 rate_key = old_setter(set_limit, "rate_key")
+store_input = old_function(inputs.store_input, "keep large values in your own models")
+read_input = old_function(inputs.read_input, "keep large values in your own models")
 
 
 def open_queue(queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:
@@ -358,18 +406,8 @@ def acknowledge_failure(key: str, *, actor: Actor, now: datetime) -> bool:
         groups = FailureGroup.objects.using(alias).filter(pk=key)
         if not groups.update(**known):
             return False
-        OperatorAction.objects.using(alias).create(
-            at=now,
-            actor_name=actor.name,
-            actor_id=actor.user_id,
-            source=actor.source,
-            action="acknowledge",
-            target_kind="failure",
-            target=key,
-            reason=actor.reason,
-            before=groups.values("wire_name", "error_class").get(),
-            result=ActionResult.DONE,
-        )
+        before = groups.values("wire_name", "error_class").get()
+        _log("acknowledge", "failure", actor, at=now, target=key, before=before)
     return True
 
 
@@ -386,18 +424,7 @@ def run_job_type(
     alias = get_config().database
     with transaction.atomic(using=alias):
         job_id = job_type.enqueue(*args, **kwargs).id
-        OperatorAction.objects.using(alias).create(
-            at=now,
-            actor_name=actor.name,
-            actor_id=actor.user_id,
-            source=actor.source,
-            action="run",
-            target_kind="job_type",
-            target=wire_name,
-            reason=actor.reason,
-            after={"job": str(job_id)},
-            result=ActionResult.DONE,
-        )
+        _log("run", "job_type", actor, at=now, target=wire_name, after={"job": str(job_id)})
     return job_id
 
 
@@ -419,21 +446,35 @@ def purge_steps(*, now: datetime) -> Iterator[int]:
 def cancel_workflow(workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
     """Cancel the waiting jobs of a workflow and request its running jobs to stop."""
     _check_reason(actor)
-    return default_store().cancel_workflow(workflow_id, actor=actor, now=now)
+    return _on_workflow(default_store().cancel_workflow, workflow_id, actor=actor, now=now)
 
 
 def retry_workflow(
-    workflow_id: UUID, *, scope: RetryScope, actor: Actor, now: datetime
+    workflow_id: UUID,
+    *,
+    scope: RetryScope,
+    repeat_succeeded: bool = False,
+    actor: Actor,
+    now: datetime,
 ) -> WorkflowAnswer:
     """Requeue the failed jobs of a workflow, all together; see ``RetryScope``."""
     _check_reason(actor)
-    return default_store().retry_workflow(workflow_id, scope=scope, actor=actor, now=now)
+    retry = partial(default_store().retry_workflow, scope=scope)
+    return _on_workflow(retry, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now)
 
 
-def restart_workflow(workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
+def restart_workflow(
+    workflow_id: UUID, *, repeat_succeeded: bool = False, actor: Actor, now: datetime
+) -> WorkflowAnswer:
     """Enqueue all jobs of an ended workflow again, as a new workflow with new IDs."""
     _check_reason(actor)
-    return default_store().restart_workflow(workflow_id, new_id=new_id, actor=actor, now=now)
+    act = partial(default_store().restart_workflow, new_id=new_id)
+    return _on_workflow(act, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now)
+
+
+def _on_workflow(act: Callable[..., WorkflowAnswer], flow: UUID, **by: Any) -> WorkflowAnswer:
+    gone = WorkflowAnswer(workflow_id=flow, result=ActionResult.GONE)
+    return gone if foreign_jobs(workflow=flow) else act(flow, **by)
 
 
 def redact_conditions(chosen: Mapping[str, str], *, action: str) -> dict[str, str]:

@@ -21,6 +21,10 @@ from backwave_django.core.actions import ActionAnswer, Actor
 from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.options import build_declaration
+from backwave_django.jobs.runtime.context import current
+
+#: This is a tag, because pumps of earlier releases would refuse another option.
+_REPEAT: Final = "backwave.repeat_succeeded"
 
 
 def _requeue_rest(
@@ -28,7 +32,8 @@ def _requeue_rest(
 ) -> dict[str, int]:
     """Requeue the jobs that nobody has requeued since the trial began, and count the results."""
     left = monitor.ended_by([UUID(each) for each in ids], datetime.fromisoformat(as_of))
-    now = monitor.database_clock()
+    now, ctx = monitor.database_clock(), current()
+    options |= {"repeat_succeeded": ctx is not None and _REPEAT in ctx.tags}
     answers = operations.on_jobs("requeue", left, actor=Actor(**actor), now=now, **options)
     return {result.value: number for result, number in operations.tally(answers).items()}
 
@@ -41,6 +46,7 @@ def begin(
     *,
     chosen: Mapping[str, str],
     from_beginning: bool = False,
+    repeat_succeeded: bool = False,
     actor: Actor,
     now: datetime,
 ) -> tuple[tuple[ActionAnswer, ...], int]:
@@ -48,21 +54,26 @@ def begin(
 
     No job follows if none of the first could be requeued.
     """
-    first, rest = job_ids[: monitor.TRIAL], job_ids[monitor.TRIAL :]
+    # Jobs that will be left out get their answer now, and take no place among the first.
+    repeats = set() if repeat_succeeded else operations.find_repeats(job_ids)
+    others = [job_id for job_id in job_ids if job_id not in repeats]
+    first, rest = [*others[: monitor.TRIAL], *repeats], others[monitor.TRIAL :]
     options: dict[str, Any] = {
         "chosen": operations.redact_conditions(chosen, action="requeue"),
         "from_beginning": from_beginning,
     }
     alias = get_config().database
     with transaction.atomic(using=alias):
-        answers = tuple(operations.on_jobs("requeue", first, actor=actor, now=now, **options))
+        how = options | {"repeat_succeeded": repeat_succeeded}
+        answers = tuple(operations.on_jobs("requeue", first, actor=actor, now=now, **how))
         tried = [answer.job_id for answer in answers if answer.result.changed]
         if not (tried and rest):
             return answers, 0
         # If the first jobs succeed, a pump serves their queue.
         parent = monitor.read_record(tried[0], using=alias)
         assert parent is not None, "this transaction has locked the job"
-        REQUEUE_REST.options(queue=parent.queue, after=tried).enqueue(
+        tags = {_REPEAT: True} if repeat_succeeded else {}
+        REQUEUE_REST.options(queue=parent.queue, after=tried, tags=tags).enqueue(
             [job_id.hex for job_id in rest],
             as_of=now.isoformat(),
             actor=asdict(replace(actor, source="trial")),

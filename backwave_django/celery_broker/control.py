@@ -32,6 +32,7 @@ from backwave_django.core.errors import InvalidOption, UndecodablePayload, Usage
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import new_id
+from backwave_django.jobs.runtime.carried import as_operator
 from backwave_django.monitor.pumps import ENDED, PumpView, pump_views
 from backwave_django.store import celery_results as tables
 
@@ -71,7 +72,8 @@ def count_due(queue: str) -> int:
 
 
 def _cancel(job_id: UUID) -> None:
-    operations.cancel([job_id], actor=_ACTOR, now=ports.get_ports().now())
+    with as_operator():  # The jobs of Celery's messages carry no tenant.
+        operations.cancel([job_id], actor=_ACTOR, now=ports.get_ports().now())
 
 
 def _number_of(signal: str | int | None) -> int:

@@ -34,6 +34,7 @@ from backwave_django.celery_broker.connections import (
 from backwave_django.celery_broker.messages import Message, shorten
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.jobs import ports
+from backwave_django.jobs.runtime.carried import as_operator
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.store import celery_results as tables
 
@@ -47,7 +48,8 @@ def insert_jobs(jobs: list[NewJob]) -> None:
 
 def exists(job_id: UUID | None) -> bool:
     """Return whether this thread's connection sees a job."""
-    return job_id is not None and ports.get_ports().monitor.read_record(job_id) is not None
+    with as_operator():  # The jobs of Celery's messages carry no tenant.
+        return job_id is not None and ports.get_ports().monitor.read_record(job_id) is not None
 
 
 def end_mark(job_id: UUID) -> str:

@@ -35,6 +35,16 @@ def old_attribute(old: str, instead: str, read: Callable[[Any], object]) -> Any:
     return property(get, doc=describe(old, instead))
 
 
+def old_function(function: Callable[P, R], instead: str) -> Callable[P, R]:
+    """Return a function of ``operations`` that has become internal."""
+
+    def call(*args: P.args, **kwargs: P.kwargs) -> R:
+        warn(f"operations.{function.__name__}()", instead)
+        return function(*args, **kwargs)
+
+    return call
+
+
 def old_keyword(old: str, *, new: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Let a function accept the keyword ``old`` for its parameter ``new``."""
 

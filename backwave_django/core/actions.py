@@ -10,6 +10,9 @@ from msgspec import Struct
 
 from backwave_django.core.lifecycle.states import JobState
 
+#: The ``detail`` of a requeue that repeats finished work, or leaves a job out for that reason.
+KEY_SUCCEEDED = "another job with its unique key has succeeded since"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Actor:
@@ -43,7 +46,7 @@ class ActionResult(StrEnum):
     REQUESTED = "requested"
     #: The job is in a state that the action does not apply to.
     REFUSED = "refused"
-    #: An unfinished job holds the same unique key.
+    #: An unfinished job holds the same unique key, or that key has succeeded since.
     CONFLICT = "conflict"
     #: The job is not in the database.
     GONE = "gone"

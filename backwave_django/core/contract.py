@@ -331,9 +331,9 @@ class Store(Protocol):
     def purge(self, *, limit: int, now: datetime) -> SweepAnswer:
         """Delete ended jobs past their retention, oldest first, with all their related rows.
 
-        A job stays while one of its dependents, or its workflow, is unfinished. The store also
-        deletes old operator actions, long unseen pumps without leases, and buckets that have been
-        full for ``PURGE_INTERVAL``. It deletes holds and reservations ``KEEP_ENDED_FOR`` after
+        A job stays up to a day longer than an unfinished or requeueable job needs it. The store
+        also deletes old operator actions, long unseen pumps without leases, and buckets that have
+        been full for ``PURGE_INTERVAL``. It deletes holds and reservations ``KEEP_ENDED_FOR`` after
         their end. The answer counts only jobs.
         """
 

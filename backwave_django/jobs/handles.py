@@ -11,7 +11,6 @@ from asgiref.sync import sync_to_async
 from django.db import connections
 
 from backwave_django.conf import get_config
-from backwave_django.core.bounds import MAX_OUTPUT_BYTES
 from backwave_django.core.durations import as_timeout, in_words
 from backwave_django.core.errors import (
     InsideTransaction,
@@ -24,8 +23,8 @@ from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
 from backwave_django.core.lifecycle.workflows import RetryScope, status_of
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import read_id
-from backwave_django.jobs.payload.codec import decode, encode
-from backwave_django.jobs.validators import actor_of, check_wait_name
+from backwave_django.jobs.payload.codec import decode
+from backwave_django.jobs.validators import actor_of
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator, Mapping
@@ -193,9 +192,8 @@ class JobHandle(Generic[R_co]):
         ``result`` of the answer is ``done``, ``conflict`` after an earlier event or the timeout,
         ``refused`` if the job has succeeded, or ``gone``.
         """
-        name, wired = check_wait_name(name), ports.get_ports()
-        text = encode(value, where="value", limit=MAX_OUTPUT_BYTES)
-        return wired.intake.send_event(self.id, name, text, actor=None, now=wired.now())
+        wired = ports.get_ports()
+        return wired.operations.send_event(self.id, name, value, actor=None, now=wired.now())
 
     async def asend(self, name: str, value: object = None) -> ActionAnswer:
         """``send`` for async code."""
@@ -215,6 +213,7 @@ class JobHandle(Generic[R_co]):
         *,
         from_beginning: bool = False,
         from_step: str | None = None,
+        repeat_succeeded: bool | None = None,
         actor: str,
         reason: str = "",
     ) -> ActionAnswer:
@@ -222,9 +221,13 @@ class JobHandle(Generic[R_co]):
 
         It continues from its saved position, unless ``from_beginning``. With ``from_step``, it
         takes the call or wait of that name again, and all later ones. See ``cancel``.
+
+        If its unique key has succeeded since, this logs a warning. With ``repeat_succeeded=False``,
+        the result is ``conflict`` instead. Such dependents come back only with ``True``.
         """
         start = {"from_beginning": from_beginning, "from_step": from_step}
-        return self._act("requeue", actor_of(actor, reason), **start)
+        who = actor_of(actor, reason)
+        return self._act("requeue", who, repeat_succeeded=repeat_succeeded, **start)
 
     def run_now(self, *, actor: str, reason: str = "") -> ActionAnswer:
         """Make a scheduled job due now. This does not shorten a wait. See ``cancel``."""
@@ -394,23 +397,33 @@ class WorkflowHandle:
         return wired.operations.cancel_workflow(self.id, actor=who, now=wired.now())
 
     def retry(
-        self, scope: RetryScope | str = RetryScope.FAILED, *, actor: str, reason: str = ""
+        self,
+        scope: RetryScope | str = RetryScope.FAILED,
+        *,
+        repeat_succeeded: bool = False,
+        actor: str,
+        reason: str = "",
     ) -> WorkflowAnswer:
         """Run the failed jobs again, and the jobs that were cancelled because of them.
 
-        With ``failed_and_below``, all jobs that depend on them run again too.
+        With ``failed_and_below``, all jobs that depend on them run again too. A job whose unique
+        key has succeeded since is left out with its dependents, unless ``repeat_succeeded``.
         """
         if scope not in tuple(RetryScope):
             raise InvalidOption("scope", scope, "must be 'failed' or 'failed_and_below'")
         wired, who = ports.get_ports(), actor_of(actor, reason)
-        return wired.operations.retry_workflow(
-            self.id, scope=RetryScope(scope), actor=who, now=wired.now()
-        )
+        how: dict[str, Any] = {"scope": RetryScope(scope), "repeat_succeeded": repeat_succeeded}
+        return wired.operations.retry_workflow(self.id, actor=who, now=wired.now(), **how)
 
-    def restart(self, *, actor: str, reason: str = "") -> WorkflowAnswer:
+    def restart(
+        self, *, repeat_succeeded: bool = False, actor: str, reason: str = ""
+    ) -> WorkflowAnswer:
         """Enqueue a copy of a workflow that has ended.
 
-        The answer's ``restarted_as`` is the ID of the copy.
+        The answer's ``restarted_as`` is the ID of the copy. The result is ``conflict`` if the
+        unique key of a failed job has succeeded since, unless ``repeat_succeeded``.
         """
         wired, who = ports.get_ports(), actor_of(actor, reason)
-        return wired.operations.restart_workflow(self.id, actor=who, now=wired.now())
+        return wired.operations.restart_workflow(
+            self.id, repeat_succeeded=repeat_succeeded, actor=who, now=wired.now()
+        )

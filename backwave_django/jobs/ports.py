@@ -26,7 +26,7 @@ from backwave_django.jobs.payload.codec import UNNAMED, decode_call
 
 
 class Intake(Protocol):
-    """Inserts new jobs, events and schedules, and tells the time."""
+    """Inserts new jobs and schedules, and tells the time."""
 
     def clock(self) -> datetime:
         """Return the database's time, or that of an open harness."""
@@ -38,12 +38,6 @@ class Intake(Protocol):
 
     def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Insert a workflow with its jobs, in the same transaction."""
-        ...
-
-    def send_event(
-        self, job_id: UUID, name: str, value: str, *, actor: Actor | None, now: datetime
-    ) -> ActionAnswer:
-        """Save an event for a job, in the same transaction."""
         ...
 
     def put_schedule(self, spec: ScheduleSpec, *, owner: str, now: datetime) -> ScheduleAnswer:
@@ -242,6 +236,11 @@ class Operations(Protocol):
     ) -> ActionAnswer:
         """End a job's sleep, or time its wait for an event out."""
 
+    def send_event(
+        self, job_id: UUID, name: str, value: object, *, actor: Actor | None, now: datetime
+    ) -> ActionAnswer:
+        """Save an event for a job, in the caller's transaction."""
+
     def find_parts(self, job_ids: Iterable[UUID]) -> list[UUID]:
         """Return the unfinished jobs that only these jobs gather."""
 
@@ -259,12 +258,10 @@ class Operations(Protocol):
     def cancel_workflow(self, workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
         """Cancel the workflow's unfinished jobs."""
 
-    def retry_workflow(
-        self, workflow_id: UUID, *, scope: RetryScope, actor: Actor, now: datetime
-    ) -> WorkflowAnswer:
+    def retry_workflow(self, workflow_id: UUID, *, scope: RetryScope, **by: Any) -> WorkflowAnswer:
         """Requeue the workflow's failed jobs in place."""
 
-    def restart_workflow(self, workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
+    def restart_workflow(self, workflow_id: UUID, **by: Any) -> WorkflowAnswer:
         """Insert a copy of the workflow, with new IDs."""
 
 

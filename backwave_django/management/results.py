@@ -11,10 +11,11 @@ from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django import operations
 from backwave_django.core import bounds
-from backwave_django.core.actions import ActionAnswer, ActionResult
+from backwave_django.core.actions import KEY_SUCCEEDED, ActionAnswer, ActionResult
 from backwave_django.management.progress import LongWork
 
 _DONE: Final = {"requeue": "Requeued {}.", "cancel": "Cancelled {}.", "delete": "Deleted {}."}
+LEFT_OUT: Final = "Left out: {} whose unique key has succeeded since. See --repeat-succeeded."
 _OTHERS: Final = {
     ActionResult.REQUESTED: "Asked {} to stop.",
     ActionResult.REFUSED: "Could not change {}.",
@@ -38,11 +39,12 @@ def act_and_report(
     """
     counts: Counter[ActionResult] = Counter()
     dependents: dict[UUID, ActionAnswer] = {}
-    lines = []
+    lines, repeats = [], set[UUID]()
     with LongWork(command) as work:
         try:
             for answer in operations.on_jobs(action, work.until_interrupted(ids), **options):
                 counts[answer.result] += 1
+                repeats |= operations.left_out([answer])
                 dependents.pop(answer.job_id, None)
                 dependents |= {each.job_id: each for each in answer.dependents}
                 if "chosen" not in options:
@@ -56,6 +58,7 @@ def act_and_report(
             ]
             for result, number in operations.tally(dependents.values()).items():
                 lines.append(_sentence(action, result, format_job_count(number, "dependent job")))
+            lines += [LEFT_OUT.format(format_job_count(len(repeats)))] if repeats else []
             for line in lines:
                 command.stdout.write(line)
     return counts
@@ -77,6 +80,6 @@ def _sentence(
     action: str, result: ActionResult, jobs: str, answer: ActionAnswer | None = None
 ) -> str:
     text = _OTHERS.get(result, _DONE[action]).format(jobs)
-    if answer is None or result.changed or not answer.detail:
+    if answer is None or not answer.detail or (result.changed and answer.detail != KEY_SUCCEEDED):
         return text
     return f"{text.removesuffix('.')}: {answer.detail}."

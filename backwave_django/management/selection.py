@@ -11,6 +11,7 @@ from django.core.management.base import BaseCommand, CommandError
 from backwave_django import monitor, operations
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import CANCELLABLE, TERMINAL, JobState
+from backwave_django.management import results
 from backwave_django.management.base import actor_from, add_actor_arguments, assume_utc, job_id
 from backwave_django.management.results import act_and_report, check_changed, format_job_count
 
@@ -74,13 +75,14 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
         return
     wanted = _filter(command, texts)
     states = operations.target_states(action, wanted.state)
-    if options["dry_run"] and options.get("include_waiting"):
-        states |= CANCELLABLE
+    states |= CANCELLABLE if options["dry_run"] and options.get("include_waiting") else set()
     selection = monitor.Selection(wanted, states=states)
     if options["dry_run"]:
-        _kinds, jobs = selection.survey(count=MAX_NAMED, samples=MAX_NAMED)
-        for job in jobs:
+        for job in selection.survey(count=MAX_NAMED, samples=MAX_NAMED)[1]:
             command.stdout.write(f"{job.pk} {job.wire_name} {job.state}")
+        is_careful = action == "requeue" and not how["repeat_succeeded"]
+        if is_careful and (repeats := operations.find_repeats(selection.ids())):
+            command.stdout.write(results.LEFT_OUT.format(format_job_count(len(repeats))))
         command.stdout.write(f"Found {format_job_count(_count(selection))}. Nothing was changed.")
         return
     if action == "delete":

@@ -66,6 +66,9 @@ class Job(PartlyIndexed):
     tags = ObjectField(_("tags"), default=dict)
     unique_key = models.CharField(_("unique key"), max_length=255, null=True)  # noqa: DJ001
     unique_live = models.CharField(max_length=255, null=True)  # noqa: DJ001
+    if_duplicate = models.CharField(max_length=24, null=True)  # noqa: DJ001 - or "debounce"
+    key_has_succeeded = models.BooleanField(null=True)  # in a job that has been deleted since
+    kept_until = models.DateTimeField(null=True)  # past its retention, for another job
     limit_key = models.CharField(_("limit key"), max_length=200, null=True)  # noqa: DJ001
     share = models.CharField(_("share"), max_length=200, default="", db_default="")
     unroutable_since = models.DateTimeField(_("unroutable since"), null=True)

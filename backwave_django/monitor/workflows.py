@@ -19,6 +19,7 @@ from backwave_django.core.lifecycle.workflows import WorkflowStatus, status_of
 from backwave_django.jobs.ports import WorkflowRecord
 from backwave_django.models import Dependency, Job, OperatorAction, Workflow
 from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB
+from backwave_django.store.tenant_jobs import foreign_jobs
 
 if TYPE_CHECKING:
     from django_stubs_ext import StrPromise
@@ -39,7 +40,7 @@ _LABELS: Final[dict[WorkflowStatus, StrPromise]] = {
 def read_workflow(workflow_id: UUID) -> WorkflowRecord | None:
     """Return the current state of a workflow, or ``None`` when there is none."""
     row = Workflow.objects.using(get_config().database).filter(pk=workflow_id).first()
-    if row is None:
+    if row is None or foreign_jobs(workflow=workflow_id):
         return None
     return WorkflowRecord(
         id=row.pk,

@@ -7,12 +7,16 @@ from datetime import datetime
 from uuid import UUID
 
 from backwave_django.conf import get_config
+from backwave_django.core.errors import JobGone
 from backwave_django.core.lifecycle.checkpoints import INPUT_PREFIX
 from backwave_django.models import Checkpoint
+from backwave_django.store.tenant_jobs import foreign_jobs
 
 
 def store_input(job_id: UUID, parts: Sequence[str], *, label: str = "", now: datetime) -> None:
     """Store encoded values until their job is deleted. Each call needs its own ``label``."""
+    if foreign_jobs(pk=job_id):
+        raise JobGone(job_id)
     rows = (
         Checkpoint(
             job_id=job_id,
@@ -30,6 +34,8 @@ def store_input(job_id: UUID, parts: Sequence[str], *, label: str = "", now: dat
 
 def read_input(job_id: UUID, *, label: str = "") -> list[str]:
     """Return the values whose label begins with ``label``, or those without a label, in order."""
+    if foreign_jobs(pk=job_id):
+        return []
     rows = Checkpoint.objects.using(get_config().database).filter(job_id=job_id)
     found = rows.filter(name__startswith=INPUT_PREFIX + label).values_list("name", "value")
     return [value for name, value in sorted(found) if label or name[len(INPUT_PREFIX) :].isdigit()]

@@ -42,6 +42,7 @@ _COLUMNS: Final = {
     "created_at": "timestamptz",
     "unique_key": "text",
     "unique_live": "text",
+    "if_duplicate": "text",
     "cause": "text",
     "terminal_at": "timestamptz",
 }
@@ -91,6 +92,8 @@ def insert_related(
     for job in sorted(jobs, key=lambda job: job.unique_key or ""):
         held = None if job.id in followed else job.unique_key
         row = job_row(job, now=clock) | {"unique_key": job.unique_key, "unique_live": held}
+        policy = "debounce" if job.debounce else job.if_duplicate.value
+        row["if_duplicate"] = policy if job.unique_key else None
         if job.id in superseded:
             row |= _SUPERSEDED | {"terminal_at": clock}
         elif job.parents:

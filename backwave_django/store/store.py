@@ -11,6 +11,7 @@ from backwave_django.store.operators import (
     limits,
     move,
     queues,
+    repeats,
     requeue,
     steps,
     workflows,
@@ -59,6 +60,7 @@ class DatabaseStore(Session):
     add_attempts = translate_errors(attempt_counts.add_attempts)
     write_successes = translate_errors(celery_values.write_successes)
     find_parts = translate_errors(steps.find_parts)
+    find_repeats = translate_errors(repeats.find_repeats)
     count_dependents = translate_errors(requeue.count_dependents)
 
     cancel = translate_errors(jobs.cancel)

@@ -98,6 +98,7 @@ def purge(tables: Tables, *, limit: int, now: datetime) -> SweepAnswer:
             del tables.buckets[key]
     tables.holds = {key: at for key, at in tables.holds.items() if at >= now - KEEP_ENDED_FOR}
     living = {job.new.workflow for state in LIVE for job in tables.by_state[state].values()}
+    needed = _needed(tables, now=now)
     old = sorted(
         (job.terminal_at, job.id)
         for state in TERMINAL
@@ -107,6 +108,7 @@ def purge(tables: Tables, *, limit: int, now: datetime) -> SweepAnswer:
         and job.terminal_at < horizon
         and (job.new.workflow is None or job.new.workflow not in living)
         and not has_live_child(tables, job)
+        and job.id not in needed
     )
     forget(tables, [job_id for _, job_id in old[:limit]])
     if retention.operator_actions is not None:
@@ -115,6 +117,36 @@ def purge(tables: Tables, *, limit: int, now: datetime) -> SweepAnswer:
     if retention.dead_pumps is not None:
         _forget_pumps(tables, before=now - retention.dead_pumps)
     return _swept(tables, len(old[:limit]), limit=limit)
+
+
+def _needed(tables: Tables, *, now: datetime) -> set[UUID]:
+    """Return the jobs that a job needs which is unfinished, or may still be requeued."""
+
+    def may_run(job: JobRow) -> bool:
+        if job.terminal_at is None or job.state is JobState.SUCCEEDED:
+            return job.terminal_at is None
+        horizon = tables.settings.retention.horizon(job.state, queue=job.new.queue, now=now)
+        return horizon is None or job.terminal_at >= horizon
+
+    needs: dict[UUID, set[UUID]] = {}
+    for edge in (each for edges in tables.children.values() for each in edges.values()):
+        parent, child = tables.jobs.get(edge.parent), tables.jobs.get(edge.child)
+        if parent is None or child is None or edge.kind == "line":
+            continue
+        needs.setdefault(child.id, set()).add(parent.id)
+        has_failed = edge.mode == "on_success" and parent.state is not JobState.SUCCEEDED
+        if has_failed:
+            needs.setdefault(parent.id, set()).add(child.id)
+    roots = [job for job in tables.jobs.values() if may_run(job)]
+    flows = {job.new.workflow for job in roots} - {None}
+    needed = {
+        job.id for job in (*roots, *(x for x in tables.jobs.values() if x.new.workflow in flows))
+    }
+    reached = set(needed)
+    for _ in range(100):
+        reached = {each for job_id in reached for each in needs.get(job_id, ())} - needed
+        needed |= reached
+    return needed
 
 
 def forget(tables: Tables, job_ids: Sequence[UUID]) -> None:

@@ -22,7 +22,9 @@ from backwave_django.monitor.database import statement_timeout
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The form fields that are passed to the operation.
-_OPTIONS: Final = frozenset({"queue", "priority", "from_beginning", "from_step"})
+_OPTIONS: Final = frozenset(
+    {"queue", "priority", "from_beginning", "from_step", "repeat_succeeded"}
+)
 _DEPENDENTS: Final[dict[ActionResult, Plural]] = {
     ActionResult.DONE: lambda number: ngettext(
         "%(count)s dependent job is waiting again.",
@@ -88,9 +90,12 @@ class RequeueForm(ActionForm):
         required=False,
         help_text=gettext_lazy("The job takes this step again, and all later ones."),
     )
+    repeat_succeeded = forms.BooleanField(label=gettext_lazy("Repeat succeeded"), required=False)
 
     def __init__(self, data: Any, *, target: JobSelection, **about: Any) -> None:
         super().__init__(data, target=target, **about)
+        if target.selection is None and target.total == 1:
+            del self.fields["repeat_succeeded"]
         field = self.fields["number"]
         assert isinstance(field, forms.ChoiceField)
         few = _("%(count)d first, continue if they succeed") % {"count": monitor.TRIAL}
@@ -169,6 +174,8 @@ def _describe_results(
     parts += [(_OTHER_RESULTS[result], number) for result, number in counts.items()]
     parts += [(_DEPENDENTS[result], number) for result, number in dependents.items()]
     texts = [_format_count(plural(number), number) for plural, number in parts]
+    if repeats := len(operations.left_out(answers)):
+        texts.append(_format_count(_("Unique keys that have succeeded since: %(count)s."), repeats))
     if waiting:
         text = ngettext(
             "If they succeed, %(count)s more job follows.",
@@ -214,6 +221,16 @@ def _explain_dependents(chosen: JobSelection) -> Iterator[str]:
             number,
         )
         yield _format_count(text, number)
+
+
+def _explain_repeats(chosen: JobSelection) -> Iterator[str]:
+    """Yield how many of the jobs would repeat finished work."""
+    number = len(operations.find_repeats(chosen.ids()))
+    if number and chosen.selection is None and chosen.total == 1:
+        yield _("Another job with this unique key has succeeded since. A requeue repeats its work.")
+    elif number:
+        text = _("Left out, because their unique keys have succeeded since: %(count)s of the jobs.")
+        yield _format_count(text, number) + " " + _("To include them, select “Repeat succeeded”.")
 
 
 def _explain_unfinished(chosen: JobSelection) -> Iterator[str]:
@@ -310,6 +327,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     _make_action(
         "requeue",
         lambda number: ngettext("Requeued %(count)s job.", "Requeued %(count)s jobs.", number),
+        _explain_repeats,
         _explain_dependents,
         _explain_skipped,
         _explain_blocked,

@@ -13,6 +13,7 @@ from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils.html import format_html_join
 from django.utils.safestring import SafeString
+from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
@@ -44,7 +45,13 @@ LIVE: Final = frozenset({WorkflowStatus.RUNNING, WorkflowStatus.FAILING})
 _FAILED: Final = frozenset({WorkflowStatus.FAILED, WorkflowStatus.FAILING})
 
 
-class RetryForm(ActionForm):
+class RestartForm(ActionForm):
+    """Whether jobs run although their unique key has succeeded since."""
+
+    repeat_succeeded = forms.BooleanField(label=gettext_lazy("Repeat succeeded"), required=False)
+
+
+class RetryForm(RestartForm):
     """Which jobs a retry runs again, and why."""
 
     scope = forms.TypedChoiceField(
@@ -72,6 +79,7 @@ def _make_runner(
         answer = operation(found.record.id, **options, **by)
         if answer.jobs:
             text = done(len(answer.jobs)) % {"count": len(answer.jobs)}
+            text += f" {capfirst(answer.detail)}." if answer.detail else ""
             return ActionMessage(text, key=str(answer.restarted_as or ""))
         if answer.result is ActionResult.GONE:
             return unchanged(_("the workflow no longer exists"))
@@ -101,9 +109,10 @@ ACTIONS: Final[tuple[Action[WorkflowDetail], ...]] = (
         permission="restart_workflow",
         label=gettext_lazy("Restart workflow"),
         effect=gettext_lazy(
-            "All jobs are enqueued again, as a new workflow. This workflow does not change."
+            "All jobs run again as a new workflow, even successful ones. This one does not change."
         ),
         applies_to=lambda found: found.status not in LIVE,
+        form=RestartForm,
         reason_required=True,
         run=_make_runner(
             operations.restart_workflow,

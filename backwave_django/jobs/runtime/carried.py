@@ -70,6 +70,12 @@ def tenant_tags() -> dict[str, TagValue]:
     return (named or own) | {name: values[name] for name in values if not name.startswith(CARRIED)}
 
 
+def as_operator() -> Any:
+    """Return a context manager in which the jobs of all tenants are within reach."""
+    tenants = load_tenants()
+    return tenants.in_public() if tenants and tenants.private_schema() else ExitStack()
+
+
 def _reads(path: str, value: TagValue) -> bool:
     try:
         return bool(import_string(path)() == value)

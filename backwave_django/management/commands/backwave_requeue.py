@@ -21,6 +21,12 @@ class Command(DatabaseCommand):
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Take ids or conditions."""
         add_job_arguments(parser)
+        parser.add_argument(
+            "--repeat-succeeded",
+            action="store_true",
+            default=None,
+            help="Also requeue jobs whose unique key has succeeded since.",
+        )
         start = parser.add_mutually_exclusive_group()
         start.add_argument(
             "--from-beginning",
@@ -35,5 +41,5 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Requeue, and print the results."""
-        start = {name: options[name] for name in ("from_beginning", "from_step")}
-        act(self, "requeue", options, **start)
+        names = ("from_beginning", "from_step", "repeat_succeeded")
+        act(self, "requeue", options, **{name: options[name] for name in names})

@@ -28,6 +28,7 @@ from backwave_django.monitor.jobs.checkpoints import SavedSteps, saved_steps
 from backwave_django.monitor.jobs.claim_context import ClaimContext
 from backwave_django.monitor.jobs.explain import headline, iter_reasons, why
 from backwave_django.monitor.pumps import PumpView, view
+from backwave_django.store.tenant_jobs import foreign_jobs
 
 #: These limits keep the page fast for a job that was requeued for months.
 MAX_OUTCOMES = 100
@@ -113,7 +114,7 @@ def read_job(
         has_saved=Exists(Checkpoint.objects.filter(job_id=job_id)),
     )
     job = (jobs if values else jobs.defer(*SENSITIVE_JOB)).filter(pk=job_id).first()
-    if job is None:
+    if job is None or foreign_jobs(pk=job_id):
         return None
     lease = _lease(job_id, log=failures) if job.state == JobState.LEASED else None
     attempts = _attempts(job_id, failures=failures)

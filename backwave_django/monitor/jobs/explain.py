@@ -41,6 +41,7 @@ from backwave_django.monitor.limits import (
 from backwave_django.monitor.pumps import ENDED, PumpView, pump_of
 from backwave_django.monitor.queues import is_paused
 from backwave_django.store.backends import database_of
+from backwave_django.store.tenant_jobs import foreign_jobs
 
 #: Parents that are named before the rest is summed up.
 MAX_PARENTS = 20
@@ -109,7 +110,7 @@ def explain(job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
     """Return the reasons for the job with this id; nothing when it does not exist."""
     jobs = Job.objects.using(get_config().database).defer("payload", "output")
     job = jobs.filter(pk=job_id).first()
-    return () if job is None else why(job, clock=clock)
+    return () if job is None or foreign_jobs(pk=job_id) else why(job, clock=clock)
 
 
 def _explain_ended(job: Job) -> Iterator[Reason]:

@@ -18,20 +18,23 @@ from backwave_django.jobs.ports import JobHistory, JobProgress, JobRecord, PastA
 from backwave_django.models import Dependency, Job, Lease, Outcome, Workflow
 from backwave_django.store import default_store, load_database
 from backwave_django.store.enqueue.dependencies import ancestors_of
+from backwave_django.store.tenant_jobs import foreign_jobs
 
 
 def read_record(job_id: UUID, *, using: str | None = None) -> JobRecord | None:
     """Return the job in its current state, or ``None``. ``using`` names another connection."""
     using = using or get_config().database
     job = Job.objects.using(using).defer("payload").filter(pk=job_id).first()
-    return None if job is None else record_of(job, lease=_lease_of(job, using=using))
+    if job is None or foreign_jobs(pk=job_id):
+        return None
+    return record_of(job, lease=_lease_of(job, using=using))
 
 
 def read_history(job_id: UUID, *, using: str | None = None) -> JobHistory | None:
     """Return the job with its attempts, or ``None``. ``using`` names another connection."""
     using = using or get_config().database
     job = Job.objects.using(using).filter(pk=job_id).first()
-    if job is None:
+    if job is None or foreign_jobs(pk=job_id):
         return None
     running = job.state == JobState.LEASED
     # An attempt that has ended since the job was read is still running as far as this answer goes.
@@ -146,14 +149,10 @@ def _jobs() -> QuerySet[Job]:
     return Job.objects.using(get_config().database).defer("payload")
 
 
-def _ancestors_in_steps(job_id: UUID) -> set[UUID]:
-    return ancestors_of(default_store(), job_id)
-
-
 def _ancestors(job_id: UUID) -> QuerySet[Job]:
     here = connections[get_config().database]
     if load_database(here.alias).is_stepwise:
-        return _jobs().filter(pk__in=_ancestors_in_steps(job_id))
+        return _jobs().filter(pk__in=ancestors_of(default_store(), job_id))
     edges = here.ops.quote_name(Dependency._meta.db_table)  # noqa: SLF001 - the documented way to a table's name
     key = Job._meta.get_field("id").get_db_prep_value(job_id, here)  # noqa: SLF001 - _meta is public.
     upwards = RawSQL(_UPWARDS.format(edges=edges), [key])  # noqa: S611 - no text but a table's name

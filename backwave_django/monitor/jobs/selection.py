@@ -323,8 +323,8 @@ class Kind(NamedTuple):
 class Selection:
     """The jobs of a filter that are in one of some states, as of its instant.
 
-    ``jobs`` are those that the user may see, by default all. Jobs that were enqueued or ended after
-    the filter's instant are left out, so the selection does not grow while an operator acts on it.
+    ``jobs`` are those that the user may see, by default all of the tenant. Jobs that were enqueued
+    or ended after the filter's instant are left out, so the selection does not grow meanwhile.
     """
 
     def __init__(
@@ -335,7 +335,7 @@ class Selection:
         jobs: QuerySet[Job] | None = None,
     ) -> None:
         if jobs is None:
-            jobs = Job.objects.using(get_config().database).only(*_READ)
+            jobs = of_tenant(Job.objects.using(get_config().database).only(*_READ))
         chosen = states if wanted.state is None else {wanted.state} & set(states)
         known = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
         self._parts = [
@@ -394,7 +394,6 @@ def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
 
     In a tenant that jobs carry, only its own jobs are found.
     """
-    jobs = of_tenant(Job.objects.using(get_config().database).only(*_READ))
-    found = Selection(JobConditions(conditions, now), states=tuple(JobState), jobs=jobs)
+    found = Selection(JobConditions(conditions, now), states=tuple(JobState))
     # A job that changes its state meanwhile may be read twice.
     return list(dict.fromkeys(found.ids()))

@@ -17,20 +17,27 @@ from django.db.models import OuterRef, QuerySet, Subquery
 
 from backwave_django import tenants
 from backwave_django.conf import get_config
-from backwave_django.core.errors import InvalidOption
+from backwave_django.core.errors import InvalidOption, UnknownParent
 from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate, NewJob
 from backwave_django.core.lifecycle.states import Cause
 from backwave_django.jobs.runtime.carried import tenant_tags
 from backwave_django.jobs.tags import CARRIED, Insert
 from backwave_django.models import Job
+from backwave_django.store.tenant_jobs import foreign_jobs
 
 
 def insert_apart(insert: Insert, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     """Return ``insert(jobs)``, or raise ``InvalidOption`` and write nothing.
 
     The check follows the write, because only the write waits for other transactions with the same
-    key.
+    key. Raises ``UnknownParent`` for a parent of another tenant, whose output a job could read.
     """
+    if parents := {each for job in jobs for each, _mode in job.parents} - {job.id for job in jobs}:
+        with tenants.as_registered():
+            public = [{name: tenants.public_schema()} for name in tenant_tags()]
+            others = foreign_jobs(pk__in=parents, tags__has_any_keys=list(tenant_tags()))
+            if others.difference(*(foreign_jobs(pk__in=others, tags__contains=x) for x in public)):
+                raise UnknownParent(sorted(others))
     if not any(job.unique_key is not None and CARRIED in job.tags for job in jobs):
         return insert(jobs)
     rows = Job.objects.using(get_config().database)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
@@ -10,7 +10,7 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
+from backwave_django.core.actions import KEY_SUCCEEDED, ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.checkpoints import describe_start
 from backwave_django.core.lifecycle.dependencies import (
     due_after_release,
@@ -31,6 +31,7 @@ from backwave_django.store.operators.jobs import (
     answers_to,
     lock_jobs,
 )
+from backwave_django.store.operators.repeats import find_repeats
 from backwave_django.store.operators.steps import check_step, forget_all, forget_from
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import is_duplicate
@@ -118,6 +119,8 @@ class Requeuer(Struct):
     jobs: dict[UUID, Locked]
     edges: dict[UUID, list[Edge]]
     states: dict[UUID, JobState]
+    #: The jobs that may run although their unique key has succeeded since. ``None``: all.
+    may_repeat: Collection[UUID] | None = None
     #: Writes that cannot conflict. They are sent in one batch.
     _jobs_left: list[dict[str, Any]] = field(default_factory=list)
     _edges_left: list[dict[str, Any]] = field(default_factory=list)
@@ -134,10 +137,15 @@ class Requeuer(Struct):
         if failed:
             names = ", ".join(sorted(map(str, failed)))
             return ActionResult.REFUSED, f"requeue its parent first: {names}"
-        holder = self.reschedule(job, keeps_due=keeps_due)
-        if holder is not None:
+        # The holder is read first, because it may succeed at any moment.
+        holder: UUID | str | None = self.holder(job)
+        is_checked = job.unique_key and not holder and self.may_repeat is not None
+        repeats = is_checked and find_repeats(self.session, [job_id])
+        if repeats and job_id not in (self.may_repeat or ()):
+            return ActionResult.CONFLICT, KEY_SUCCEEDED
+        if holder := holder or self.reschedule(job, keeps_due=keeps_due):
             return ActionResult.CONFLICT, f"job {holder} holds its unique key"
-        return ActionResult.DONE, ""
+        return ActionResult.DONE, KEY_SUCCEEDED if repeats else ""
 
     def holder(self, job: Locked) -> UUID | None:
         """Return the unfinished job that holds the job's unique key, if there is one."""
@@ -190,6 +198,7 @@ def requeue(
     *,
     from_beginning: bool = False,
     from_step: str | None = None,
+    may_repeat: Collection[UUID] | None = None,
     actor: Actor,
     now: datetime,
 ) -> tuple[ActionAnswer, ...]:
@@ -197,7 +206,7 @@ def requeue(
     with session.executor.transaction():
         ids, edges, jobs = _lock_with_dependents(session, job_ids)
         requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
-        audit = Audit(session, actor, now)
+        requeuer.may_repeat, audit = may_repeat, Audit(session, actor, now)
         more = describe_start(from_beginning=from_beginning, from_step=from_step)
         order = _parents_first(in_key_order(ids, jobs), edges)
         answers = _requeue_each(requeuer, order, named=set(job_ids), audit=audit, more=more)

@@ -33,6 +33,7 @@ from backwave_django.store.enqueue.enqueue import enqueue
 from backwave_django.store.hints import announce, announce_cancel
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.jobs import cancel_each, lock_jobs
+from backwave_django.store.operators.repeats import find_repeats
 from backwave_django.store.operators.requeue import Requeuer, edges_into, in_key_order
 from backwave_django.store.operators.steps import forget_all
 from backwave_django.store.report.dependents import settle_dependents
@@ -144,18 +145,18 @@ def cancel_workflow(
 
 
 def retry_workflow(
-    session: Session, workflow_id: UUID, *, scope: RetryScope, actor: Actor, now: datetime
+    session: Session, workflow_id: UUID, *, scope: RetryScope, **by: Any
 ) -> WorkflowAnswer:
     """Retry failed members in place; see ``Store.retry_workflow``."""
-    action = _Action(session, workflow_id, actor, now)
+    action = _Action(session, workflow_id, **by)
     return action.run("retry", lambda it: _retry(it, scope), scope=scope.value)
 
 
 def restart_workflow(
-    session: Session, workflow_id: UUID, *, new_id: Callable[[], UUID], actor: Actor, now: datetime
+    session: Session, workflow_id: UUID, *, new_id: Callable[[], UUID], **by: Any
 ) -> WorkflowAnswer:
     """Insert a copy of an ended workflow; see ``Store.restart_workflow``."""
-    return _Action(session, workflow_id, actor, now).run("restart", lambda it: _restart(it, new_id))
+    return _Action(session, workflow_id, **by).run("restart", lambda it: _restart(it, new_id))
 
 
 class _CannotBeDone(Exception):
@@ -173,6 +174,7 @@ class _Action(Struct):
     workflow_id: UUID
     actor: Actor
     now: datetime
+    repeat_succeeded: bool = True
 
     def run(
         self, name: str, act: Callable[[_Action], WorkflowAnswer], **more: object
@@ -204,21 +206,18 @@ class _Action(Struct):
         return {member.id: Standing(member.state, member.cause) for member in members}
 
     def answer(
-        self,
-        result: ActionResult,
-        detail: str = "",
-        *,
-        jobs: Sequence[UUID] = (),
-        restarted_as: UUID | None = None,
+        self, result: ActionResult, detail: str = "", *, jobs: Sequence[UUID] = (), **more: Any
     ) -> WorkflowAnswer:
         """Return an answer about this workflow."""
         return WorkflowAnswer(
-            workflow_id=self.workflow_id,
-            result=result,
-            detail=detail,
-            jobs=tuple(jobs),
-            restarted_as=restarted_as,
+            workflow_id=self.workflow_id, result=result, detail=detail, jobs=tuple(jobs), **more
         )
+
+    def repeats(self, job_ids: Sequence[UUID]) -> tuple[set[UUID], str]:
+        """Return the jobs that must not repeat finished work, and a message if there are any."""
+        ids = set() if self.repeat_succeeded else find_repeats(self.session, job_ids)
+        jobs = "1 job" if len(ids) == 1 else f"{len(ids):,} jobs"
+        return ids, f"skipped {jobs} whose unique key has succeeded since" if ids else ""
 
     def refuse_shared_key(self, keys: Iterable[tuple[UUID, str | None]]) -> None:
         """Give up where two of the jobs have one unique key: only one of them can be unfinished."""
@@ -260,8 +259,10 @@ def _retry(action: _Action, scope: RetryScope) -> WorkflowAnswer:
     members = action.members()
     outside = {job.id: job.state for job in jobs.values() if job.id not in members}
     chosen = to_retry(members, flat, outside, scope=scope)
-    if not chosen:
-        return action.answer(ActionResult.REFUSED, NOTHING_TO_RETRY)
+    repeats, detail = action.repeats(chosen)
+    members |= dict.fromkeys(repeats, Standing(JobState.CANCELLED, Cause.SUPERSEDED))
+    if not (chosen := to_retry(members, flat, outside, scope=scope) if repeats else chosen):
+        return action.answer(ActionResult.REFUSED, detail or NOTHING_TO_RETRY)
     action.refuse_shared_key((job_id, jobs[job_id].unique_key) for job_id in chosen)
     requeuer = Requeuer(
         session, action.now, jobs, edges, {job.id: job.state for job in jobs.values()}
@@ -272,10 +273,13 @@ def _retry(action: _Action, scope: RetryScope) -> WorkflowAnswer:
         if holder is not None:
             raise action.conflict(job_id, holder)
     requeuer.write()
+    # Only now that the jobs hold their keys can no other job succeed with one.
+    for job_id in action.repeats([j for j in chosen if jobs[j].cause is not Cause.SUCCEEDED])[0]:
+        raise action.conflict(job_id, "that has just succeeded")
     forget_all(session, to_start_over(chosen, members, flat, scope=scope))
     due = (jobs[job_id] for job_id in chosen if requeuer.states[job_id] is JobState.SCHEDULED)
     announce(session, [(job.queue, -job.priority) for job in due])
-    return action.answer(ActionResult.DONE, jobs=sorted(chosen))
+    return action.answer(ActionResult.DONE, detail, jobs=sorted(chosen))
 
 
 def _restart(action: _Action, new_id: Callable[[], UUID]) -> WorkflowAnswer:
@@ -298,6 +302,8 @@ def _restart(action: _Action, new_id: Callable[[], UUID]) -> WorkflowAnswer:
     for job_id, answer in zip(ids, enqueue(session, jobs), strict=True):
         if not answer.created:
             raise action.conflict(job_id, answer.id)
+    if detail := action.repeats(again)[1]:
+        raise _CannotBeDone(action.answer(ActionResult.CONFLICT, f"a restart would have {detail}"))
     named = json.loads(steps or "{}")
     by_text = {str(job_id): again_as for job_id, again_as in ids.items()}
     kept = {step: by_text.get(job_id, job_id) for step, job_id in named.items()}
@@ -314,45 +320,13 @@ def _copies(action: _Action, ids: Mapping[UUID, UUID], workflow: UUID) -> list[N
     for child, parent in session.executor.fetch(_INHERITED, {"jobs": list(ids)}):
         inherited.setdefault(child, set()).add(ids.get(parent, parent))
     return [
-        _copy(
-            originals[job_id],
-            new,
-            workflow=workflow,
-            parents=[(ids.get(e.parent, e.parent), e.mode) for e in edges.get(job_id, ())],
+        NewJob(
+            **originals[job_id]._replace(id=new, priority=-originals[job_id].priority)._asdict(),
+            due_at=action.now,
+            if_duplicate=IfDuplicate.ALLOW,
+            parents=tuple((ids.get(e.parent, e.parent), e.mode) for e in edges.get(job_id, ())),
             inherited=frozenset(inherited.get(job_id, ())),
-            now=action.now,
+            workflow=workflow,
         )
         for job_id, new in ids.items()
     ]
-
-
-def _copy(
-    job: _Original,
-    new: UUID,
-    *,
-    workflow: UUID,
-    parents: Sequence[tuple[UUID, Any]],
-    inherited: frozenset[UUID],
-    now: datetime,
-) -> NewJob:
-    return NewJob(
-        id=new,
-        wire_name=job.wire_name,
-        queue=job.queue,
-        payload=job.payload,
-        payload_version=job.payload_version,
-        priority=-job.priority,
-        due_at=now,
-        tags=job.tags,
-        limit_key=job.limit_key,
-        unique_key=job.unique_key,
-        own_retry=job.own_retry,
-        own_attempts=job.own_attempts,
-        own_timeout_seconds=job.own_timeout_seconds,
-        share=job.share,
-        about=job.about,
-        if_duplicate=IfDuplicate.ALLOW,
-        parents=tuple(parents),
-        inherited=inherited,
-        workflow=workflow,
-    )

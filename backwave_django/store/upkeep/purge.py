@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -11,11 +11,12 @@ from backwave_django.core.bounds import KEEP_ENDED_FOR, PURGE_BATCH, PURGE_INTER
 from backwave_django.core.contract import SweepAnswer
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.models.choices import TERMINAL_STATES
+from backwave_django.store.operators.repeats import find_repeats
 from backwave_django.store.report.attempt_counts import forget_attempts
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.pauses import give_way
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.statements import Id, Statement
 from backwave_django.store.sql.steps import SkipScan, delete_found, delete_where, in_turn
 
 
@@ -99,7 +100,7 @@ OLD: Final = Statement(
     """
 SELECT j.terminal_at, j.id FROM {job} j{index:backwave_job_retention}
 WHERE j.state = %(state)s AND j.state IN {terminal} AND j.queue = %(queue)s
-  AND j.terminal_at < %(horizon)s AND """
+  AND j.terminal_at < %(horizon)s AND (j.kept_until IS NULL OR j.kept_until <= %(now)s) AND """
     + UNNEEDED
     + """
 ORDER BY j.terminal_at, j.id LIMIT %(limit)s
@@ -123,6 +124,44 @@ _LOCK: Final = Statement(
     EndedJob,
 )
 
+
+class _Need(NamedTuple):
+    """A job ``id`` that needs a job or a workflow if it runs."""
+
+    needed: UUID
+    id: UUID
+    state: str
+    queue: str
+    ended_at: datetime | None
+
+
+# A job needs its parents and parts, the dependents that it cancelled, and its workflow.
+_NEEDS: Final = Statement(
+    """
+SELECT d.parent_id AS needed, j.id, j.state, j.queue, j.terminal_at AS ended_at
+FROM {dependency} d {join_in_order} {job} j{index:PRIMARY} ON j.id = d.child_id
+WHERE d.parent_id {any:ids} AND COALESCE(d.kind, '') <> 'line'
+UNION ALL SELECT d.child_id, j.id, j.state, j.queue, j.terminal_at
+FROM {dependency} d {join_in_order} {job} j{index:PRIMARY} ON j.id = d.parent_id
+WHERE d.child_id {any:ids} AND d.mode = 'on_success' AND j.state <> 'succeeded'
+UNION ALL SELECT j.workflow, j.id, j.state, j.queue, j.terminal_at FROM {job} j
+WHERE j.workflow {any:ids} AND j.state <> 'succeeded'
+""",
+    _Need,
+)
+#: Without this bound, an endless chain would keep all its jobs.
+GENERATIONS: Final = 100
+_KEEP: Final = Statement("UPDATE {job} SET kept_until = %(until)s WHERE id {any:jobs}")
+_OF_SAME_KEYS: Final = Statement(
+    """
+SELECT j.id FROM (SELECT s.unique_key FROM {job} s{index:PRIMARY}
+  WHERE s.id {any:jobs} AND s.state = 'succeeded' GROUP BY s.unique_key) k
+{join_in_order} {job} j{index:backwave_job_unique_last} ON j.unique_key = k.unique_key
+WHERE j.state <> 'succeeded' AND j.key_has_succeeded IS NULL
+""",
+    Id,
+)
+_MARK: Final = Statement("UPDATE {job} SET key_has_succeeded = {true} WHERE id {any:jobs}")
 
 _DELETE_WITH_RELATED: Final = (
     delete_where("outcome", "job_id {any:jobs}"),
@@ -222,15 +261,15 @@ def purge(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
     with session.executor.transaction():
         session.executor.relax()
         jobs = [each for each in old if each.kind not in _RECORDS]
-        count = _purge_jobs(session, jobs, limit=limit)
+        count, kept = _purge_jobs(session, jobs, limit=limit, now=now)
         for each in old:
             if each.kind == "dead_pumps":
                 _keep_names(session, before=each.horizon, now=now)
             if each.kind in _RECORDS:
                 session.executor.execute(_RECORDS[each.kind], {"horizon": each.horizon})
-    if count == limit:
+    if full := count + kept == limit:
         give_way(session)
-    return SweepAnswer(count=count, full=count == limit, clock=session.clock())
+    return SweepAnswer(count=count, full=full, clock=session.clock())
 
 
 def _keep_names(session: Session, *, before: datetime, now: datetime) -> None:
@@ -250,21 +289,46 @@ def _forget_failures(session: Session, *, now: datetime) -> None:
         session.executor.execute(_FAILURES, {"horizon": min(horizon, latest)})
 
 
-def _purge_jobs(session: Session, old: Sequence[_Old], *, limit: int) -> int:
+def _purge_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime) -> tuple[int, int]:
+    """Return how many jobs were deleted, and how many are kept one more day for other jobs."""
     found: list[_Past] = []
     for state, queue, horizon in old:
         parameters = {"state": state, "queue": queue, "horizon": horizon, "limit": limit}
-        found += session.executor.fetch(OLD, parameters)
+        found += session.executor.fetch(OLD, parameters | {"now": now})
     chosen = [job.id for job in sorted(found)[:limit]]
     if not chosen:
-        return 0
+        return 0, 0
     locked = session.executor.fetch(_LOCK, {"jobs": chosen})
-    delete_jobs(session, locked)
-    return len(locked)
+    if kept := _find_needed(session, locked, now=now):
+        session.executor.execute(_KEEP, {"jobs": sorted(kept), "until": now + timedelta(days=1)})
+    delete_jobs(session, [job for job in locked if job.id not in kept])
+    return len(locked) - len(kept), len(kept)
+
+
+def _find_needed(session: Session, jobs: Sequence[EndedJob], *, now: datetime) -> set[UUID]:
+    """Return the jobs that another one needs, which is unfinished or may still be requeued."""
+    needed, seen, rows = set[UUID](), set[UUID](), list[_Need]()
+    left = {key for job in jobs for key in job if key}
+    for _ in range(GENERATIONS):
+        seen |= left
+        found = session.executor.fetch(_NEEDS, {"ids": sorted(left)}) if left else ()
+        rows += found
+        for _key, job_id, state, queue, at in found:
+            horizon = at and session.settings.retention.horizon(state, queue=queue, now=now)
+            if at is None or (state != "succeeded" and at >= (horizon or at)):
+                needed.add(job_id)
+        left = {row.id for row in found} - seen - needed
+    for _ in range(GENERATIONS if needed else 0):
+        needed |= {row.needed for row in rows if row.id in needed}
+    return {job.id for job in jobs if not needed.isdisjoint(job)}
 
 
 def delete_jobs(session: Session, jobs: Sequence[EndedJob]) -> None:
     """Delete jobs with their related rows, and their workflows that are empty by then."""
+    # Keeping a success for these others would keep its key from being used again.
+    others = session.executor.fetch(_OF_SAME_KEYS, {"jobs": [job.id for job in jobs]})
+    if repeats := find_repeats(session, [row.id for row in others]):
+        session.executor.execute(_MARK, {"jobs": sorted(repeats)})
     for statement in _DELETE_WITH_RELATED:
         session.executor.execute(statement, {"jobs": [job.id for job in jobs]})
     workflows = {job.workflow for job in jobs if job.workflow is not None}

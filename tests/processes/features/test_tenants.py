@@ -110,3 +110,20 @@ def test_superuser_of_a_tenant_reaches_no_route_and_no_panel(child_environ):
 
 def test_check_warns_if_jobs_carry_no_tenant(child_environ):
     assert "backwave.W021" in manage(child_environ, "check", RECIPE="none").stderr
+
+
+def tried(environ, story):
+    code = f"from tests.processes.tenants import stories, ways; stories.tell(ways.{story})"
+    return json.loads(manage(environ, "shell", "-c", code).stdout.splitlines()[-1])
+
+
+def test_each_public_way_to_a_job_is_closed_to_another_tenant(child_environ):
+    assert tried(child_environ, "reaching") == {"leaks": [], "blocked": [], "without a row": []}
+
+
+def test_observer_reaches_only_the_jobs_of_the_observed_tenant(child_environ):
+    assert tried(child_environ, "observing") == ["acme"]
+
+
+def test_success_in_one_tenant_leaves_out_no_job_of_another(child_environ):
+    assert tried(child_environ, "recovering") == [["globex"], ["globex"]]

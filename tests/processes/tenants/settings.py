@@ -63,3 +63,4 @@ if BACKWAVE["CARRY"]:
         "django.utils.translation.get_language",
         "django.utils.translation.override",
     )
+TASKS = {"default": {"BACKEND": "backwave_django.tasks.BackwaveBackend"}}

@@ -1,0 +1,20 @@
+"""The jobs that the current tenant of django-tenants may reach. The public schema reaches all."""
+
+from uuid import UUID
+
+from backwave_django.conf import get_config
+from backwave_django.jobs.runtime.carried import tenant_tags
+from backwave_django.jobs.runtime.context import current
+from backwave_django.jobs.tags import CARRIED
+from backwave_django.models import Job
+
+
+def foreign_jobs(**lookups: object) -> set[UUID]:
+    """Return the matching jobs that must look deleted to the tenant. A job may reach itself."""
+    if not (own := tenant_tags()):
+        return set()
+    rows = Job.objects.using(get_config().database).filter(**lookups).values_list("pk", "tags")
+    # Jobs of earlier releases have only the carried tag.
+    assumed = {name: value for name, value in own.items() if CARRIED not in name}
+    found = {job_id for job_id, tags in rows if not own.items() <= (assumed | tags).items()}
+    return found - {getattr(current(), "job_id", None)}
