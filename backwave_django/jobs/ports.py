@@ -19,7 +19,7 @@ from backwave_django.core.errors import UndecodablePayload
 from backwave_django.core.lifecycle.job import Enqueued, NewJob
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
+from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.core.limits.keys import CapChange
 from backwave_django.core.schedules.schedule import ScheduleSpec
 from backwave_django.jobs.payload.codec import UNNAMED, decode_call
@@ -258,10 +258,10 @@ class Operations(Protocol):
     def cancel_workflow(self, workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
         """Cancel the workflow's unfinished jobs."""
 
-    def retry_workflow(self, workflow_id: UUID, *, scope: RetryScope, **by: Any) -> WorkflowAnswer:
+    def retry_workflow(self, workflow_id: UUID, *args: Any, **by: Any) -> WorkflowAnswer:
         """Requeue the workflow's failed jobs in place."""
 
-    def restart_workflow(self, workflow_id: UUID, **by: Any) -> WorkflowAnswer:
+    def restart_workflow(self, workflow_id: UUID, *args: Any, **by: Any) -> WorkflowAnswer:
         """Insert a copy of the workflow, with new IDs."""
 
 

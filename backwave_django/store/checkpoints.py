@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple
@@ -9,6 +10,7 @@ from uuid import UUID
 
 from backwave_django.core.lifecycle.checkpoints import (
     ALL_WAITS,
+    HANDLE_PREFIX,
     WAITING,
     Checkpoint,
     SavedValue,
@@ -19,6 +21,7 @@ from backwave_django.core.lifecycle.checkpoints import (
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
+_HANDLE: Final = re.compile(r'"created":\w+\},"\$uuid":"(\w{8}(?:-\w{4}){3}-\w{12})"')
 _READ: Final = """
 SELECT c.id, c.name, VALUE AS value, length(c.value) AS size, c.version, c.saves, c.run, c.saved_at
 FROM {checkpoint} c WHERE c.job_id = %(job)s
@@ -126,6 +129,9 @@ def save_checkpoint(
     job_id = session.database.save(session, values, max_wait=max_wait)
     if job_id is not None and setbacks is not None:
         session.executor.execute(_RECOUNT, {"job": job_id, **setbacks._asdict()})
+    for other in sorted({*_HANDLE.findall(checkpoint.value)}) if job_id else ():
+        row = {"name": HANDLE_PREFIX + other, "value": UUID(other).hex, "saves": 0}
+        session.database.save(session, values | row, max_wait=max_wait)
     return job_id is not None
 
 

@@ -40,6 +40,9 @@ def echo(value: int) -> int:
 def total(how: str, ctx: backwave.JobContext = backwave.context()) -> int:
     if how == "gather":
         found = sum(each.output for each in ctx.gather("parts", [echo.s(3), echo.s(4)]))
+    elif how == "handle":
+        handles = ctx.remember("parts", lambda: [echo.enqueue(3), echo.enqueue(4)])
+        found = 0 if down else sum(each.output for each in handles)
     else:
         found = ctx.output_of(echo) if how == "ancestor" else 7
     if down:
@@ -221,7 +224,12 @@ def before_two():
     return first
 
 
-SHAPES = {"gather": lambda: total.enqueue("gather"), "ancestor": after_two, "cancelled": before_two}
+SHAPES = {
+    "handle": lambda: total.enqueue("handle"),
+    "gather": lambda: total.enqueue("gather"),
+    "ancestor": after_two,
+    "cancelled": before_two,
+}
 
 
 @pytest.mark.parametrize("shape", SHAPES)

@@ -23,6 +23,8 @@ POSITION: Final = ""
 LOOP_PREFIX: Final = "ctx.chunks "
 #: The names of the parts of an input that is too large for a payload begin with this.
 INPUT_PREFIX: Final = "backwave.input "
+#: With the ID of a job, the name of a row that keeps it, because a saved value has its handle.
+HANDLE_PREFIX: Final = INPUT_PREFIX + "handle "
 #: The name under which an attempt saves the ``Wait`` that ends it.
 WAITING: Final = "ctx.waiting"
 #: The name under which it also saves all its waits, if it has several.

@@ -9,6 +9,7 @@ from uuid import UUID
 
 from backwave_django.core.bounds import KEEP_ENDED_FOR, PURGE_BATCH, PURGE_INTERVAL
 from backwave_django.core.contract import SweepAnswer
+from backwave_django.core.lifecycle.checkpoints import HANDLE_PREFIX
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.models.choices import TERMINAL_STATES
 from backwave_django.store.operators.repeats import find_repeats
@@ -147,6 +148,11 @@ WHERE d.child_id {any:ids} AND d.mode = 'on_success' AND j.state <> 'succeeded'
 UNION ALL SELECT j.workflow, j.id, j.state, j.queue, j.terminal_at FROM {job} j
 WHERE j.workflow {any:ids} AND j.state <> 'succeeded'
 """,
+    _Need,
+)
+_BY_HANDLES: Final = Statement(
+    "SELECT c.value AS needed, j.id, j.state, j.queue, j.terminal_at AS ended_at FROM {checkpoint}"
+    " c {join_in_order} {job} j{index:PRIMARY} ON j.id = c.job_id WHERE c.name {any:names}",
     _Need,
 )
 #: Without this bound, an endless chain would keep all its jobs.
@@ -308,10 +314,12 @@ def _purge_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime)
 def _find_needed(session: Session, jobs: Sequence[EndedJob], *, now: datetime) -> set[UUID]:
     """Return the jobs that another one needs, which is unfinished or may still be requeued."""
     needed, seen, rows = set[UUID](), set[UUID](), list[_Need]()
-    left = {key for job in jobs for key in job if key}
+    left, fetch = {key for job in jobs for key in job if key}, session.executor.fetch
     for _ in range(GENERATIONS):
         seen |= left
-        found = session.executor.fetch(_NEEDS, {"ids": sorted(left)}) if left else ()
+        held = fetch(_BY_HANDLES, {"names": [f"{HANDLE_PREFIX}{x}" for x in left]}) if left else ()
+        found = [row._replace(needed=UUID(str(row.needed))) for row in held]
+        found += fetch(_NEEDS, {"ids": sorted(left)}) if left else ()
         rows += found
         for _key, job_id, state, queue, at in found:
             horizon = at and session.settings.retention.horizon(state, queue=queue, now=now)

@@ -37,7 +37,8 @@ def gathering(ctx: backwave.JobContext = backwave.context()):
 
 @backwave.job("tenants.reading")
 def reading(job_id, how, ctx: backwave.JobContext = backwave.context()):
-    return getattr(ctx, how)(job_id)
+    read = getattr(ctx, how)
+    return (async_to_sync(read) if how.startswith("a") else read)(job_id)
 
 
 def command(*arguments):
@@ -125,6 +126,7 @@ WAYS = {
         f"JobContext.{name}": lambda it, name=name: reading(it.done, name)
         for name in ("output_of", "state_of")
     },
+    "JobContext.aoutput_of": lambda it: reading(it.done, "aoutput_of"),
     **{f"operations.{name}": act(name, ["later"]) for name in ("cancel", "run_now")},
     "operations.requeue": act("requeue", ["dead"]),
     "operations.count_dependents": act("count_dependents", ["parent"]),
@@ -160,7 +162,7 @@ REPORTS = {
     "views.metrics": lambda: views.metrics(token=None)(RequestFactory().get("/")).text,
     **{
         f"backwave_{name}": partial(command, f"backwave_{name}")
-        for name in ("status", "failures", "metrics", "doctor", "manifest", "purge")
+        for name in ("status", "failures", "metrics", "doctor", "purge")
     },
 }
 #: Other stories try these from another tenant.
@@ -171,13 +173,14 @@ OTHERS = {
     "WorkflowHandle": "id",
     "BackwaveBackend": "check enqueue aenqueue validate_task",
     "backwave": "add_schedule aenqueue chain context current job job_of job_options parallel "
-    "schedule service",
+    "schedule service save_schedule delete_schedule",
     "operations": "target_states actor_for dependents_of left_out tally redact_conditions pause "
     "resume set_limit limit_queue rate_queue limit_key rate_key open_queue drain pause_schedule "
     "resume_schedule trigger_schedule save_schedule delete_schedule acknowledge_failure "
-    "run_job_type purge purge_steps",
+    "run_job_type purge purge_steps acknowledge_schedule lift_hold",
     "": "runpumps backwave_enqueue backwave_import_beat backwave_limit backwave_pause "
-    "backwave_resume backwave_sync_schedules backwave_window backwave_preflight",
+    "backwave_resume backwave_sync_schedules backwave_window backwave_preflight "
+    "backwave_manifest",
 }
 
 
