@@ -24,7 +24,7 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import F, QuerySet
 
-from backwave_django.compat.deprecation import old_function
+from backwave_django.compat.deprecation import old_input_function
 from backwave_django.compat.limits import old_setter
 from backwave_django.conf import get_config
 from backwave_django.core import bounds
@@ -50,9 +50,8 @@ from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.validators import check_key, check_wait_name, validate_instant
 from backwave_django.logs import SafeLogger
 from backwave_django.models import Checkpoint, FailureGroup, Limit, OperatorAction, Queue
-from backwave_django.store import default_store, inputs
+from backwave_django.store import default_store
 from backwave_django.store.sql.pauses import give_way
-from backwave_django.store.tenant_jobs import foreign_jobs
 
 if TYPE_CHECKING:
     from django.contrib.auth.base_user import AbstractBaseUser
@@ -129,7 +128,7 @@ def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> 
     """End a job's sleep, or time its wait for an event out. ``None`` means its only such wait."""
     _check_reason(actor)
     name = None if name is None else check_wait_name(name)
-    if foreign_jobs(pk=job_id):
+    if default_store().foreign_jobs(pk=job_id):
         return _gone(job_id)
     return default_store().end_wait(job_id, name, actor=actor, now=now)
 
@@ -146,7 +145,7 @@ def send_event(
     if actor is not None:
         _check_reason(actor)
     text = encode(value, where="value", limit=bounds.MAX_OUTPUT_BYTES)
-    if foreign_jobs(pk=job_id):
+    if default_store().foreign_jobs(pk=job_id):
         return _gone(job_id)
     return default_store().send_event(job_id, check_wait_name(name), text, actor=actor, now=now)
 
@@ -169,7 +168,7 @@ def left_out(answers: Iterable[ActionAnswer]) -> set[UUID]:
 
 
 def _own(job_ids: Iterable[UUID]) -> list[UUID]:
-    foreign = foreign_jobs(pk__in=(ids := list(job_ids)))
+    foreign = default_store().foreign_jobs(pk__in=(ids := list(job_ids)))
     return [job_id for job_id in ids if job_id not in foreign]
 
 
@@ -336,8 +335,8 @@ limit_queue = old_setter(set_limit, "limit_queue")
 rate_queue = old_setter(set_limit, "rate_queue")
 limit_key = old_setter(set_limit, "limit_key")
 rate_key = old_setter(set_limit, "rate_key")
-store_input = old_function(inputs.store_input, "keep large values in your own models")
-read_input = old_function(inputs.read_input, "keep large values in your own models")
+store_input = old_input_function("store_input")
+read_input = old_input_function("read_input")
 
 
 def open_queue(queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:
@@ -474,7 +473,7 @@ def restart_workflow(
 
 def _on_workflow(act: Callable[..., WorkflowAnswer], flow: UUID, **by: Any) -> WorkflowAnswer:
     gone = WorkflowAnswer(workflow_id=flow, result=ActionResult.GONE)
-    return gone if foreign_jobs(workflow=flow) else act(flow, **by)
+    return gone if default_store().foreign_jobs(workflow=flow) else act(flow, **by)
 
 
 def redact_conditions(chosen: Mapping[str, str], *, action: str) -> dict[str, str]:

@@ -6,6 +6,7 @@ import sys
 import warnings
 from collections.abc import Callable
 from functools import wraps
+from importlib import import_module
 from typing import Any, ParamSpec, TypeVar
 
 P = ParamSpec("P")
@@ -35,12 +36,12 @@ def old_attribute(old: str, instead: str, read: Callable[[Any], object]) -> Any:
     return property(get, doc=describe(old, instead))
 
 
-def old_function(function: Callable[P, R], instead: str) -> Callable[P, R]:
-    """Return a function of ``operations`` that has become internal."""
+def old_input_function(name: str) -> Callable[..., Any]:
+    """Return a function of ``operations`` that has moved into the store, which loads late."""
 
-    def call(*args: P.args, **kwargs: P.kwargs) -> R:
-        warn(f"operations.{function.__name__}()", instead)
-        return function(*args, **kwargs)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        warn(f"operations.{name}()", "keep large values in your own models")
+        return getattr(import_module("backwave_django.store.inputs"), name)(*args, **kwargs)
 
     return call
 

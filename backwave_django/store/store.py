@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from backwave_django.store import checkpoints, pumps
+from backwave_django.store import checkpoints, pumps, tenant_jobs
 from backwave_django.store.claim import claim, turn
 from backwave_django.store.enqueue import dependencies, enqueue
 from backwave_django.store.operators import (
@@ -60,6 +60,7 @@ class DatabaseStore(Session):
     add_attempts = translate_errors(attempt_counts.add_attempts)
     write_successes = translate_errors(celery_values.write_successes)
     find_parts = translate_errors(steps.find_parts)
+    foreign_jobs = staticmethod(tenant_jobs.foreign_jobs)
     find_repeats = translate_errors(repeats.find_repeats)
     count_dependents = translate_errors(requeue.count_dependents)
 

@@ -135,7 +135,7 @@ def _needed(tables: Tables, *, now: datetime) -> set[UUID]:
             continue
         needs.setdefault(child.id, set()).add(parent.id)
         has_failed = edge.mode == "on_success" and parent.state is not JobState.SUCCEEDED
-        if has_failed:
+        if has_failed and child.cause is Cause.PARENT:
             needs.setdefault(parent.id, set()).add(child.id)
     roots = [job for job in tables.jobs.values() if may_run(job)]
     flows = {job.new.workflow for job in roots} - {None}

@@ -145,6 +145,7 @@ WHERE d.parent_id {any:ids} AND COALESCE(d.kind, '') <> 'line'
 UNION ALL SELECT d.child_id, j.id, j.state, j.queue, j.terminal_at
 FROM {dependency} d {join_in_order} {job} j{index:PRIMARY} ON j.id = d.parent_id
 WHERE d.child_id {any:ids} AND d.mode = 'on_success' AND j.state <> 'succeeded'
+  AND (SELECT c.cause FROM {job} c WHERE c.id = d.child_id) = 'parent'
 UNION ALL SELECT j.workflow, j.id, j.state, j.queue, j.terminal_at FROM {job} j
 WHERE j.workflow {any:ids} AND j.state <> 'succeeded'
 """,

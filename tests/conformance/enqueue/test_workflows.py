@@ -340,12 +340,13 @@ def test_of_two_members_with_one_key_only_one_can_come_back(store: Store, observ
     assert set(observe().workflows) == {FLOW}
 
 
-def test_restart_of_what_is_partly_purged_is_refused(make_subject: MakeSubject) -> None:
+def test_failed_workflow_is_not_purged_and_no_restart_follows_a_deletion(make_subject: MakeSubject) -> None:
     settings = StoreSettings(retention=Retention(succeeded=DAY, dead_lettered=30 * DAY))
     store = make_subject(settings).store
     start(store, step(1), step(2))
     run(store, 2)
-    store.purge(limit=10, now=NOW + 2 * DAY)
+    assert store.purge(limit=10, now=NOW + 2 * DAY).count == 0
+    store.delete([uid(1)], actor=ACTOR, now=NOW)
     answer = restart(store)
     assert told(answer) == (REFUSED, ())
     assert answer.detail == "1 of its 2 jobs were purged after their retention"
