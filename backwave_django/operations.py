@@ -157,8 +157,7 @@ def count_dependents(job_ids: Iterable[UUID]) -> int:
 
 def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the jobs whose unique key has succeeded since. Changes nothing."""
-    store = default_store()
-    return {each for batch in _batches(job_ids) for each in store.find_repeats(_own(batch))}
+    return {x for batch in _batches(job_ids) for x in default_store().find_repeats(_own(batch))}
 
 
 def left_out(answers: Iterable[ActionAnswer]) -> set[UUID]:

@@ -4,9 +4,7 @@ from django.db import migrations, models
 class Migration(migrations.Migration):
     """The facts by which a requeue avoids finished work, and a purge keeps what a requeue needs."""
 
-    dependencies = [
-        ("backwave", "0035_saved_schedules"),
-    ]
+    dependencies = [("backwave", "0035_saved_schedules")]
 
     operations = [
         migrations.AddField("job", "if_duplicate", models.CharField(max_length=24, null=True)),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from backwave_django.store import checkpoints, pumps, tenant_jobs
+from backwave_django.store import checkpoints, pumps, repeats, tenant_jobs
 from backwave_django.store.claim import claim, turn
 from backwave_django.store.enqueue import dependencies, enqueue
 from backwave_django.store.operators import (
@@ -11,7 +11,6 @@ from backwave_django.store.operators import (
     limits,
     move,
     queues,
-    repeats,
     requeue,
     steps,
     workflows,

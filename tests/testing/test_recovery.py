@@ -138,6 +138,17 @@ def test_rest_of_a_trial_looks_at_the_keys_when_its_turn_comes(harness, repeat):
     assert charged.count(0) == 1 + repeat
 
 
+def test_last_of_several_successes_leaves_the_mark(harness):
+    again = charge.options(if_duplicate="allow")
+    failed(harness, again.enqueue, 1)
+    for _ in range(3):
+        again.enqueue(1).wait(5)
+        purge(harness, 4)
+    purge(harness, 4)
+    assert Job.objects.count() == 1
+    assert "Left out: 1 job" in command("--type=recovery.*")
+
+
 def test_earlier_success_leaves_no_job_out(harness):
     again = charge.options(if_duplicate="allow")
     again.enqueue(1).wait(5)

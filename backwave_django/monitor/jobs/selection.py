@@ -390,10 +390,7 @@ def of_tenant(jobs: QuerySet[Job]) -> QuerySet[Job]:
 
 
 def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
-    """Return the jobs in any state that meet conditions, with times in UTC.
-
-    In a tenant that jobs carry, only its own jobs are found.
-    """
+    """Return the current tenant's jobs in any state that meet conditions, with times in UTC."""
     found = Selection(JobConditions(conditions, now), states=tuple(JobState))
     # A job that changes its state meanwhile may be read twice.
     return list(dict.fromkeys(found.ids()))

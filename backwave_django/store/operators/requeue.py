@@ -31,8 +31,8 @@ from backwave_django.store.operators.jobs import (
     answers_to,
     lock_jobs,
 )
-from backwave_django.store.operators.repeats import find_repeats
 from backwave_django.store.operators.steps import check_step, forget_all, forget_from
+from backwave_django.store.repeats import find_repeats
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import is_duplicate
 from backwave_django.store.sql.session import Session

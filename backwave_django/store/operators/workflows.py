@@ -33,9 +33,9 @@ from backwave_django.store.enqueue.enqueue import enqueue
 from backwave_django.store.hints import announce, announce_cancel
 from backwave_django.store.operators.audit import Audit
 from backwave_django.store.operators.jobs import cancel_each, lock_jobs
-from backwave_django.store.operators.repeats import find_repeats
 from backwave_django.store.operators.requeue import Requeuer, edges_into, in_key_order
 from backwave_django.store.operators.steps import forget_all
+from backwave_django.store.repeats import find_repeats
 from backwave_django.store.report.dependents import settle_dependents
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement

@@ -12,7 +12,7 @@ from backwave_django.core.contract import SweepAnswer
 from backwave_django.core.lifecycle.checkpoints import HANDLE_PREFIX
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.models.choices import TERMINAL_STATES
-from backwave_django.store.operators.repeats import find_repeats
+from backwave_django.store.repeats import find_repeats
 from backwave_django.store.report.attempt_counts import forget_attempts
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.pauses import give_way
@@ -159,15 +159,20 @@ _BY_HANDLES: Final = Statement(
 #: Without this bound, an endless chain would keep all its jobs.
 GENERATIONS: Final = 100
 _KEEP: Final = Statement("UPDATE {job} SET kept_until = %(until)s WHERE id {any:jobs}")
-_OF_SAME_KEYS: Final = Statement(
-    """
-SELECT j.id FROM (SELECT s.unique_key FROM {job} s{index:PRIMARY}
-  WHERE s.id {any:jobs} AND s.state = 'succeeded' GROUP BY s.unique_key) k
+# While a later success with the same tags stays, a busy key need not be searched. See ``LAST``.
+_SAME: Final = """
+SELECT j.id FROM (SELECT DISTINCT s.unique_key FROM {job} s{index:PRIMARY}
+  WHERE s.id {any:jobs} AND s.state = 'succeeded' AND s.unique_key IS NOT NULL
+    AND COALESCE(s.if_duplicate, '') <> 'wait' AND (SELECT n.tags = s.tags
+    FROM {job} n{index:backwave_job_unique_last} WHERE n.unique_key = s.unique_key
+      AND n.state = 'succeeded' AND n.terminal_at > s.terminal_at
+      AND COALESCE(n.if_duplicate, '') <> 'wait'
+    ORDER BY n.unique_key DESC, n.id DESC LIMIT 1) IS NOT TRUE) k
 {join_in_order} {job} j{index:backwave_job_unique_last} ON j.unique_key = k.unique_key
 WHERE j.state <> 'succeeded' AND j.key_has_succeeded IS NULL
-""",
-    Id,
-)
+"""
+_RANGE: Final = _SAME.replace("= s.unique_key", ">= s.unique_key AND n.unique_key <= s.unique_key")
+_OF_SAME_KEYS: Final = Statement(_RANGE, Id, without_lateral=_SAME)
 _MARK: Final = Statement("UPDATE {job} SET key_has_succeeded = {true} WHERE id {any:jobs}")
 
 _DELETE_WITH_RELATED: Final = (

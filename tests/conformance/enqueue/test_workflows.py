@@ -340,7 +340,9 @@ def test_of_two_members_with_one_key_only_one_can_come_back(store: Store, observ
     assert set(observe().workflows) == {FLOW}
 
 
-def test_failed_workflow_is_not_purged_and_no_restart_follows_a_deletion(make_subject: MakeSubject) -> None:
+def test_failed_workflow_is_not_purged_and_no_restart_follows_a_deletion(
+    make_subject: MakeSubject,
+) -> None:
     settings = StoreSettings(retention=Retention(succeeded=DAY, dead_lettered=30 * DAY))
     store = make_subject(settings).store
     start(store, step(1), step(2))
