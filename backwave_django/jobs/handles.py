@@ -24,7 +24,9 @@ from backwave_django.core.lifecycle.workflows import RetryScope, status_of
 from backwave_django.jobs import ports
 from backwave_django.jobs.ids import read_id
 from backwave_django.jobs.payload.codec import decode
+from backwave_django.jobs.tags import causes
 from backwave_django.jobs.validators import actor_of
+from backwave_django.logs import SafeLogger
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator, Mapping
@@ -52,6 +54,10 @@ else:
 
     R_co = TypeVar("R_co", covariant=True)
 
+logger = SafeLogger("backwave.job")
+
+#: An observer that requeues a job with this many attempts is probably in an endless loop.
+_MANY_ATTEMPTS: Final = 25
 _FIRST_POLL_SECONDS: Final = 0.02
 _MAX_POLL_SECONDS: Final = 0.5
 
@@ -227,6 +233,10 @@ class JobHandle(Generic[R_co]):
         """
         start = {"from_beginning": from_beginning, "from_step": from_step}
         who = actor_of(actor, reason)
+        record = ports.get_ports().monitor.read_record(self.id) if causes.get() else None
+        if record is not None and record.run >= _MANY_ATTEMPTS:
+            text = "an observer requeued job %s after %d attempts: make sure that this loop ends"
+            logger.warning(text, self.id, record.run)
         return self._act("requeue", who, repeat_succeeded=repeat_succeeded, **start)
 
     def run_now(self, *, actor: str, reason: str = "") -> ActionAnswer:

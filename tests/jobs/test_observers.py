@@ -319,3 +319,23 @@ def test_observers_see_each_others_jobs_but_none_that_they_led_to(monkeypatch):
         }
         assert len(seen) == 4
         assert refund.enqueue().id == Job.objects.get(state="scheduled", tags={}).pk
+
+
+@backwave.job("looping.fail", retry=ONCE)
+def fail_in_a_loop() -> None:
+    raise ValueError("again")
+
+
+@backwave.on_outcome("dead_lettered", jobs=fail_in_a_loop)
+@backwave.job("looping.requeue")
+def requeue_it(event: backwave.OutcomeEvent) -> None:
+    if event.run < 26:
+        backwave.JobHandle(event.job_id).requeue(actor="observer")
+
+
+def test_observer_that_keeps_requeueing_its_job_is_logged(harness, caplog):
+    handle = fail_in_a_loop.enqueue()
+    harness.run_until_idle()
+    assert [line for line in caplog.messages if "an observer requeued" in line] == [
+        f"an observer requeued job {handle.id} after 25 attempts: make sure that this loop ends"
+    ]

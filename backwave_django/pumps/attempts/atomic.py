@@ -25,6 +25,7 @@ from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.signals import Cancelled
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
+from backwave_django.pumps.attempts.other_databases import warning_of_other_writes
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.reporting.tracebacks import describe
@@ -75,13 +76,16 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         ``body`` must not raise. ``failed`` turns an exception into a failure event.
         """
         store = self.open_store()
+        using, wire_name = store.executor.using, assignment.job.wire_name
         committed: list[bool] = []
         try:
             with project_transaction(store.executor):
                 # This hook comes first, because the job function's hooks may raise after the
                 # commit.
-                transaction.on_commit(lambda: committed.append(True), using=store.executor.using)
-                self._record(store, assignment, body(), failed=failed)
+                transaction.on_commit(lambda: committed.append(True), using=using)
+                with warning_of_other_writes("an atomic job", wire_name=wire_name, using=using):
+                    ended = body()
+                self._record(store, assignment, ended, failed=failed)
         except _RollBack as undone:
             return undone.ended
         except BaseException as error:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 from uuid import UUID
 
 from django.db import Error as DatabaseError
@@ -20,9 +20,9 @@ from backwave_django.core.lifecycle.checkpoints import (
     SavedValue,
     Setbacks,
 )
-from backwave_django.jobs.runtime.job_warnings import warn
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
+from backwave_django.pumps.attempts.other_databases import warning_of_other_writes
 from backwave_django.store.opening import project_transaction
 from backwave_django.store.sql.faults import is_outage
 
@@ -38,7 +38,6 @@ class LeasedCheckpoints:
         self._store = transactions.open_store()
         self._clock = transactions.clock
         self._max_wait = transactions.max_wait
-        self._has_warned = False
         #: The value of the open transaction, and the setbacks that count if it is rolled back.
         self._uncommitted: tuple[Checkpoint, Setbacks] | None = None
 
@@ -46,10 +45,12 @@ class LeasedCheckpoints:
     def transaction(self) -> Iterator[None]:
         """Open a durable transaction. Raises ``InsideTransaction`` inside another one."""
         self.refuse_transaction()
+        executor, wire_name = self._store.executor, self._assignment.job.wire_name
         try:
-            with project_transaction(self._store.executor, durable=True), ExitStack() as others:
-                for alias in set(connections) - {self._store.executor.using}:
-                    others.enter_context(connections[alias].execute_wrapper(self._warn_of_write))
+            with (
+                project_transaction(executor, durable=True),
+                warning_of_other_writes("a checkpoint", wire_name=wire_name, using=executor.using),
+            ):
                 yield
         except BaseException:
             # Without this, a job whose commit always fails would never run out of attempts.
@@ -58,17 +59,6 @@ class LeasedCheckpoints:
             raise
         finally:
             self._uncommitted = None
-
-    def _warn_of_write(self, execute: Callable[..., Any], sql: object, *rest: Any) -> Any:
-        """Run a statement on another database, and log the attempt's first write there."""
-        if not self._has_warned and str(sql)[:6].upper() in {"INSERT", "UPDATE", "DELETE"}:
-            self._has_warned = True
-            warn(
-                "a checkpoint wrote to the database %r, which its commit does not cover: "
-                "an interruption repeats these writes, so make them safe to repeat",
-                rest[-1]["connection"].alias,
-            )
-        return execute(sql, *rest)
 
     def _is_committed(self, checkpoint: Checkpoint) -> bool:
         with suppress(StoreError, DatabaseError):

@@ -248,10 +248,7 @@ def survey(
             lanes = [*after[:MAX_KEYS_PER_CLAIM], *lanes]
             lanes += up_to[: max(0, MAX_KEYS_PER_CLAIM - len(after))]
     if keys_reached or shares_reached or session.memory(Crowds).known:
-        # A reserved place would stand idle until the rotation reaches its lane.
-        listed = {lane._replace(first_due=None) for lane in lanes}
-        reserving = reserving_lanes(session, list(shares), now=now)
-        lanes += [lane for lane in reserving if lane._replace(first_due=None) not in listed]
+        lanes += _reserving_besides(session, lanes, list(shares), now=now)
     # Stable: keys and shares stay in their rotations.
     lanes.sort(key=lambda lane: (place[lane.queue], lane.priority))
     if not rows:
@@ -270,6 +267,15 @@ def survey(
             _first(keys_reached, after=cursors.key), _first(shares_reached, after=cursors.share)
         ),
     )
+
+
+def _reserving_besides(
+    session: Session, lanes: Sequence[Lane], queues: Sequence[str], *, now: datetime
+) -> list[Lane]:
+    """Return other lanes that have reserved a place, which would stand idle until their turn."""
+    listed = {lane._replace(first_due=None) for lane in lanes}
+    reserving = reserving_lanes(session, queues, now=now)
+    return [lane for lane in reserving if lane._replace(first_due=None) not in listed]
 
 
 def _keys(session: Session, queue: str, *, cursor: str) -> list[Lane]:

@@ -110,12 +110,17 @@ from backwave_django.testing import Harness
 def write():
     with backwave.current().checkpoint("end"):
         Group.objects.create(name="staff")
+@backwave.job("apart.atomic", atomic=True)
+def write_atomically(name):
+    Group.objects.create(name=name)
 with Harness() as harness:
     write.enqueue()
+    write_atomically.enqueue_many([("one",), ("two",)])
     harness.run_until_idle()
 """
 
 
-def test_checkpoint_that_writes_to_another_database_is_logged(manage):
+def test_checkpoint_or_atomic_job_that_writes_to_another_database_is_logged(manage):
     log = manage("shell", "-c", WRITE_IN_CHECKPOINT)
     assert "a checkpoint wrote to the database 'default'" in log
+    assert log.count("(apart.atomic): an atomic job wrote to the database 'default'") == 1

@@ -1,0 +1,37 @@
+"""Notices writes that the transaction of a checkpoint or of an atomic job does not cover."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any, Final
+
+from django.db import connections
+
+from backwave_django.jobs.runtime.job_warnings import warn
+
+#: The wire names and databases that this process has warned of. Once is enough for each pair.
+_warned: Final[set[tuple[str, str]]] = set()
+
+
+@contextmanager
+def warning_of_other_writes(writer: str, *, wire_name: str, using: str) -> Iterator[None]:
+    """Log a warning if the block writes to any database but ``using``."""
+
+    def watch(execute: Callable[..., Any], sql: object, *rest: Any) -> Any:
+        alias = rest[-1]["connection"].alias
+        is_write = str(sql)[:6].upper() in {"INSERT", "UPDATE", "DELETE"}
+        if is_write and (wire_name, alias) not in _warned:
+            _warned.add((wire_name, alias))
+            warn(
+                "%s wrote to the database %r, which its commit does not cover: "
+                "an interruption repeats these writes, so make them safe to repeat",
+                writer,
+                alias,
+            )
+        return execute(sql, *rest)
+
+    with ExitStack() as others:
+        for alias in set(connections) - {using}:
+            others.enter_context(connections[alias].execute_wrapper(watch))
+        yield
