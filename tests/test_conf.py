@@ -6,6 +6,7 @@ import pytest
 from django.test import override_settings
 
 from backwave_django import conf
+from backwave_django.checks import check_queue_settings
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.lifecycle.retries import Retry
@@ -283,3 +284,14 @@ def test_config_is_frozen():
 def test_password_in_a_wrong_setting_is_not_shown(value):
     _config, (problem,) = conf.read({"DIRECT_DATABASE": value})
     assert "hunter2" not in str(problem)
+
+
+@pytest.mark.parametrize(
+    ("key", "value"), [("LIMITS", 1), ("WINDOWS", "20:00-06:00 UTC"), ("MAX_WAIT", "5m")]
+)
+def test_check_names_a_setting_for_a_queue_that_nobody_serves(settings, key, value):
+    groups = {"default": {"QUEUES": ["mail"]}}
+    settings.BACKWAVE = {"GROUPS": groups, "MAX_WAIT": "1h", key: {"mail": value, "mails": value}}
+    assert [each.msg for each in check_queue_settings()] == [
+        f"BACKWAVE[\"{key}\"] has 'mails', but no group serves this queue."
+    ]

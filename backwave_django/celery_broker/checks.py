@@ -8,6 +8,7 @@ from typing import Any, Final
 import celery
 from celery import signals
 from celery.app.defaults import DEFAULTS
+from celery.utils.functional import maybe_list
 from django.apps import apps
 from django.conf import settings
 from django.core.checks import CheckMessage, Error, Info, Warning  # noqa: A004 - Django's name
@@ -49,7 +50,18 @@ def find_problems() -> list[CheckMessage]:
     found = list(_of_project())
     for app in our_apps():
         found += [*_errors(app), *_warnings(app, jobs), *_of_queues(app), *_of_beat(app)]
+        found += _of_names(app)
     return found
+
+
+def _of_names(app: Any) -> Iterator[CheckMessage]:
+    for name in maybe_list(app.conf.broker_transport_options.get("outside_transaction") or ()):
+        if isinstance(name, str) and not matches(name, app.tasks):
+            yield Warning(
+                f'"outside_transaction" has {name!r}, which matches no task of Celery.',
+                hint="Use the name of a task. Silence this check if another project runs it.",
+                id="backwave.W062",
+            )
 
 
 def _of_project() -> Iterator[CheckMessage]:

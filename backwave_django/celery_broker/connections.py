@@ -79,7 +79,8 @@ def reconnecting(call: Callable[[], T]) -> T:
 def outside_transaction(call: Callable[[], T]) -> T:
     """Call so that a rollback does not undo it. On SQLite, that would wait for its own caller."""
     is_possible = not (in_harness() or database_of(get_config().database).has_one_writer)
-    return _on_thread(call) if is_possible and jobs_connection().in_atomic_block else here(call)
+    is_inside = jobs_connection().in_atomic_block or is_autocommit_off()
+    return _on_thread(call) if is_possible and is_inside else here(call)
 
 
 def _on_thread(call: Callable[[], T]) -> T:

@@ -16,6 +16,7 @@ from django.utils import timezone
 
 from backwave_django.celery_broker.connections import (
     in_harness,
+    is_autocommit_off,
     jobs_connection,
     outside_transaction,
 )
@@ -44,6 +45,8 @@ def adopt(backend: Any) -> None:
     """Wrap the methods of one backend object, once. Each thread has its own object."""
     if "mark_as_done" not in vars(backend):
         backend.mark_as_done = partial(_mark_as_done, backend.mark_as_done)
+        for name in ("mark_as_done", "mark_as_failure", "mark_as_retry"):
+            setattr(backend, name, partial(_mark, getattr(backend, name)))
         backend.store_result = partial(_store_result, backend, backend.store_result)
         if not isinstance(backend, DisabledBackend):
             backend.wait_for_pending = partial(_wait, backend.wait_for_pending)
@@ -85,6 +88,14 @@ def _poll(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any)
         if len(times) > _LOOKS and times[-1] - times[0] > _POLLING_SECONDS:
             raise InsideTransaction(_UNSEEN)
     return meta
+
+
+def _mark(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> Any:
+    """Store how a task has ended. In a transaction of its hooks, postpone that."""
+    call, step = partial(original, task_id, *args, **kwargs), step_of(task_id)
+    if step is None or step.postponed is None or not is_autocommit_off():
+        return call()
+    return step.postponed.append(call)
 
 
 def _mark_as_done(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> None:
@@ -138,11 +149,12 @@ def _store_result(
 ) -> Any:
     """Show a state of the task's own as the job's progress, and store it immediately."""
     call, step = partial(original, task_id, result, state, *args, **kwargs), step_of(task_id)
-    if step is None or not step.has_begun or state in states.READY_STATES | {states.RETRY}:
+    if step is None or state in states.READY_STATES | {states.RETRY}:
         return call()
-    meta = result if isinstance(result, dict) else {}
-    done, total = _number(meta.get("current", meta.get("done"))), _number(meta.get("total"))
-    step.ctx.progress(done or 0, total, meta.get("description") or state)
+    if step.has_begun:
+        meta = result if isinstance(result, dict) else {}
+        done, total = _number(meta.get("current", meta.get("done"))), _number(meta.get("total"))
+        step.ctx.progress(done or 0, total, meta.get("description") or state)
     # The task's own transaction may have locked the row of another backend, such as django-db.
     return outside_transaction(call) if getattr(backend, "is_backwave", False) else call()
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from uuid import UUID
 
 from celery import maybe_signature, states
@@ -38,7 +38,13 @@ from backwave_django.jobs.runtime.carried import as_operator
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.store import celery_results as tables
 
+T = TypeVar("T")
+
 _DJANGO_DB: Final = "django_celery_results"
+_UNCOMMITTED: Final = (
+    "the task has sent tasks with autocommit off, and has not committed them: "
+    "call transaction.commit() before it returns"
+)
 
 
 def insert_jobs(jobs: list[NewJob]) -> None:
@@ -77,6 +83,10 @@ class Step:
         self.is_ending = False
         #: The job of the last message that was written on the task's own connection.
         self.last_sent: UUID | None = None
+        #: The calls of the result backend that wait for the hooks. ``None`` outside the tracer.
+        self.postponed: list[Callable[[], object]] | None = None
+        #: ``last_sent``, if the task has succeeded and left its commit to a hook.
+        self._uncommitted: UUID | None = None
         if self.has_next_steps:
             _count_members_once(request.task.backend)
 
@@ -86,7 +96,9 @@ class Step:
         Nobody would commit the result and the next steps. Raises if this undoes a message.
         """
         if is_autocommit_off():  # A hook has done that, so another one commits.
-            return call()
+            value = call()
+            self._uncommitted = self.last_sent if exists(self.last_sent) else None
+            return value
         sent = None
         try:
             value = call()
@@ -96,11 +108,29 @@ class Step:
             if is_autocommit_off():
                 jobs_connection().close()
         if sent is not None and not exists(sent):
-            raise TransactionManagementError(
-                "the task has sent tasks with autocommit off, and has not committed them: "
-                "call transaction.commit() before it returns"
-            )
+            raise TransactionManagementError(_UNCOMMITTED)
         return value
+
+    def after_hooks(self, trace: Callable[[], T]) -> T:
+        """Call Celery's tracer, and then the calls that were postponed.
+
+        A hook that turns autocommit off leaves the transaction to a later hook. That one may roll
+        back, which must not undo the task's result, errbacks or next steps.
+        """
+        calls = self.postponed = []
+        try:
+            traced = trace()
+        finally:
+            self.postponed = None
+            if is_autocommit_off():
+                jobs_connection().close()
+        if calls:  # The project may turn it off for each new connection.
+            reconnecting(lambda: jobs_connection().set_autocommit(True))
+        if self._uncommitted is not None and not exists(self._uncommitted):
+            raise TransactionManagementError(_UNCOMMITTED)
+        for call in calls:
+            call()
+        return traced
 
     def holds(self, job: NewJob, message: Message) -> bool:
         """Keep a message until the end if it is a retry or a next step, and return whether."""

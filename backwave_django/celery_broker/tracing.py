@@ -58,7 +58,7 @@ class Tracer:
         step = Step(ctx, request)
         token = current_step.set(step)
         try:
-            return _conclude(step, message, self._run_tracer(request))
+            return _conclude(step, message, step.after_hooks(partial(self._run_tracer, request)))
         finally:
             current_step.reset(token)
 

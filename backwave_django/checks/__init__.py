@@ -5,7 +5,7 @@ of its check; the other ids, and the warnings, belong to the rest of the project
 """
 
 from backwave_django.checks.atomic import check_atomic
-from backwave_django.checks.databases import check_databases, check_server
+from backwave_django.checks.databases import check_caches, check_databases, check_server
 from backwave_django.checks.event_loop import check_event_loop
 from backwave_django.checks.mail import check_admins, check_mail
 from backwave_django.checks.processes import check_own_process
@@ -13,6 +13,7 @@ from backwave_django.checks.schedules import check_schedules
 from backwave_django.checks.settings import (
     check_job_options,
     check_paths,
+    check_queue_settings,
     check_queues,
     check_secrets,
     check_settings,
@@ -25,6 +26,7 @@ __all__ = [
     "check_admins",
     "check_atomic",
     "check_backport",
+    "check_caches",
     "check_databases",
     "check_event_loop",
     "check_job_options",
@@ -32,6 +34,7 @@ __all__ = [
     "check_old_settings",
     "check_own_process",
     "check_paths",
+    "check_queue_settings",
     "check_queues",
     "check_schedules",
     "check_secrets",

@@ -9,6 +9,7 @@ from typing import Any, Final
 from django.apps import apps
 from django.core import checks
 from django.db import connections, router
+from django.utils.module_loading import import_string
 from django.utils.version import get_version_tuple
 
 from backwave_django import conf
@@ -200,3 +201,31 @@ def _pool_warnings(
                 hint=f'Set "max_size" to {needed} or more there, or lower POOL_SIZE.',
                 id="backwave.W005",
             )
+
+
+@checks.register(TAG)
+def check_caches(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Report a query cache that covers a table of Backwave. It never notices a pump's writes."""
+    return [
+        checks.Warning(
+            f"{package} caches Backwave's tables, so handles and the admin show old states.",
+            hint=hint,
+            id="backwave.W061",
+        )
+        for package, hint in (() if conf.problems() else _caches())
+    ]
+
+
+def _caches() -> Iterator[tuple[str, str]]:
+    """Yield each such package with its remedy. The packages' own functions read their settings."""
+    models = [*apps.get_app_config("backwave").get_models()]
+    if apps.is_installed("cachalot"):
+        own = import_string("cachalot.settings.cachalot_settings")
+        is_cachable = import_string("cachalot.utils.is_cachable")
+        is_on = own.CACHALOT_ENABLED and conf.get_config().database in own.CACHALOT_DATABASES
+        if is_on and any(is_cachable(model._meta.db_table) for model in models):  # noqa: SLF001 - Django's API
+            yield "django-cachalot", 'Add "backwave" to CACHALOT_UNCACHABLE_APPS.'
+    if apps.is_installed("cacheops") and import_string("cacheops.conf.settings").CACHEOPS_ENABLED:
+        profiles = map(import_string("cacheops.conf.model_profile"), models)
+        if any(profile and profile["ops"] for profile in profiles):
+            yield "django-cacheops", 'In CACHEOPS, keep only "backwave.*": None for these tables.'

@@ -17,6 +17,8 @@ OLDEST_DRIVER: Final = (2, 3)
 OLDEST_SERVER: Final = {False: (8, 4), True: (10, 11, 5)}
 #: An outcome has an output of up to 1 MiB, which escapes can double, and a traceback.
 _SMALLEST_PACKET: Final = 4 * 1024 * 1024
+_LIMIT: Final = "sql_select_limit"
+_CLUSTERS: Final = {"wsrep_on": "ON", "group_replication_single_primary_mode": "OFF"}
 _TABLES: Final = """
 SELECT table_name, engine, table_collation FROM information_schema.tables
 WHERE table_schema = DATABASE() AND table_name LIKE 'backwave%' AND EXISTS (
@@ -72,6 +74,7 @@ def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
             hint=f"Set {setting} on the server.",
             id="backwave.E064",
         )
+    yield from _risks(connection)
     collation = DATABASES["mysql"].exact_collation(connection)
     for table, *found in tables:
         if table in _our_tables() and found != ["InnoDB", collation]:
@@ -81,6 +84,22 @@ def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
                 f"COLLATE {collation}",
                 id="backwave.E065",
             )
+
+
+def _risks(connection: Any) -> Iterator[checks.CheckMessage]:
+    with connection.cursor() as cursor:
+        cursor.execute("SHOW VARIABLES WHERE Variable_name IN %s", [(_LIMIT, *_CLUSTERS)])
+        found = dict(cursor.fetchall())
+    if int(found[_LIMIT]) < 2**63:
+        yield checks.Warning(
+            "sql_select_limit cuts results short.", hint="Remove that setting.", id="backwave.W063"
+        )
+    if _CLUSTERS.items() & found.items():
+        yield checks.Warning(
+            "The database may have several primaries, which do not share the locks of jobs.",
+            hint="Send all writes to one server, and then silence this check.",
+            id="backwave.W064",
+        )
 
 
 def _our_tables() -> set[str]:

@@ -10,6 +10,7 @@ from django.core import checks
 from django.utils.module_loading import import_string
 
 from backwave_django import conf
+from backwave_django.conf.queues import ANY_QUEUE
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.settings.fields import settings_of
 from backwave_django.core.settings.validators import DottedPath
@@ -92,6 +93,28 @@ def check_queues(**_kwargs: object) -> list[checks.CheckMessage]:
             id="backwave.W001",
         )
         for queue, names in sorted(unserved.items())
+    ]
+
+
+@checks.register(TAG)
+def check_queue_settings(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Report settings for a queue that no group serves, because its name is probably misspelled."""
+    if conf.problems():
+        return []
+    config = conf.get_config()
+    named = {
+        "LIMITS": config.limits.keys(),
+        "WINDOWS": config.windows.keys(),
+        "MAX_WAIT": config.max_wait.keys() - {ANY_QUEUE},
+    }
+    return [
+        checks.Warning(
+            f'BACKWAVE["{key}"] has {queue!r}, but no group serves this queue.',
+            hint=f"Use one of these queues: {', '.join(sorted(config.queues))}.",
+            id="backwave.W060",
+        )
+        for key, queues in named.items()
+        for queue in sorted(queues - config.queues)
     ]
 
 

@@ -32,7 +32,7 @@ from backwave_django.jobs.validators import check_queue
 from backwave_django.logs import SafeLogger
 from backwave_django.mail import providers, smtp
 from backwave_django.mail.messages import MAX_MAIL_BYTES, fields_of, message_of, suits_old_pumps
-from backwave_django.mail.replies import Replies, hidden
+from backwave_django.mail.replies import Replies, hidden, without_addresses
 from backwave_django.store import inputs
 
 logger = SafeLogger("backwave")
@@ -172,6 +172,8 @@ def send_mail(using: str | None, message: dict[str, Any] | int, *, packed: bool 
     replies = Replies(ctx)
     backend = sender(using)
     deliver = smtp.deliver if isinstance(backend, SMTPBackend) else providers.deliver
-    if deliver(backend, built, replies) == 0:
+    with without_addresses(built.recipients()):
+        sent = deliver(backend, built, replies)
+    if sent == 0:
         raise OSError(f"{type(backend).__module__} did not send the mail")
     replies.conclude()

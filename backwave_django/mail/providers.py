@@ -23,6 +23,15 @@ _BAD_REQUESTS: Final = {
     HTTPStatus.UNPROCESSABLE_ENTITY,
 }
 _REFUSED: Final = {"invalid", "rejected"}
+#: How the codes of Amazon SES for a permanent refusal begin. It answers HTTP 400 for a pause too.
+_SES_REFUSALS: Final = (
+    "messagerejected",
+    "badrequest",
+    "invalidparameter",
+    "mailfrom",
+    "accountsuspended",
+)
+_FOR_GOOD: Final = "the mail was refused permanently"
 
 
 def check_payload(backend: Any, message: EmailMessage) -> None:
@@ -38,16 +47,20 @@ def check_payload(backend: Any, message: EmailMessage) -> None:
 
 def deliver(backend: Any, message: EmailMessage, replies: Replies) -> int:
     """Hand a mail to a backend, and return 0 if that did not send it."""
-    if replies.having("sent"):
-        if replies.having("waiting"):
-            raise GiveUp("some recipients have this mail, and only SMTP can leave them out")
-        return 1
+    if not replies.having("sent"):
+        return _send(backend, message, replies)
+    if replies.having("waiting"):
+        raise GiveUp("some recipients have this mail, and only SMTP can leave them out")
+    return 1
+
+
+def _send(backend: Any, message: EmailMessage, replies: Replies) -> int:
     try:
         sent: int = backend.send_messages([message])
     except Exception as error:
-        if _is_permanent(error):
-            raise GiveUp(f"the mail was refused permanently: {type(error).__name__}") from error
-        if not (answered := _replies_in(message)):
+        if not (answered := _replies_in(backend, message)):
+            if reason := _why_final(error, message):
+                raise GiveUp(f"{reason}: {type(error).__name__}") from error
             raise
         if any(each.state == "sent" for each in answered.values()):
             logger.exception("a receiver of Anymail's post_send failed after the mail was sent")
@@ -55,25 +68,59 @@ def deliver(backend: Any, message: EmailMessage, replies: Replies) -> int:
     status = vars(message).get("anymail_status")
     if sent == 0 and status is not None and not backend.fail_silently:
         raise Cancelled("a receiver of Anymail's pre_send cancelled the mail")
-    replies.add(_replies_in(message), is_complete=sent != 0)
+    if sent and status is not None and status.esp_response is not None and not status.recipients:
+        raise GiveUp("the provider accepted no recipient")
+    replies.add(_replies_in(backend, message), is_complete=sent != 0)
     return sent
 
 
-def _replies_in(message: EmailMessage) -> dict[str, Reply]:
+def _replies_in(backend: Any, message: EmailMessage) -> dict[str, Reply]:
     """Return Anymail's answers. It cannot send to only some, so all are retried, or none."""
-    recipients = getattr(vars(message).get("anymail_status"), "recipients", {})
-    found = {address: str(each.status) for address, each in recipients.items()}
-    is_sent = not set(found.values()) <= {*_REFUSED, "failed"}
-    refused = {*_REFUSED, "failed"} if is_sent else _REFUSED
+    answer: Any = vars(message).get("anymail_status")
+    found = {key: str(each.status) for key, each in getattr(answer, "recipients", {}).items()}
+    unsent = {*_REFUSED, "failed"}
+    if "unknown" in found.values() and _means_unsent(backend, answer.esp_response):
+        unsent.add("unknown")
+    is_sent = not set(found.values()) <= unsent
+    # Mailjet and Postmark give their reasons with HTTP 400 and 422, and Anymail raises nothing.
+    refused = unsent if is_sent or _http_status(message) in _BAD_REQUESTS else unsent - {"failed"}
     return {
         address: Reply("refused" if status in refused else "sent" if is_sent else "waiting", status)
         for address, status in found.items()
     }
 
 
-def _is_permanent(error: Exception) -> bool:
+def _means_unsent(backend: Any, response: Any) -> bool:
+    """Return whether the provider has not accepted the recipients whose status is "unknown"."""
+    name = getattr(backend, "esp_name", None)
+    if name != "SparkPost":
+        return name == "Postmark"
+    counts = response.json()["results"]  # It only counts the recipients.
+    if counts["total_accepted_recipients"] and (rejected := counts["total_rejected_recipients"]):
+        logger.warning("SparkPost refused a mail for %s of its recipients", rejected)
+    return not counts["total_accepted_recipients"]
+
+
+def _http_status(message: EmailMessage) -> int | None:
+    """Return the HTTP status of the answer that Anymail went on to read, if there is one."""
+    response = getattr(vars(message).get("anymail_status"), "esp_response", None)
+    is_from_ses = isinstance(response, dict) and "ResponseMetadata" in response
+    return HTTPStatus.OK if is_from_ses else getattr(response, "status_code", None)
+
+
+def _why_final(error: Exception, message: EmailMessage) -> str | None:
+    """Return why a retry after this error is useless or harmful, or ``None`` if it may help."""
     anymail = sys.modules.get("anymail.exceptions")
     if anymail is None or not isinstance(error, anymail.AnymailError):
-        return smtp.is_permanent(error)  # The backend may wrap an SMTP backend.
-    faults = tuple(getattr(anymail, name) for name in _FAULTS)
-    return isinstance(error, faults) or error.status_code in _BAD_REQUESTS
+        return _FOR_GOOD if smtp.is_permanent(error) else None  # It may wrap an SMTP backend.
+    if isinstance(answer := error.response, dict):  # Amazon SES
+        first, *_ = answer.get("BulkEmailEntryResults") or [{}]
+        code = first.get("Status") or answer.get("Error", {}).get("Code", "")
+        return _FOR_GOOD if code.replace("_", "").lower().startswith(_SES_REFUSALS) else None
+    is_fault = isinstance(error, tuple(getattr(anymail, name) for name in _FAULTS))
+    is_unfit = type(error.__cause__).__name__ == "ParamValidationError"  # of Amazon's client
+    if is_fault or is_unfit or error.status_code in _BAD_REQUESTS:
+        return _FOR_GOOD
+    if _http_status(message) in range(HTTPStatus.OK, HTTPStatus.MULTIPLE_CHOICES):
+        return "the provider took the request, and may have sent the mail to some recipients"
+    return None

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final, Literal, NamedTuple
 
 from backwave_django.conf import get_config
@@ -22,6 +24,7 @@ logger = SafeLogger("backwave")
 #: The output names so many recipients of each kind, so that it stays within its limit.
 _MAX_SHOWN: Final = 100
 _REPLY_CHARS: Final = 200
+_ADDRESS: Final = r"\S{1,256}@\S+"
 _LABEL: Final = "replies "
 
 
@@ -42,6 +45,21 @@ def hidden(value: object) -> Any:
     if not get_config().secret_keys:
         return value
     return encrypt(value, where="the mail", limit=MAX_MAIL_BYTES)
+
+
+@contextmanager
+def without_addresses(recipients: Collection[object]) -> Iterator[None]:
+    """Replace an error that names an address, if the project has keys. Jobs store their errors."""
+    try:
+        yield
+    except Exception as error:
+        causes = filter(None, (error, error.__cause__ or error.__context__))
+        text = "\n".join(f"{type(each).__name__}: {each}" for each in causes)
+        names = [re.escape(str(each)) for each in recipients]
+        masked, count = re.subn("|".join([*names, _ADDRESS]), "<address>", text)
+        if count and get_config().secret_keys:
+            raise (GiveUp if isinstance(error, GiveUp) else NotDelivered)(masked) from None
+        raise
 
 
 class Replies:
@@ -112,7 +130,7 @@ class Replies:
             if (found := self.having(state))
         }
         if shown or self._ctx.output:
-            self._ctx.output = {"sent": len(self.having("sent")), **shown}
+            self._ctx.output = hidden({"sent": len(self.having("sent")), **shown})
 
 
 def _cut(text: str) -> str:

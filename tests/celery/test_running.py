@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 
 import pytest
-from celery import Task
+from celery import Task, signals
 from celery.exceptions import SoftTimeLimitExceeded
 from django.contrib.auth.models import Group
 from django.db import Error, connection, transaction
@@ -13,7 +13,7 @@ from kombu.exceptions import OperationalError
 from backwave_django.celery_broker import publishing
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.models import Job
-from tests.celery.mill.work import NOTES, Jam, add, echo, task
+from tests.celery.mill.work import NOTES, Jam, add, echo, jam, task
 from tests.pumps.running import RunningNode
 from tests.support.waiting import until
 
@@ -64,6 +64,46 @@ def test_a_task_that_leaves_autocommit_off_loses_nothing_silently():
     assert "transaction.commit()" in str(forgetful.result)
     assert Job.objects.filter(wire_name="celery:mill.add").count() == 2
     assert not Group.objects.exists()
+
+
+@task("errback")
+def errback():
+    NOTES.append("errback")
+
+
+@task("sender")
+def sender():
+    add.delay(1, 1)
+
+
+@task("second_try", bind=True, track_started=True)
+def second_try(self):
+    if not self.request.retries:
+        raise self.retry(countdown=0, kwargs={}, priority=1)
+    return "again"
+
+
+@pytest.mark.parametrize("end", [transaction.commit, transaction.rollback, bool])
+def test_hooks_that_own_the_transaction_lose_no_result_and_no_next_step(end):
+    def begin(**_more):
+        transaction.set_autocommit(False)
+
+    def finish(**_more):
+        end()
+
+    signals.task_prerun.connect(begin)
+    signals.task_postrun.connect(finish)
+    try:
+        with RunningNode(QUEUES=["default"], POOL_SIZE=1):
+            failed = jam.apply_async(link_error=errback.si())
+            results = [failed, (add.s(1, 1) | echo.s()).delay(), second_try.delay(), sender.delay()]
+            until(lambda: NOTES and all(each.ready() for each in results))
+    finally:
+        signals.task_prerun.disconnect(begin)
+        signals.task_postrun.disconnect(finish)
+    error, chained, retried, sent = (each.result for each in results)
+    assert (type(error), chained, retried, NOTES) == (Jam, 2, "again", ["errback"])
+    assert sent is None if end is transaction.commit else "transaction.commit()" in str(sent)
 
 
 def lose_connection():

@@ -200,6 +200,7 @@ def test_addresses_and_replies_need_the_permission(server, harness, client, capl
     ours = [each for each in caplog.records if each.name.startswith("backwave")]
     assert "example.org" not in str([*map(caplog.handler.format, ours)])
     assert ("example.org" in str([*Checkpoint.objects.values_list("value")])) == (not keys)
+    assert ("example.org" in str([*Job.objects.values()])) == (not keys)
     for name, sees in (("view_job", False), ("view_job_sensitive", True)):
         user.user_permissions.add(Permission.objects.get(codename=name))
         page = client.get(reverse("admin:backwave_job_change", args=[job.pk])).text

@@ -70,6 +70,13 @@ def test_setting_of_the_server_is_refused_and_no_pump_starts(name, wrong, right)
     assert hints(found) == [("backwave.E064", f"Set {name} = {right} on the server.")]
 
 
+def test_limit_on_selected_rows_is_warned_of():
+    sql("SET sql_select_limit = 1000")
+    found = check_server(databases=["default"])
+    connection.close()
+    assert [message.id for message in found] == ["backwave.W063"]
+
+
 def test_mode_that_turns_empty_text_into_null_is_refused():
     if not connection.mysql_is_mariadb:
         pytest.skip("only MariaDB has this mode")

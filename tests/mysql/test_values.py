@@ -8,6 +8,7 @@ from django.db import connection
 from backwave_django import monitor
 from backwave_django.core.bounds import MAX_PAYLOAD_BYTES
 from backwave_django.core.errors import StoreUnavailable
+from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.records import _ancestors
@@ -68,6 +69,28 @@ def test_batches_larger_than_a_packet_are_cut(store):
     jobs = store.claim(claim_request(limit=count), now=T0).jobs
     store.report([succeeded(job, output=text) for job in jobs], now=T0)
     assert Job.objects.filter(state="succeeded", payload=text, output=text).count() == count
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("policy", IfDuplicate)
+def test_no_statement_of_an_enqueue_grows_with_its_batch(policy):
+    def longest(numbers):
+        sizes = []
+
+        def measure(execute, text, values, many, context):
+            sizes.append(0 if many else len(str(values)))  # The driver cuts many rows itself.
+            return execute(text, values, many, context)
+
+        with connection.execute_wrapper(measure):
+            for first in (0, 10_000):  # The second batch meets the first one's keys.
+                jobs = [
+                    new_job(first + n, unique_key=f"{n:0255}", if_duplicate=policy) for n in numbers
+                ]
+                default_store().enqueue(jobs)
+        assert Job.objects.exclude(unique_live=None).count() == numbers[-1]
+        return max(sizes)
+
+    assert longest(range(1, 501)) == longest(range(501, 1502))
 
 
 def test_empty_list_holds_nothing_and_excludes_nothing(store):

@@ -59,6 +59,29 @@ def test_a_failure_is_finished_once_no_attempt_is_left(heard):
     ]
 
 
+@pytest.mark.parametrize(
+    ("task", "argument", "kind"),
+    [
+        (declared.fails, "own", declared.Refused),
+        (declared.returns, "code", backwave.UnserializableValue),
+    ],
+)
+def test_receivers_find_the_error_in_the_result(task, argument, kind):
+    errors = []
+
+    def receive(task_result, **_more):
+        errors.extend(task_result.errors)
+
+    task_finished.connect(receive)
+    try:
+        attempt(task, argument, spent=1)
+    finally:
+        task_finished.disconnect(receive)
+    (error,) = errors
+    assert error.exception_class is kind
+    assert kind.__name__ in error.traceback
+
+
 def test_an_output_that_cannot_be_stored_is_a_failure(heard):
     attempt(declared.returns, "code")
     assert heard[1:] == [("finished", "FAILED", 1, backwave.UnserializableValue)]

@@ -19,6 +19,7 @@ from django.views.debug import SafeExceptionReporterFilter
 
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.jobs.payload.codec import BESIDE_CALL, decode
+from backwave_django.jobs.payload.encryption import NoKey, decrypt
 from backwave_django.jobs.payload.extended_types import MASK
 
 #: How much of a value one page shows.
@@ -46,6 +47,14 @@ def shape_of(text: str | None) -> str:
 def values_of(text: str | None) -> str:
     """Return an encoded value for display, with secrets masked and cut to ``MAX_CHARS``."""
     return _render(text, _mask_secrets)
+
+
+def replies_of(text: str | None) -> str:
+    """Return the output of a mail's job for display, decrypted if this process has the key."""
+    try:
+        return _render(text, decrypt)
+    except NoKey:
+        return values_of(text)
 
 
 def preview_of(payload: str | None) -> str:

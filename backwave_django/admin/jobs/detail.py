@@ -23,6 +23,7 @@ from backwave_django.admin.jobs.selection import JobSelection
 from backwave_django.admin.mixins import subject_url
 from backwave_django.conf import get_config
 from backwave_django.core.limits.keys import own_keys
+from backwave_django.jobs.declare.registry import MAIL_TYPE
 from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.observers import MARK
 from backwave_django.jobs.runtime.carried import load_tenants
@@ -209,10 +210,12 @@ class JobPage:
 
     def _values(self, job: Job) -> dict[str, Value | None]:
         view = redaction.values_of if self._open else redaction.shape_of
+        is_mail = self._open and job.wire_name == MAIL_TYPE
+        views = {"output": redaction.replies_of} if is_mail else {}
         return {
             name: None
             if text is None or not get_config().expose_sensitive
-            else Value(view(text), redaction.size_of(text), hidden=not self._open)
+            else Value(views.get(name, view)(text), redaction.size_of(text), hidden=not self._open)
             for name, text in (("payload", job.payload), ("output", job.output))
         }
 

@@ -24,6 +24,7 @@ from msgspec import Struct
 from backwave_django.compat.deprecation import old_attribute
 from backwave_django.core.durations import Duration
 from backwave_django.core.errors import InvalidDeclaration, WrongArguments
+from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.enqueue import BoundOptions
@@ -71,7 +72,7 @@ class Listener(Protocol):
     def succeeded(self, ctx: JobContext, value: object, *, at: datetime) -> None:
         """Handle the function's return ``value``."""
 
-    def failed(self, ctx: JobContext, *, at: datetime) -> None:
+    def failed(self, ctx: JobContext, failure: Failure, *, at: datetime) -> None:
         """Handle a final failure. This is called while the exception is being handled."""
 
 

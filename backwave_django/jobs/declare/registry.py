@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import inspect
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, nullcontext
@@ -27,6 +28,9 @@ from backwave_django.core.limits.keys import Cap, Declared, Limits, queue_key
 from backwave_django.jobs.declare.job_type import JobType, is_reloaded
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.runtime.parameters import Call
+from backwave_django.logs import SafeLogger
+
+logger = SafeLogger("backwave")
 
 AnyJobType: TypeAlias = JobType[Any, Any]
 #: Looks up a name that is not declared, and may import a module for that.
@@ -236,6 +240,8 @@ class Registry:
             there = self._by_name.get(name)
             if there is not None and there.label != job_type.label:
                 raise DuplicateWireName(name, there.label, job_type.label)
+        if (there := self._by_name.get(names[0])) is not None and _is_sibling(job_type, there):
+            logger.warning("a factory declared %s again: its last function runs all jobs", names[0])
         if self._overrides is not None:
             self._overrides(job_type)
         self._refuse_other_cap(job_type)
@@ -256,6 +262,12 @@ class Registry:
                         f"limit key {limit.key!r} is declared with {theirs.numbers} by "
                         f"{other.label} and with {limit.numbers} by {job_type.label}: use the same"
                     )
+
+
+def _is_sibling(new: AnyJobType, old: AnyJobType) -> bool:
+    """Return whether one ``def`` made both functions. A reloaded module has new code objects."""
+    ours, theirs = inspect.unwrap(new), inspect.unwrap(old)
+    return ours is not theirs and getattr(ours, "__code__", 0) is getattr(theirs, "__code__", 1)
 
 
 registry: Final = Registry()

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import asdict
 from datetime import datetime
 from typing import Any, ParamSpec, TypeVar
 
 from django.dispatch import Signal
 
 from backwave_django.core.errors import UnserializableValue
+from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.framework import (
@@ -23,6 +25,7 @@ from backwave_django.jobs.payload.codec import call_as_given, encode_output
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.tasks.results import (
     as_json,
+    error_of,
     finish,
     keep_return_value,
     result_from_history,
@@ -87,9 +90,11 @@ class TaskSignals:
             finish(ctx.task_result, status=TaskResultStatus.SUCCESSFUL, at=at)
             self._send(self._signals.task_finished, ctx.task_result)
 
-    def failed(self, ctx: JobContext, *, at: datetime) -> None:
+    def failed(self, ctx: JobContext, failure: Failure, *, at: datetime) -> None:
         """Send ``task_finished``, whose receivers find the exception in ``sys.exc_info()``."""
         if ctx.task_result is not None:
+            error = asdict(error_of(failure))
+            ctx.task_result.errors.append(framework_of_task(self._task).base.TaskError(**error))
             finish(ctx.task_result, status=TaskResultStatus.FAILED, at=at)
             self._send(self._signals.task_finished, ctx.task_result)
 

@@ -9,7 +9,7 @@ from dataclasses import asdict, fields
 from datetime import datetime
 from typing import Any, Final, ParamSpec, TypeVar
 
-from backwave_django.core.lifecycle.outcomes import SPENDING, OutcomeKind
+from backwave_django.core.lifecycle.outcomes import SPENDING, Failure, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.framework import (
     Task,
@@ -244,10 +244,15 @@ def _error(attempt: PastAttempt) -> TaskError | None:
     if attempt.failure is None:
         silent = _SILENT.get(attempt.kind)
         return None if silent is None else _reason(*silent)
-    name = attempt.failure.error_class
+    return error_of(attempt.failure)
+
+
+def error_of(failure: Failure) -> TaskError:
+    """Return the failure of an attempt as an entry of a result's ``errors``."""
+    name = failure.error_class
     return TaskError(
         exception_class_path=name if "." in name else f"builtins.{name}",
-        traceback=attempt.failure.traceback or f"{name}: {attempt.failure.message}",
+        traceback=failure.traceback or f"{name}: {failure.message}",
     )
 
 

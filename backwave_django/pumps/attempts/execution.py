@@ -165,7 +165,7 @@ class Execution(Struct, kw_only=True, eq=False):
         with hidden(error, self.assignment.job):  # Django's tasks log it, as may ``decide``.
             decision = decide(error, job=self.assignment.job, job_type=self.job_type)
             if decision.final and (self.assignment.counts or isinstance(error, JobTimedOut)):
-                self._notify_failure()
+                self._notify_failure(error)
         return make_failure_event(
             error,
             job=self.assignment.job,
@@ -179,13 +179,13 @@ class Execution(Struct, kw_only=True, eq=False):
             on_loop=self.assignment.is_task,
         )
 
-    def _notify_failure(self) -> None:
+    def _notify_failure(self, error: BaseException) -> None:
         if self.job_type.listener is not None:
-            self.job_type.listener.failed(self.context, at=self.clock.now())
+            self.job_type.listener.failed(self.context, describe(error), at=self.clock.now())
 
     def _refuse_output(self, error: BaseException) -> e.AttemptOutputRefused:
         if self.assignment.counts:
-            self._notify_failure()
+            self._notify_failure(error)
         lines = self.log.text()
         failure, job, now = describe(error), self.assignment.job, self._ended_at()
         end = AttemptEnd(job, OutcomeKind.OUTPUT_REFUSED, self.started_at, now)

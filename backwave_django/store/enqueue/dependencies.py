@@ -22,7 +22,7 @@ from backwave_django.store.enqueue.unique_keys import HoldersChanged, Keys, reso
 from backwave_django.store.report.dependents import cancel_rows, queue_parents
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import reachable
+from backwave_django.store.sql.steps import in_parts, reachable
 
 Edges = dict["UUID", EdgeMode]
 
@@ -32,7 +32,7 @@ class _State(NamedTuple):
     state: JobState
 
 
-_STATES: Final = Statement("SELECT id, state FROM {job} WHERE id {any:jobs}", _State)
+_STATES: Final = in_parts("SELECT id, state FROM {job} WHERE id {any:jobs}", _State)
 _LINK: Final = Statement(
     """
 INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)

@@ -25,7 +25,7 @@ from backwave_django.store.insert import insert_related, job_row
 from backwave_django.store.report.dependents import cancel_rows, queue_parents
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import delete_where, lock_found
+from backwave_django.store.sql.steps import delete_where, in_parts, lock_found
 
 #: A try fails only if another transaction has joined the line, so some enqueue always succeeds.
 _TRIES: Final = 10_000
@@ -48,7 +48,7 @@ class _Last(NamedTuple):
         return job.debounce is not None and is_same and self.run == 0
 
 
-LAST_IN_LINE: Final = Statement(
+LAST_IN_LINE: Final = in_parts(
     """
 SELECT j.unique_live, j.id, j.wire_name, j.state, j.run, j.workflow, j.created_at
 FROM {job} j WHERE j.unique_live {any:keys}
@@ -56,18 +56,18 @@ FROM {job} j WHERE j.unique_live {any:keys}
     _Last,
 )
 _JOBS: Final = "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} ORDER BY j.id "
-_LOCK: Final = Statement(
+_LOCK: Final = in_parts(
     _JOBS + "{lock:j}", Id, stepwise=lock_found("job", among="jobs", how="lock")
 )
-_LOCK_FREE: Final = Statement(_JOBS + "{skip_locked:j}", Id)
-_PASS_ON: Final = Statement("UPDATE {job} SET unique_live = NULL WHERE id {any:jobs}")
+_LOCK_FREE: Final = in_parts(_JOBS + "{skip_locked:j}", Id)
+_PASS_ON: Final = in_parts("UPDATE {job} SET unique_live = NULL WHERE id {any:jobs}")
 _LINK: Final = Statement(
     """
 INSERT INTO {dependency} (parent_id, child_id, mode, settled, kind)
 VALUES (%(parent)s, %(child)s, 'on_any', {false}, 'line')
 """
 )
-_SET_PENDING: Final = Statement("UPDATE {job} SET pending_parents = %(count)s WHERE id {any:jobs}")
+_SET_PENDING: Final = in_parts("UPDATE {job} SET pending_parents = %(count)s WHERE id {any:jobs}")
 _OVERWRITE: Final = Statement(
     """
 UPDATE {job} SET payload = %(payload)s, payload_version = %(payload_version)s, tags = {json:tags},

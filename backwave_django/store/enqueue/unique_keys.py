@@ -32,7 +32,8 @@ from backwave_django.logs import SafeLogger
 from backwave_django.store.insert import insert_related
 from backwave_django.store.report.dependents import append_cancelled, cancel_rows
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Id, Statement
+from backwave_django.store.sql.statements import Id
+from backwave_django.store.sql.steps import in_parts
 
 logger = SafeLogger("backwave.store")
 
@@ -57,7 +58,7 @@ class _Terminal(NamedTuple):
     wire_name: str
 
 
-_LIVE: Final = Statement(
+_LIVE: Final = in_parts(
     """
 SELECT j.unique_live, j.id, j.run,
   EXISTS (SELECT 1 FROM {dependency} d WHERE d.parent_id = j.id)
@@ -67,7 +68,7 @@ FROM {job} j WHERE j.unique_live {any:keys}
 """,
     _Live,
 )
-_TERMINAL: Final = Statement(
+_TERMINAL: Final = in_parts(
     """
 SELECT j.unique_key, j.id, j.state, j.wire_name FROM {job} j{index:backwave_job_unique_last}
 WHERE j.unique_key {any:keys} AND j.state IN {terminal}
@@ -83,12 +84,12 @@ SELECT j.unique_key, j.id, j.state, j.wire_name FROM {texts:keys} JOIN {job} j O
 """
 #: The last job of each key that has ended. On PostgreSQL, two comparisons stand for the "=": with
 #: that, walking back through all jobs looks as good where many have a key.
-LAST: Final = Statement(
+LAST: Final = in_parts(
     _LAST.replace("= s.value", ">= s.value AND n.unique_key <= s.value"),
     _Terminal,
     without_lateral=_LAST,
 )
-_MAKE_ROOM: Final = Statement(
+_MAKE_ROOM: Final = in_parts(
     """
 SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.run = 0
   AND j.state IN ('scheduled', 'awaiting')
@@ -97,7 +98,7 @@ ORDER BY j.id {lock:j}
 """,
     Id,
 )
-_REMOVE: Final = Statement("{delete:job jobs}")
+_REMOVE: Final = in_parts("{delete:job jobs}")
 
 
 class HoldersChanged(Exception):
@@ -260,7 +261,8 @@ def _terminal(
     strict = _names(job for job in jobs if job.if_duplicate is IfDuplicate.REJECT)
     mild = _names(job for job in jobs if job.if_duplicate is IfDuplicate.ALLOW_AFTER_FAILURE)
     if strict or mild:
-        parameters = {"keys": sorted({*strict, *mild}), "strict": strict}
+        # The strict keys come first, so that each part of the two lists has the same ones.
+        parameters = {"keys": [*strict, *mild], "strict": strict}
         for key, job_id, state, wire_name in session.executor.fetch(_TERMINAL, parameters):
             keys.states[job_id], keys.types[job_id] = state, wire_name
             policies = [IfDuplicate.REJECT]

@@ -25,7 +25,7 @@ from backwave_django.store.report.waits import wake_for_parts
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.sql.steps import delete_found, in_turn, lock_found
+from backwave_django.store.sql.steps import delete_found, in_parts, in_turn, lock_found
 
 
 class _Edge(NamedTuple):
@@ -135,18 +135,18 @@ def _queue_where(condition: str) -> Statement[Any]:
         executor.execute(insert, {"parents": [p for p in parameters["parents"] if p not in kept]})
         return []
 
-    return Statement(_QUEUE_ALL + condition, stepwise=in_steps)
+    return in_parts(_QUEUE_ALL + condition, stepwise=in_steps)
 
 
 _QUEUE: Final = _queue_where("")
 _QUEUE_OPEN: Final = _queue_where(_AND_OPEN)
-_CANCEL: Final = Statement(
+_CANCEL: Final = in_parts(
     """
 UPDATE {job} SET state = 'cancelled', cause = %(cause)s, terminal_at = %(now)s, unique_live = NULL
 WHERE id {any:jobs}
 """
 )
-_APPEND: Final = Statement(
+_APPEND: Final = in_parts(
     """
 INSERT INTO {outcome} (job_id, attempt, kind, state, cause, finished_at)
 SELECT j.id, j.spent + 1, 'cancelled', 'cancelled', CAST(%(cause)s AS {varchar}), {instant:now}

@@ -16,7 +16,7 @@ from backwave_django.store.hints import announce
 from backwave_django.store.insert import insert_plain
 from backwave_django.store.sql.rows import Applied
 from backwave_django.store.sql.session import Session
-from backwave_django.store.sql.statements import Statement
+from backwave_django.store.sql.steps import in_parts
 
 
 class _Ended(NamedTuple):
@@ -32,7 +32,7 @@ class _Ended(NamedTuple):
     trace: str | None
 
 
-_ENDED: Final = Statement(
+_ENDED: Final = in_parts(
     """
 SELECT j.id, j.wire_name, j.queue, j.state, j.cause, j.spent, j.run, {text:j.tags} AS tags,
   j.about, j.trace
@@ -97,7 +97,7 @@ def _read(session: Session, jobs: Sequence[UUID], at: datetime) -> list[Ended]:
             about=row.about,
             trace=row.trace,
         )
-        for row in session.executor.fetch(_ENDED, {"jobs": jobs})
+        for row in session.executor.fetch(_ENDED, {"jobs": list(jobs)})
     ]
 
 

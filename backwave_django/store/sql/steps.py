@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
+from copy import copy
 from functools import cache
 from typing import Any, Generic, TypeVar
 from uuid import UUID
 
+from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.faults import database_errors, is_duplicate
 from backwave_django.store.sql.statements import Id, Statement, Steps
@@ -41,6 +43,28 @@ def in_turn(*texts: str, rows: type[Any] = tuple) -> Steps:
 
 def _reads(text: str) -> bool:
     return text.lstrip().startswith("SELECT")
+
+
+def in_parts(text: str, rows: type[Any] = tuple, **forms: Any) -> Statement[Any]:
+    """Return a ``Statement`` that MySQL runs once for each ``MAX_BATCH`` items of its lists.
+
+    The server ends a connection that sends more than ``max_allowed_packet``, and it scans a whole
+    index for a long list. The statement must treat each item by itself. The caller's transaction
+    holds the parts together.
+    """
+    one, reads = Statement(text, rows, **forms), _reads(text)
+
+    def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
+        lists = {name: each for name, each in parameters.items() if isinstance(each, list)}
+        found: list[Any] = []
+        for at in range(0, max(map(len, lists.values())), MAX_BATCH):
+            part = {**parameters, **{name: lists[name][at : at + MAX_BATCH] for name in lists}}
+            found += executor.fetch(one, part) if reads else [()] * executor.execute(one, part)
+        return found
+
+    parted = copy(one)
+    parted.steps = run
+    return parted
 
 
 def lock_found(

@@ -156,6 +156,18 @@ def test_a_module_that_is_loaded_again_replaces_what_it_declared():
     assert registry.get("tests.decorators.again") is second
 
 
+def test_a_factory_that_repeats_a_wire_name_is_warned_of(caplog):
+    def make(number):
+        return backwave.job("tests.decorators.made")(lambda: number)
+
+    for _ in range(2):
+        backwave.job("tests.decorators.same")(body)
+    make(1)
+    assert caplog.messages == []
+    make(2)
+    assert ["tests.decorators.made again" in each for each in caplog.messages] == [True]
+
+
 def generator():
     """Would run nothing."""
     yield 1

@@ -22,7 +22,7 @@ from uuid import UUID
 
 from django.db import connections
 
-from backwave_django.core.bounds import ENQUEUE_CHUNK, MAX_BATCH
+from backwave_django.core.bounds import ENQUEUE_CHUNK
 from backwave_django.store.backends.mysql.connection import (
     LIMIT_WAITS,
     isolation_problem,
@@ -33,7 +33,7 @@ from backwave_django.store.report import portable
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Id, Statement
-from backwave_django.store.sql.steps import in_turn, lock_found
+from backwave_django.store.sql.steps import in_parts, in_turn, lock_found
 
 #: The distance between the fixed rows, as in ``migrations._mysql``.
 _SLOT: Final = 2**53
@@ -44,10 +44,10 @@ _REMOVE: Final = Statement("{delete:backwave_lock ids}")
 _SLOTS: Final = "SELECT id FROM backwave_lock{index:PRIMARY} WHERE id {any:ids}"
 _THERE: Final = Statement(_SLOTS)
 _TRY: Final = Statement(_SLOTS + " {skip_locked}")
-_HELD: Final = Statement("SELECT unique_live, id, run FROM {job} WHERE unique_live {any:keys}")
-_LOCK_JOBS: Final = Statement(lock_found("job", among="jobs", how="lock"))
+_HELD: Final = in_parts("SELECT unique_live, id, run FROM {job} WHERE unique_live {any:keys}")
+_LOCK_JOBS: Final = in_parts(lock_found("job", among="jobs", how="lock"))
 # This finds and locks nothing, unless the caller has set its transaction to read from a snapshot.
-_HELD_NOW: Final = Statement(
+_HELD_NOW: Final = in_parts(
     # With only the index's own columns, the server might scan all of it.
     "SELECT unique_live FROM {job}{index:backwave_job_live_key}"
     " WHERE unique_live {any:keys} AND run >= 0 LOCK IN SHARE MODE"
@@ -78,15 +78,6 @@ def _hash(key: str) -> int:
     return int.from_bytes(blake2b(key.encode(), digest_size=8).digest()) >> 1
 
 
-def _in_batches(
-    executor: Executor, statement: Statement[Any], name: str, values: Collection[Any]
-) -> list[Any]:
-    """Return the rows for a list of any length. For a long one, the server would scan the index."""
-    ordered = sorted(values)
-    batches = (ordered[at : at + MAX_BATCH] for at in range(0, len(ordered), MAX_BATCH))
-    return [row for batch in batches for row in executor.fetch(statement, {name: batch})]
-
-
 def lock_keys(executor: Executor, keys: Collection[str]) -> None:
     """Lock keys in their order until the transaction ends, waiting for other transactions."""
     ids = [_hash(key) | 1 for key in sorted(keys)]
@@ -109,7 +100,7 @@ def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> se
     """
 
     def holders() -> dict[str, UUID | None]:
-        rows = _in_batches(executor, _HELD, "keys", keys)
+        rows = executor.fetch(_HELD, {"keys": sorted(keys)})
         return {key: job_id if started or not run else None for key, job_id, run in rows}
 
     # From a snapshot, the holders would never seem to change, and the caller would try forever.
@@ -124,7 +115,7 @@ def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> se
     while unsettled:
         before = now
         if jobs := [job_id for key in unsettled if (job_id := before.get(key))]:
-            _in_batches(executor, _LOCK_JOBS, "jobs", jobs)
+            executor.fetch(_LOCK_JOBS, {"jobs": sorted(jobs)})
         free = {key for key in unsettled if key not in before} - locked
         lock_keys(executor, free)
         locked |= free
@@ -153,8 +144,8 @@ def insert(
     The caller has locked the keys, or the jobs that have passed them on.
     """
     if keyed and (keys := {row["unique_live"] for row in rows} - {None}):
-        held = {key for key, *_ in _in_batches(session.executor, _HELD, "keys", keys)}
-        held |= {key for (key,) in _in_batches(session.executor, _HELD_NOW, "keys", keys - held)}
+        held = {key for key, *_ in session.executor.fetch(_HELD, {"keys": sorted(keys)})}
+        held |= {key for (key,) in session.executor.fetch(_HELD_NOW, {"keys": sorted(keys - held)})}
         rows = [row for row in rows if row["unique_live"] not in held]
     # The driver joins rows into statements of a safe size, if all their values are parameters.
     complete = [{**row, "share": row["share"] or "", **_COUNTERS} for row in rows]
