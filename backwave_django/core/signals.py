@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 from enum import StrEnum
+from typing import Protocol
 
 from backwave_django.core.durations import Duration, as_wait
 from backwave_django.core.errors import BackwaveError, UsageError
@@ -19,6 +20,12 @@ class CancelReason(StrEnum):
     HALT = "halt"
 
 
+class _Limit(Protocol):
+    @property
+    def key(self) -> str:
+        """The key or pattern of a ``backwave.Limit``."""
+
+
 class AttemptSignal(BackwaveError):
     """The base class of ``RetryAfter``, ``Snooze`` and ``GiveUp``."""
 
@@ -28,8 +35,8 @@ class RetryAfter(AttemptSignal):
 
     ``delay`` replaces the wait of the retry policy. It is a ``timedelta`` or a number of seconds.
 
-    ``hold`` names one of the job's limits, such as ``"shop:*"``. Then no job with this job's key of
-    that limit starts during ``delay``, on any pump. This also works on the job's last attempt.
+    ``hold`` is a ``Limit`` of the job, or its key, such as ``"shop:*"``. Then no job with this
+    job's key of that limit starts during ``delay``, on any pump, even after the last attempt.
 
     >>> @backwave.job("call")
     ... def call():
@@ -43,8 +50,10 @@ class RetryAfter(AttemptSignal):
     _is_logged = False
     hold: str | None = None
 
-    def __init__(self, delay: Duration, reason: str = "", *, hold: str | None = None) -> None:
-        self.hold = hold
+    def __init__(
+        self, delay: Duration, reason: str = "", *, hold: str | _Limit | None = None
+    ) -> None:
+        self.hold = getattr(hold, "key", hold)  # type: ignore[arg-type]  # A text has no key.
         self.delay = as_wait(delay, option="delay")
         super().__init__(reason or f"retry after {self.delay}")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import threading
 from collections.abc import Callable
 from contextvars import copy_context
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from django.apps import apps
 from django.conf import settings
 from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django.core.actions import ActionResult, ScheduleAnswer
 from backwave_django.core.bounds import MAX_SCHEDULE_CHARS
@@ -18,9 +20,10 @@ from backwave_django.core.cron import read_cron, read_zone
 from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption
 from backwave_django.core.schedules.rules import Rule
-from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
+from backwave_django.core.schedules.schedule import FOLLOWS, CatchUp, ScheduleRow, ScheduleSpec
 from backwave_django.jobs.declare.job_type import JobType, is_reloaded
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.limits import keys_by_limit, stored_key
 from backwave_django.jobs.enqueue.signatures import Signature, is_importing
 from backwave_django.jobs.ports import get_ports
 from backwave_django.jobs.runtime.carried import private_schema
@@ -39,6 +42,7 @@ logger = SafeLogger("backwave")
 _ANY_INSTANT: Final = datetime(2024, 1, 1, tzinfo=UTC)
 #: The owner of saved schedules. No deploy has it, so ``migrate`` of any release leaves them alone.
 _SAVED: Final = "backwave.save_schedule"
+_FOLLOWED: Final = ("queue", "priority")
 _RULE_HINT: Final = 'pass a cron expression, "0 2 * * *", or every=timedelta(...), not both'
 
 
@@ -209,7 +213,7 @@ def save_schedule(
 
     The arguments are those of ``add_schedule``. The jobs carry the current values of ``CARRY``, and
     each tenant has its own names. Only a new rule or time zone moves the next run. A paused
-    schedule stays paused, and deploys leave the schedule alone.
+    schedule stays paused. Later runs follow the job type's queue, priority and limits.
 
     Raises what ``enqueue`` raises. Raises ``InvalidOption`` for an invalid rule, and for the name
     of a schedule that code declares or an operator has created. Nothing has been written then.
@@ -234,6 +238,9 @@ def save_schedule(
     context = copy_context()
     context.run(causes.set, "")
     spec = context.run(described.spec, carries=True)
+    job_type = registry.declared(spec.wire_name)
+    same = [each for each in _FOLLOWED if getattr(spec, each) == getattr(job_type, each, None)]
+    spec = replace(spec, tags=json.dumps(json.loads(spec.tags) | {FOLLOWS: " ".join(same)}))
     store = get_ports().intake
     _check_answer(name, store.put_schedule(spec, owner=owner, now=store.clock()))
 
@@ -251,6 +258,17 @@ def delete_schedule(name: str, /) -> bool:
     answer = get_ports().intake.drop_schedule(stored_name, owner=owner)
     _check_answer(name, answer)
     return answer.result is ActionResult.DONE
+
+
+def follow_job_type(row: ScheduleRow) -> ScheduleRow:
+    """Give a saved schedule its type's current queue and priority, and drop removed limit keys."""
+    spec = row.spec
+    if not row.shape or (job_type := registry.declared(spec.wire_name)) is None:
+        return row
+    keys = keys_by_limit(job_type.limits, spec.limit_key)
+    limit_key = stored_key((limit, keys.get(limit.key)) for limit in job_type.limits)
+    options = {each: getattr(job_type, each) for each in _FOLLOWED if each in spec.split_tags()[1]}
+    return replace(row, spec=replace(spec, limit_key=limit_key, **options))
 
 
 def _stored_as(name: str) -> tuple[str, str]:

@@ -28,6 +28,8 @@ LATE = timedelta(minutes=5)
 UNKNOWN_FOR = timedelta(minutes=1)
 #: Missed runs of cron rules are counted up to this number. A higher count would add nothing.
 MAX_COUNTED = 1_000
+#: This tag of a saved schedule names the options that its runs take from their job type.
+FOLLOWS = "backwave.follows"
 
 
 class CatchUp(StrEnum):
@@ -65,6 +67,14 @@ class ScheduleSpec(Struct, frozen=True, kw_only=True):
     about: str | None = None
     catch_up: str = CatchUp.SKIP
     no_overlap: bool = False
+
+    def split_tags(self) -> tuple[str, str]:
+        """Return the tags of the jobs, and the value of the tag ``FOLLOWS``."""
+        if FOLLOWS not in self.tags:
+            return self.tags, ""
+        tags = json.loads(self.tags)
+        follows = str(tags.pop(FOLLOWS, ""))
+        return json.dumps(tags, ensure_ascii=False, separators=(",", ":")), follows
 
     def check(self) -> None:
         """Raise ``InvalidOption`` if no job can be made of this. A row may contain anything."""
@@ -128,7 +138,7 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
             # Anything may have been written into the row; the job's column holds less.
             priority=max(MIN_PRIORITY, min(spec.priority, MAX_PRIORITY)),
             due_at=now,
-            tags=spec.tags,
+            tags=spec.split_tags()[0],
             limit_key=spec.limit_key,
             share=spec.share,
             about=spec.about,

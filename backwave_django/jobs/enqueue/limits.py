@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import permutations
 from uuid import UUID
 
 from backwave_django.compat.limits import literal_key, translate_limit
@@ -96,10 +97,21 @@ def check_limits(value: object, name: str) -> Limit | tuple[Limit, ...] | None:
         return value[0] if value else None
     if any(each.is_by_job_type for each in value):
         raise InvalidOption(name, keys, 'use Limit("tenant:*", 2, by=function) in a list')
-    for key in (key for key in keys if keys.count(key) > 1):
-        raise InvalidOption(name, key, "is listed twice: give each limit a key of its own")
+    for inner, outer in permutations(value, 2):
+        if conflict := _conflict(inner, outer):
+            raise InvalidOption(name, inner.key, conflict)
     stored_key((each, each.key) for each in value)
     return tuple(value)
+
+
+def _conflict(inner: Limit, outer: Limit) -> str | None:
+    """Return why ``inner`` cannot be in one list with ``outer``, or ``None`` if it can."""
+    if inner.key == outer.key:
+        return "is listed twice: give each limit a key of its own"
+    pairs = zip(inner.cap, outer.cap, strict=True)
+    if outer.covers(inner.key) and any(own is None and other is not None for own, other in pairs):
+        return f"matches {outer.key!r}, whose values would apply to it too: use another key"
+    return None
 
 
 def limits_in(option: Limit | tuple[Limit, ...] | None) -> tuple[Limit, ...]:

@@ -1,9 +1,9 @@
 """Refiling: jobs that were stored before their type got its limit receive the limit key now.
 
 Claims find limited jobs by their stored key. A worker that receives a job without the key of its
-type's limit does not start it. It stores the key, and releases the job, which a later claim takes
-within the limit. This works however the job became due, even if an older process enqueued it. The
-worker does the same for the jobs behind that one, so most are never claimed in vain.
+type's limit does not start it. It gives back the job's rate tokens, stores the key, and releases
+the job, which a later claim takes within the limit. This works however the job became due. The
+worker also stores the keys of the jobs behind that one, so most are never claimed in vain.
 
 Workers do this, and not the claim, because the limit's ``by`` function is the author's code and may
 be slow.
@@ -19,7 +19,7 @@ from uuid import UUID
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.keys import own_keys
-from backwave_django.jobs.declare.registry import CannotRun, registry, route
+from backwave_django.jobs.declare.registry import CannotRun, declared_limits, registry, route
 from backwave_django.jobs.enqueue.limits import Limit, keys_by_limit, stored_key
 from backwave_django.jobs.runtime.carried import applied
 from backwave_django.jobs.tags import CARRIED
@@ -27,6 +27,7 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.store import default_store
+from backwave_django.store.claim.limited import return_tokens
 from backwave_django.store.claim.refiling import StoredCall, read_behind, read_calls, set_limit_keys
 from backwave_django.store.sql.faults import database_errors
 from backwave_django.store.sql.session import Session
@@ -37,6 +38,7 @@ logger = SafeLogger("backwave.pump")
 _REACH: Final = 2_000
 _BATCH: Final = 250
 _MAX_SECONDS: Final = 2.0
+_PAUSE: Final = 0.01
 #: The job's timeout is already running, so the other jobs get only this part of it.
 _PART_OF_TIMEOUT: Final = 0.1
 
@@ -69,6 +71,10 @@ def refile(assignment: Assignment, clock: Clock) -> bool:
         return False
     try:
         store = default_store()
+        at = clock.now() if config is None else job.expires_at - config.lease_duration
+        while not return_tokens(store, declared_limits(), job, claimed_at=at, now=clock.now()):
+            if clock.mark() >= until or assignment.signals.wait(_PAUSE):
+                break
         if not set_limit_keys(store, {job.job_id: key}):
             assignment.signals.wait(seconds)  # Another transaction holds the job.
         elif _turn.acquire(timeout=seconds):

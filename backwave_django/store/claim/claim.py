@@ -124,7 +124,7 @@ def _review_crowds(
         return None
     crowds.move_on()
     common = [Lane(queue, 0, join_keys(family.keys), None) for queue, family in suspects]
-    rooms = rooms_of(session, request, common)
+    rooms = rooms_of(session, request.declared, common)
     measure(session, rooms, now=now)
     full = {key for key, room in rooms.items() if room.free <= (room.reservation is not None)}
     waiting = {(lane.queue, family_of(lane.key)) for lane in seen.lanes if lane.key}

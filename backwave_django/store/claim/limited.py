@@ -22,6 +22,7 @@ from backwave_django.core.limits.keys import (
     JOINED_RANGE,
     UNLIMITED,
     Cap,
+    Declared,
     Limits,
     is_joined,
     keys_of,
@@ -138,7 +139,7 @@ def take_within_limits(
 
 def look(session: Session, request: ClaimRequest, lanes: Sequence[Lane], *, now: datetime) -> Rooms:
     """Measure the keys of ``lanes`` without locks. If no job can start, let them reserve places."""
-    rooms = rooms_of(session, request, lanes)
+    rooms = rooms_of(session, request.declared, lanes)
     measure(session, rooms, now=now)
     is_stopped = not any(most_of(rooms, lane, 1) for lane in lanes)
     if is_stopped and reserve(session, request, rooms, lanes, now=now):
@@ -191,7 +192,7 @@ def next_tokens(
     session: Session, request: ClaimRequest, lanes: Sequence[Lane], *, now: datetime
 ) -> dict[Lane, datetime]:
     """Return when rates and holds let the next job of each lane start: ``now`` if they do."""
-    rooms = rooms_of(session, request, lanes)
+    rooms = rooms_of(session, request.declared, lanes)
     timed = {key: room for key, room in rooms.items() if room.cap.rate or queue_of(key) is None}
     measure(session, timed, now=now)
     opens = {key: room.opens_at(now=now) for key, room in timed.items()}
@@ -201,26 +202,46 @@ def next_tokens(
     }
 
 
+def return_tokens(
+    session: Session, declared: Declared, job: LeasedJob, *, claimed_at: datetime, now: datetime
+) -> bool:
+    """Give back the tokens of a job that will not start. Return false if a claim has their keys.
+
+    The buckets may have filled since ``claimed_at``, so that time is not given back.
+    """
+    rooms = rooms_of(session, declared, [Lane(job.queue, job.priority, job.limit_key, None)])
+    rates = {key: room.cap.rate for key, room in rooms.items() if isinstance(room.cap.rate, Rate)}
+    with session.executor.transaction():
+        if rates and session.database.try_locks(session.executor, sorted(rates)) != rates.keys():
+            return False
+        measure(session, {key: rooms[key] for key in rates}, now=now)
+        for key, rate in rates.items():
+            unused = min(claimed_at, now) + rate.interval - now
+            if (full_at := rooms[key].full_at) and unused.total_seconds() > 0:
+                session.executor.execute(_TAKE_TOKENS, {"key": key, "full_at": full_at - unused})
+    return True
+
+
 def _keys(lane: Lane) -> tuple[str, ...]:
     return keys_of(lane.queue, lane.key)
 
 
-def rooms_of(session: Session, request: ClaimRequest, lanes: Sequence[Lane]) -> Rooms:
+def rooms_of(session: Session, declared: Declared, lanes: Sequence[Lane]) -> Rooms:
     """Return the limit keys and the limited queues of ``lanes``. Their use is not known yet."""
     keys = sorted({key for lane in lanes for key in _keys(lane)})
     rows = session.executor.fetch(_CHOSEN, {"keys": keys})
     chosen = Limits({key: Cap(number, stored_rate(rate)) for key, number, rate in rows})
-    declared = request.declared.limits_of(_job_types_of(session, request, lanes))
-    caps = {key: resolve_limit(key, chosen=chosen, declared=declared).cap for key in keys}
+    in_code = declared.limits_of(_job_types_of(session, declared, lanes))
+    caps = {key: resolve_limit(key, chosen=chosen, declared=in_code).cap for key in keys}
     for key, cap in caps.items():
         if isinstance(cap.rate, UnreadableRate):
             warn(f"nothing starts under {key}", f"rate {cap.rate.text!r}", cap.rate.problem)
     return {key: Room(cap) for key, cap in caps.items() if cap != UNLIMITED or not queue_of(key)}
 
 
-def _job_types_of(session: Session, request: ClaimRequest, lanes: Iterable[Lane]) -> dict[str, str]:
+def _job_types_of(session: Session, declared: Declared, lanes: Iterable[Lane]) -> dict[str, str]:
     """Map each limit key to the wire name of its first job, if that job type declares the limit."""
-    names, found = request.declared.by_job_type, {}
+    names, found = declared.by_job_type, {}
     for lane in lanes if names else ():
         key = own_key(lane.key)
         rows = session.executor.fetch(FIRST_TYPE, lane._asdict()) if key else []

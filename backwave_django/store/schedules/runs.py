@@ -23,6 +23,7 @@ from backwave_django.core.schedules.schedule import (
     ScheduleRow,
     SchedulesAnswer,
 )
+from backwave_django.jobs.schedules import follow_job_type
 from backwave_django.logs import SafeLogger
 from backwave_django.store.hints import announce
 from backwave_django.store.insert import insert_plain
@@ -114,6 +115,7 @@ def enqueue_runs(session: Session, decisions: Sequence[Decision], *, now: dateti
                 overlaps=decision.name in overlapping,
                 taken=(decision.name, decision.tick) in taken,
             )
+            row = follow_job_type(row) if row and result is RunResult.MINTED else row
             job = _job(session, row, decision, result, now=now)
             jobs += [] if job is None else [job]
             moved += [] if row is None else [row]

@@ -15,3 +15,15 @@ def test_text_where_a_number_belongs_is_refused(name):
     spec = ScheduleSpec(name="a", rule=Rule(), wire_name="a.b", queue="q", payload="{}", **wrong)
     with pytest.raises(InvalidOption, match=name):
         spec.check()
+
+
+@pytest.mark.parametrize(
+    ("tags", "expected"),
+    [
+        ('{"a": 1}', ('{"a": 1}', "")),
+        ('{"a": "ü", "backwave.follows": "queue"}', ('{"a":"ü"}', "queue")),
+    ],
+)
+def test_jobs_do_not_get_the_tag_that_names_the_followed_options(tags, expected):
+    spec = ScheduleSpec(name="a", rule=Rule(), wire_name="a.b", queue="q", payload="{}", tags=tags)
+    assert spec.split_tags() == expected

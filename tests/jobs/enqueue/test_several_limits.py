@@ -9,7 +9,7 @@ from django.core.management import CommandError, call_command
 from django.urls import reverse
 
 import backwave_django as backwave
-from backwave_django import Limit, monitor
+from backwave_django import Limit, monitor, operations
 from backwave_django.core.limits.keys import join_keys, own_keys
 from backwave_django.models import Job, OperatorAction, Outcome
 from backwave_django.models.queue import Hold
@@ -18,6 +18,7 @@ from backwave_django.monitor.limits import has_key
 from backwave_django.testing import Harness
 from tests.admin.conftest import confirm
 from tests.docs.conftest import project  # noqa: F401 - It forgets the job types of a test.
+from tests.support.builders import ACTOR
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("project")]
 
@@ -53,6 +54,8 @@ def run(*arguments):
     [
         ([VENDOR, VENDOR], "is listed twice"),
         ([Limit(f"k{n}", 1) for n in range(9)], "at most 8 limits, not 9"),
+        ([SHOP, Limit("several.shop:all", 9)], "matches 'several.shop:.', whose values"),
+        ([Limit("several.shop:eu:*", 9, by=lambda shop: shop), SHOP], "would apply to it too"),
         ([VENDOR, "shop"], "or a list of them"),
         ([Limit("a" * 100, 1), Limit("b" * 100, 1)], "200 characters together, and 173 fit"),
     ],
@@ -94,6 +97,41 @@ def test_stored_job_whose_new_keys_are_too_long_counts_under_the_patterns(harnes
     assert keys_of(handle) == (VENDOR.key, SHOP.key)
 
 
+def test_stored_jobs_use_no_rate_to_get_a_new_limit(settings):
+    settings.BACKWAVE = {"LIMITS": {"default": {"RATE": "3/hour"}}}
+    limits = [SHOP, Limit("several.quota", rate="3/hour")]
+    with Harness() as harness:
+        declare(limits).enqueue_many([(shop,) for shop in range(5)])
+        declare([*limits, VENDOR])
+        harness.advance(minutes=19)
+        assert Job.objects.filter(state="succeeded").count() == 3
+        harness.advance(minutes=1)
+        assert Job.objects.filter(state="succeeded").count() == 4
+
+
+def test_saved_schedule_follows_the_limits_of_a_deploy(harness):
+    hourly, daily = Limit("several.hourly", rate="1/hour"), Limit("several.daily", rate="1/day")
+    backwave.save_schedule("bill", every="1 hour", job=declare([hourly, daily]).s(7))
+    declare([hourly, SHOP])
+    backwave.job("several.other", limit=daily)(lambda: None)
+    harness.advance(hours=3)
+    assert [(job.state, own_keys(job.limit_key)) for job in Job.objects.all()] == [
+        ("succeeded", (hourly.key, "several.shop:7"))
+    ] * 3
+
+
+@pytest.mark.parametrize(
+    ("own", "expected"),
+    [({}, ("new", -5)), ({"queue": "own"}, ("own", -5)), ({"priority": 1}, ("new", -1))],
+)
+def test_saved_schedule_follows_the_queue_and_priority_of_a_deploy(harness, own, expected):
+    backwave.save_schedule("bill", every=60, job=declare(None).options(**own).s(7))
+    declare(None, queue="new", priority=5)
+    operations.trigger_schedule("bill", actor=ACTOR, now=harness.now)
+    harness.advance(minutes=2)
+    assert list(Job.objects.values_list("queue", "priority", "tags")) == [(*expected, {})] * 3
+
+
 def test_removed_limit_stops_no_stored_job(harness):
     declare([SHOP, VENDOR]).enqueue_many([(7,)] * 5)
     declare(SHOP)
@@ -128,7 +166,8 @@ def held(seconds=600, key=SHOP.key):
 
 @pytest.mark.parametrize("attempts", [1, 2])
 @pytest.mark.parametrize(
-    "error", [held(), held(key="several.shop:7"), ExceptionGroup("", [held(5), held()])]
+    "error",
+    [held(), held(key=SHOP), held(key="several.shop:7"), ExceptionGroup("", [held(5), held()])],
 )
 def test_hold_stops_one_shop_also_after_the_last_attempt(harness, attempts, error):
     declare([SHOP, VENDOR], error, retry=backwave.Retry(max_attempts=attempts)).enqueue(7)

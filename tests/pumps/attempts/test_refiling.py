@@ -160,3 +160,13 @@ def test_limit_from_the_settings_reaches_stored_jobs(settings):
 def test_job_with_the_key_of_its_limit_is_claimed_once():
     with Harness():
         assert deploy(limit=VENDOR).enqueue(1).wait(1).record.run == 1
+
+
+@pytest.mark.django_db(transaction=True)
+def test_workers_give_back_the_tokens_of_jobs_that_they_refile():
+    quota = backwave.Limit("refiled.quota", rate="8/day")
+    each = backwave.Limit("refiled:*", 1, by=lambda customer: customer)
+    deploy(limit=[quota, each]).enqueue_many([(n,) for n in range(6)])
+    deploy(limit=[quota, each, VENDOR])
+    with RunningNode(POOL_SIZE=6):
+        until(lambda: len(started) == 6)
