@@ -35,6 +35,8 @@ def load(data):
     Path("schema.txt").write_text("".join(f"{line}\n" for line in sorted(describe_schema())))
     old = MigrationExecutor(connection).loader.project_state([target]).apps
     with transaction.atomic():
+        # A migration makes this row, and the data of each later release has it too.
+        old.get_model("backwave", "Limit").objects.filter(pk="backwave.keys|*").delete()
         for name, rows in data["rows"].items():
             for row in rows:
                 model = old.get_model("backwave", name)
