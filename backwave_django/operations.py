@@ -95,6 +95,7 @@ def actor_for(
 
 
 logger = SafeLogger("backwave.job")
+_FOREIGN: Final = "%s %s was not changed, because it is not this tenant's: use the public schema"
 
 
 def cancel(job_ids: Iterable[UUID], *, actor: Actor, now: datetime) -> tuple[ActionAnswer, ...]:
@@ -172,6 +173,7 @@ def _own(job_ids: Iterable[UUID]) -> list[UUID]:
 
 
 def _gone(job_id: UUID) -> ActionAnswer:
+    logger.warning(_FOREIGN, "job", job_id)
     return ActionAnswer(job_id=job_id, result=ActionResult.GONE, state=None)
 
 
@@ -471,8 +473,10 @@ def restart_workflow(
 
 
 def _on_workflow(act: Callable[..., WorkflowAnswer], flow: UUID, **by: Any) -> WorkflowAnswer:
-    gone = WorkflowAnswer(workflow_id=flow, result=ActionResult.GONE)
-    return gone if default_store().foreign_jobs(workflow=flow) else act(flow, **by)
+    if not default_store().foreign_jobs(workflow=flow):
+        return act(flow, **by)
+    logger.warning(_FOREIGN, "workflow", flow)
+    return WorkflowAnswer(workflow_id=flow, result=ActionResult.GONE)
 
 
 def redact_conditions(chosen: Mapping[str, str], *, action: str) -> dict[str, str]:

@@ -46,6 +46,7 @@ WRAPPERS = {
     "zip of names": lambda rows: zip(map("name {}".format, count()), rows, strict=False),
     "map": lambda rows: map(lambda row: (row, None), rows),  # noqa: C417
     "generator": lambda rows: ({"line": n, "row": row} for n, row in enumerate(rows)),
+    "numbered texts": lambda rows: ((f"INV-{n:03}", row) for n, row in enumerate(rows)),
     "items": lambda rows: dict(enumerate(rows)).items(),
     "values": lambda rows: dict(enumerate(rows)).values(),
     "pages": lambda rows: chain.from_iterable(Paginator(rows, 7)),

@@ -98,6 +98,46 @@ def test_handled_failure_of_an_async_job_stays(start):
     assert (start(body, attempts=2).wait(DAY).state, calls) == ("succeeded", ["ship", "refund"])
 
 
+async def bill(step, refund):
+    failed = []
+    for number in range(3):
+        try:
+            await step(f"charge {number}")
+            await step(f"mail {number}")
+        except ConnectionError:
+            failed.append(number)
+            if refund == "in the loop":
+                await step("refund")
+    if failed and refund == "after the loop":
+        await step("refund")
+    assert ctx().lease_token > 1
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("failing", ["charge 0", "mail 1", "charge 2"])
+@pytest.mark.parametrize("refund", ["never", "in the loop", "after the loop"])
+def test_loop_of_several_steps_repeats_what_it_has_only_collected(start, is_async, failing, refund):
+    calls = []
+
+    def call(name):
+        calls.append(name)
+        if name == failing and calls.count(name) == 1:
+            raise ConnectionError
+
+    async def step(name):
+        ctx().remember(name, call, name)
+
+    def body():
+        with suppress(StopIteration):
+            bill(step, refund).send(None)
+
+    async def abody():
+        await bill(lambda name: ctx().aremember(name, sync_to_async(call), name), refund)
+
+    assert start(abody if is_async else body, attempts=2).wait(DAY).state == "succeeded"
+    assert len(calls) - len(set(calls)) == calls.count(failing) - 1 == (refund == "never")
+
+
 @pytest.mark.parametrize("has_cleanup", [False, True])
 def test_retry_after_a_later_step_is_logged(start, caplog, has_cleanup):
     step = failing_once([])

@@ -184,10 +184,21 @@ def test_replay_names_what_the_copy_of_an_exception_lacks(start, caplog):
         try:
             ctx().remember("call", call)
         except ConnectionError:
-            ctx().snooze("night", DAY)
+            for night in range(3):
+                ctx().snooze(f"night {night}", DAY)
 
-    start(body).wait(2 * DAY)
-    assert "copy of its ConnectionError, which lacks response" in caplog.text
+    assert start(body).wait(4 * DAY).state == "succeeded"
+    assert caplog.text.count("copy of its ConnectionError, which lacks response") == 1
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("name", ["taken", "100%" * 40, ""])
+def test_error_of_full_clean_keeps_its_messages(name):
+    Group.objects.create(name="taken")
+    error = raised(Group(name=name).full_clean)
+    copy, _lost = decode_exception(encode_exception(error))
+    assert copy.message_dict == error.message_dict
+    assert copy.error_dict["name"][0].code == error.error_dict["name"][0].code
 
 
 OLD_READER = """

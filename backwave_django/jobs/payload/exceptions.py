@@ -20,6 +20,7 @@ from types import MemberDescriptorType
 from typing import Any, Final, TypeVar
 from urllib.error import HTTPError
 
+from django.core.exceptions import ValidationError
 from django.utils.functional import Promise
 from django.utils.safestring import SafeString
 
@@ -90,6 +91,14 @@ def _describe(error: BaseException, budget: Iterator[int], depth: int = 0) -> di
                 packed.append([place, _pack(value, error, budget, depth)])
         except ValueError:
             lost.append(place if isinstance(place, str) else f"args[{place}]")
+    if isinstance(error, ValidationError) and getattr(error, "params", None):
+        # Django fills the message in later. Params may hold a model, or choose a lazy plural.
+        with suppress(KeyError, TypeError, ValueError):  # They do not fit the message.
+            text = error.messages[0]
+            if "params" in lost:
+                packed += [["message", ["plain", text]], ["params", ["plain", None]]]
+            elif not str(error.message):
+                packed.append(["message", ["plain", text.replace("%", "%%")]])
     return {
         "packed": packed,
         "lost": lost,

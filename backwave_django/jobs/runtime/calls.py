@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from inspect import iscoroutine
 from time import perf_counter
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from msgspec import Struct
 
@@ -52,6 +52,8 @@ from backwave_django.jobs.validators import check_key
 running_call: Final[ContextVar[str | None]] = ContextVar("backwave_running_call", default=None)
 #: How many names a warning lists.
 _MOST_NAMED: Final = 5
+#: Where a call is made: the ID of its asyncio task or 0, and the lines of its stack from the top.
+Site: TypeAlias = tuple[int, ...]
 
 
 class CallCancelled(Exception):
@@ -68,11 +70,14 @@ class Call(Struct, frozen=True):
     name: str
     saved: SavedValue | None
     place: int
-    site: int
+    site: Site
 
 
 class _Raised(Struct):
     name: str
+    site: Site
+    #: How many calls had begun.
+    begun: int
     moves: int
     call_place: int
     is_before_wait: bool
@@ -88,11 +93,12 @@ class Calls:
         self._before_wait = 0
         self._begun: set[str] = set()
         #: By site, the exceptions that only calls from the same site have followed.
-        self._collected: dict[int, set[str]] = {}
+        self._collected: dict[Site, set[str]] = {}
+        self._sites: list[Site] = []
         #: The calls that the end of this attempt has kept from running.
         self.held_back: Final[list[str]] = []
 
-    def begin(self, name: str, site: int) -> Call:
+    def begin(self, name: str, site: Site) -> Call:
         """Use ``name`` for a call, and look for what an earlier attempt has saved."""
         checkpoints = self._checkpoints
         if check_key("name", name, cap=MAX_ANSWER_NAME_CHARS).startswith(RESERVED):
@@ -101,7 +107,8 @@ class Calls:
             self.held_back.append(name)
         checkpoints.begin_step(name)
         self._begun.add(name)
-        self._collected = {site: self._collected.get(site, set())}
+        self._sites.append(site)
+        self._collected = {site[1:]: self._collected.get(site[1:], set())}
         while raised := checkpoints.take(Mark.RAISED.key(name, self._tries[name] + 1)):
             self._tries[name] += 1
             if raised.value != FORGOTTEN:
@@ -124,14 +131,14 @@ class Calls:
                 f"cannot raise the exception of {call.name!r} again ({problem}): restore its "
                 "class, or requeue the job from that step"
             ) from problem
-        if lost:
+        waiting = self._checkpoints.saved.rows.get(WAITING)
+        if lost and (waiting is None or call.saved.run >= waiting.run):  # Not after each wait.
             warn(
                 "step %r raised a copy of its %s, which lacks %s: read that inside the call",
                 call.name,
                 type(error).__name__,
                 ", ".join(dict.fromkeys(lost)),
             )
-        waiting = self._checkpoints.saved.rows.get(WAITING)
         is_before_wait = waiting is not None and call.saved.run <= waiting.run
         self._note(call, call.saved.name, error, is_before_wait=is_before_wait)
         error.add_note(f"The call {call.name!r} raised this in an earlier attempt.")
@@ -241,9 +248,22 @@ class Calls:
         ]
         return {
             key
-            for key in keys.intersection(set().union(*self._collected.values()))
+            for key in keys.intersection(self._passed_over().union(*self._collected.values()))
             if self._raised[key].moves == self._checkpoints.moves
             if key not in saved or (saved[key].id > last and saved[key].run > max(moved, default=0))
+        }
+
+    def _passed_over(self) -> set[str]:
+        """Return the exceptions after which a loop went on, unless a call has followed the loop."""
+        sites = self._sites
+        latest = {site: number for number, site in enumerate(sites)}
+        since = sites.index(sites[-1]) if sites else 0
+        return {
+            key
+            for key, raised in self._raised.items()
+            for following in sites[raised.begun : raised.begun + 1]
+            if following[0] == raised.site[0] == sites[-1][0]
+            if following <= raised.site and since <= latest[raised.site]
         }
 
     def _warn_of_retry(self, forgotten: Sequence[SavedValue], *, kept: set[str]) -> None:
@@ -275,8 +295,9 @@ class Calls:
 
     def _note(self, call: Call, key: str, error: Exception, *, is_before_wait: bool) -> None:
         self._checkpoints.free(call.name)
-        self._raised[key] = _Raised(call.name, self._checkpoints.moves, call.place, is_before_wait)
-        self._collected.setdefault(call.site, set()).add(key)
+        begun, moves = len(self._sites), self._checkpoints.moves
+        self._raised[key] = _Raised(call.name, call.site, begun, moves, call.place, is_before_wait)
+        self._collected.setdefault(call.site[1:], set()).add(key)
         # An exception passes through several calls if they are nested.
         vars(error)[MARK] = frozenset({key, *vars(error).get(MARK, ())})
 

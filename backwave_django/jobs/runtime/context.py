@@ -10,7 +10,6 @@ from contextvars import ContextVar
 from datetime import datetime, timedelta
 from functools import cached_property
 from inspect import currentframe
-from itertools import islice
 from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast, overload
 from uuid import UUID
@@ -296,7 +295,7 @@ class JobContext:
         self, name: str, call: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """``remember`` for async job functions and async calls."""
-        conductor, site = self._steps.conductor, _call_site()
+        conductor, site = self._steps.conductor, _call_site(id(asyncio.current_task()))
         return cast("T", await conductor.remember(name, lambda: call(*args, **kwargs), site))
 
     def snooze(self, name: str, until: Duration | datetime) -> None:
@@ -450,9 +449,9 @@ def _naming(method: str) -> Iterator[None]:
         ) from error
 
 
-def _call_site() -> int:
-    """Return a number for the place in the code that the caller was called from."""
-    return hash(tuple((id(at.f_code), line) for at, line in islice(walk_stack(currentframe()), 12)))
+def _call_site(task: int = 0) -> tuple[int, ...]:
+    """Return the place in the code that the caller was called from; see ``calls.Site``."""
+    return task, *reversed([line for _frame, line in walk_stack(currentframe())])
 
 
 def _runs_event_loop() -> bool:

@@ -5,6 +5,7 @@ from contextlib import suppress
 from functools import partial
 from io import StringIO
 from types import SimpleNamespace
+from unittest import TestCase
 
 from asgiref.sync import async_to_sync
 from django.core.management import CommandError, call_command, get_commands
@@ -257,6 +258,9 @@ def reaching(_tenants):
             if attempt(way, "globex", jobs) != gone:
                 leaks.append(name)
             blocked += [(name, x) for x in ("acme", "public") if attempt(way, x, jobs) == gone]
+        for name in ("JobHandle.send", "JobHandle.cancel", "WorkflowHandle.cancel"):
+            with TestCase().assertLogs("backwave.job", "WARNING"):  # Callers ignore the answer.
+                attempt(WAYS[name], "globex", jobs)
         private = [SECRET, *map(str, ids.values())]
         for name, report in REPORTS.items():
             text, has_changed = attempt(lambda _it, report=report: report(), "globex", jobs)

@@ -96,7 +96,7 @@ class Saver:
         job_id, watch = self._body.job.job_id, self._world.watch
         if self._steps == 1:
             calls = Calls(self._checkpoints)
-            if (call := calls.begin(CHARGE, site=0)).saved is None:
+            if (call := calls.begin(CHARGE, site=(0,))).saved is None:
                 with calls.calling(call):
                     watch.paid(job_id)
                 calls.keep(CHARGE, self._body.job.run)

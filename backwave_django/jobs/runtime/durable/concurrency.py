@@ -33,6 +33,7 @@ from backwave_django.jobs.runtime.calls import (
     Call,
     CallCancelled,
     Calls,
+    Site,
     running_call,
     warn_of_dropped_answer,
 )
@@ -92,7 +93,7 @@ class Conductor:
         self._has_replayed = False
         self._has_cancelled = False
 
-    async def remember(self, name: str, make: Callable[[], Awaitable[T]], site: int) -> Any:
+    async def remember(self, name: str, make: Callable[[], Awaitable[T]], site: Site) -> Any:
         """See ``JobContext.aremember``."""
         with self._ending_together():
             return await self._remember(name, make, site)
@@ -127,7 +128,7 @@ class Conductor:
             for task in [self._root] if self._root else self._tasks():
                 task.cancel()
 
-    async def _remember(self, name: str, make: Callable[[], Awaitable[T]], site: int) -> Any:
+    async def _remember(self, name: str, make: Callable[[], Awaitable[T]], site: Site) -> Any:
         call = await self._begin(self._calls.begin, name, site)
         is_due = call.saved is None and (self._has_replayed or not self._checkpoints.saved.rows)
         if not (is_due or running_call.get() or self._is_alone()):

@@ -8,6 +8,7 @@ only if a *key* is unchanged: a field that differs from row to row. A counter su
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Iterable, Mapping, MappingView, Sequence, Set, Sized
 from contextlib import suppress
@@ -95,7 +96,8 @@ def _digest(text: str, before: int = 0) -> int:
 
 def _is_counter(column: Sequence[str]) -> bool:
     with suppress(ValueError):
-        return len({int(b) - int(a) for a, b in pairwise(column)}) <= 1
+        numbers = [int(re.sub(r"\D", "", text)) for text in column]  # also of "INV-7"
+        return len({b - a for a, b in pairwise(numbers)}) <= 1
     return False
 
 
