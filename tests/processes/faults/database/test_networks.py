@@ -58,20 +58,24 @@ def test_job_on_a_cut_connection_fails_and_no_session_is_left(
 ):
     environ = {"PGAPPNAME": BODIES, "DATABASE_URL": host.seen_from_there(own_server.url)}
     process = field.ready(POOL_SIZE=1, prefix=host.prefix, environ=environ)
+    # The server keeps a session that is cut off before its first statement. That one holds nothing.
+    until(lambda: fetch("SELECT 1 FROM pg_stat_activity WHERE strpos(query, 'LISTEN') > 0"))
     job = jobs.hold_lock.enqueue("cut", str(field.gate))
     until(lambda: ledger.of("holds"))
     with host.cut_off():
         field.open_gate()
         until(lambda: "failed on attempt 1" in process.log, seconds=NOTICED_SECONDS)
     until(lambda: job.refresh().state == "succeeded")
-    until(
-        lambda: (
+    seen = []
+
+    def are_only_live_sessions_left():
+        seen[:] = fetch("SELECT application_name, state, query FROM pg_stat_activity")
+        return (
             not fetch("SELECT 1 FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'")
             and sorted(name.split(":")[1] for name in sessions()) == ["field", "hints"]
             and set(sessions().values()) == {1}
-        ),
-        seconds=NOTICED_SECONDS,
-        what="the server has ended the sessions that were cut off",
-    )
+        )
+
+    until(are_only_live_sessions_left, seconds=NOTICED_SECONDS, what=seen)
     closed()
     assert field.stop(process) == [0]
