@@ -6,7 +6,7 @@ import logging
 import traceback
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any, Final
 
 from backwave_django.core.texts import printable
@@ -47,6 +47,12 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
                 self._has_failed = True
                 with suppress(Exception):  # the standard error stream may be closed
                     traceback.print_exc()
+
+
+@lru_cache(maxsize=1_000)
+def warn_once(text: str, *values: object, logger: str = "backwave.job") -> None:
+    """Log a warning, unless this process has already logged it with the same values."""
+    SafeLogger(logger).warning(text, *values)
 
 
 def _escape_value(value: object, *, lines: bool = False) -> object:

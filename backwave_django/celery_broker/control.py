@@ -108,6 +108,7 @@ def _revoke(task_id: Any, *, terminate: bool = False, signal: Any = None, **_: o
     outside_transaction(partial(hint, ANY_REVOCATION, b""))
     for each in task_ids:
         tables.mark(revocation(each))
+        tables.mark(revocation(each, is_past=True))
         jobs = tables.unfinished(PREFIX, shorten(each))
         for job_id, state in jobs:
             if state != JobState.LEASED:

@@ -21,6 +21,7 @@ from celery.utils.time import maybe_make_aware
 from kombu.serialization import prepare_accept_content
 from kombu.utils import json as kombu_json
 from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django.core.bounds import MAX_ABOUT_CHARS, MAX_WIRE_NAME_CHARS
 from backwave_django.core.errors import UndecodablePayload, UnserializableValue
@@ -40,6 +41,10 @@ class _Shown(str):
     """An ``argsrepr`` or ``kwargsrepr`` that Celery has written itself, and that hides nothing."""
 
     __slots__ = ()
+
+
+class _Mask(str):
+    """An ``argsrepr`` or ``kwargsrepr`` of a stored message, which hides the arguments."""
 
 
 def default_repr(*args: Any, **kwargs: Any) -> str:
@@ -62,9 +67,9 @@ def shorten(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:
     return f"{text[: maximum - len(digest)]}{digest}" if is_storable(text) else digest
 
 
-def revocation(task_id: object) -> str:
-    """Return the name of the mark of a revoked task ID."""
-    return shorten(f"revoked:{task_id}")
+def revocation(task_id: object, *, is_past: bool = False) -> str:
+    """Return the name of the mark of a revoked task ID. The past mark stays, but stops no job."""
+    return shorten(f"was-revoked:{task_id}" if is_past else f"revoked:{task_id}")
 
 
 def termination(job_id: object) -> str:
@@ -101,6 +106,8 @@ class Message(Struct, frozen=True, kw_only=True):
         hides_args, hides_kwargs = self._hides("argsrepr"), self._hides("kwargsrepr")
         # Pages and reports treat the mask as any secret. The values are in the message.
         mask, is_hidden = Secret(""), hides_args or hides_kwargs
+        if is_hidden:
+            envelope["masks"] = list(filter(self._hides, ("argsrepr", "kwargsrepr")))
         if parts is not None:
             args, kwargs, embed = parts
             args = [mask] * len(args) if hides_args else args
@@ -121,6 +128,11 @@ class Message(Struct, frozen=True, kw_only=True):
         """Return whether the sender has given a text to show in place of the arguments."""
         return not isinstance(self.headers.get(header), _Shown | None)
 
+    def with_masks_of(self, earlier: dict[str, Any]) -> Message:
+        """Return a retry with the masks of the ``earlier`` headers, because Celery drops them."""
+        lost = {k: v for k, v in earlier.items() if isinstance(v, _Mask) and not self._hides(k)}
+        return replace(self, headers=self.headers | lost)
+
     def _plain_body(self) -> Any:
         """Return the parts of the body, if writing them as JSON gives the same body again."""
         if self.content_type != "application/json" or not isinstance(self.body, str):
@@ -140,6 +152,9 @@ class Message(Struct, frozen=True, kw_only=True):
             return cls(headers={}, body=(args, kwargs, {}))
         try:
             envelope = kombu_json.loads(stored[MESSAGE])
+            if "masks" in envelope:
+                headers = envelope["headers"]
+                headers.update({key: _Mask(headers[key]) for key in envelope["masks"]})
             if "embed" in envelope:
                 envelope["body"] = f"{json.dumps([args, kwargs])[:-1]}, {envelope.pop('embed')}]"
             return cls(**{name: envelope[name] for name in cls.__struct_fields__})

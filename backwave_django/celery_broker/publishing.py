@@ -27,7 +27,7 @@ from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.enqueue.enqueue import BoundOptions
+from backwave_django.jobs.enqueue.enqueue import BoundOptions, warn_of_other_transactions
 from backwave_django.logs import SafeLogger
 
 logger = SafeLogger("backwave.job")
@@ -55,8 +55,10 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
         registry.load()  # Without its module, the job would not count against its rate limit.
         found = job_type_of(name)
     app = main_app() if found is None else found.task.app
-    job = _new_job(found or _elsewhere(name), message, queue_name(app, queue), app, options)
     step = current_step.get()
+    if step is not None and (step.request.id, step.request.type) == (message.headers["id"], name):
+        message = message.with_masks_of(step.request.request_dict)
+    job = _new_job(found or _elsewhere(name), message, queue_name(app, queue), app, options)
     if step is not None and step.holds(job, message):
         return
     adopt(app.backend)
@@ -64,6 +66,7 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
         if options.is_outside(name) and not (step and step.is_ending):
             outside_transaction(partial(insert_jobs, [job]))
         else:
+            warn_of_other_transactions(job.wire_name)
             here(partial(_insert, job))
             if step is not None:
                 step.last_sent = job.id

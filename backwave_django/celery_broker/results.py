@@ -23,6 +23,7 @@ from backwave_django.celery_broker.connections import (
 from backwave_django.celery_broker.steps import step_of
 from backwave_django.core.errors import InsideTransaction
 from backwave_django.jobs import ports
+from backwave_django.logs import warn_once
 from backwave_django.pumps.joblog import current_log
 from backwave_django.store.report.celery_values import Success
 
@@ -178,7 +179,22 @@ def _wait(
             raise exceptions.TimeoutError("The operation timed out.")
     elif advance is None and _published() is not None and not _has_ended(result):
         raise InsideTransaction(_UNSEEN)
+    elif advance is None and _reads_snapshot(result.backend) and not _has_ended(result):
+        warn_once("get() waits in a transaction that never sees a later result: wait outside it")
     return original(result, timeout, *args, **kwargs)
+
+
+def _reads_snapshot(backend: Any) -> bool:
+    """Return whether the open transaction hides later results. A check rules that out on MySQL."""
+    connection = jobs_connection()
+    is_in_database = hasattr(backend, "is_backwave") or hasattr(backend, "TaskModel")
+    if not (is_in_database and connection.in_atomic_block) or connection.vendor == "mysql":
+        return False
+    if connection.vendor == "sqlite":
+        return True
+    with connection.cursor() as cursor:
+        cursor.execute("SHOW transaction_isolation")
+        return cursor.fetchone()[0] in {"repeatable read", "serializable"}
 
 
 def _has_ended(result: Any) -> bool:

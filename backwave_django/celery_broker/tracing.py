@@ -26,6 +26,7 @@ from backwave_django.celery_broker.worker import Worker
 from backwave_django.core.errors import UsageError
 from backwave_django.core.signals import Cancelled, RetryAfter, Snooze
 from backwave_django.jobs.runtime.context import JobContext
+from backwave_django.logs import warn_once
 from backwave_django.pumps.forks import end_if_forked
 from backwave_django.store import celery_results as tables
 
@@ -72,10 +73,14 @@ class Tracer:
         if is_older and job.run == 1 and not stamps:
             return set()
         now = job.expires_at - ctx.lease_left  # by the database's clock, or a little earlier
-        names = [ANY_REVOCATION, end_mark(ctx.job_id), revocation(task_id), *stamps]
+        past = revocation(task_id, is_past=True)
+        names = [ANY_REVOCATION, past, end_mark(ctx.job_id), revocation(task_id), *stamps]
         found = set(reconnecting(partial(tables.read, names)))
         self._unrevoked_at = None if ANY_REVOCATION in found else now
-        return found - {ANY_REVOCATION}
+        marks = found - {ANY_REVOCATION, past}
+        if past in found and not marks and job.run == 1:
+            warn_once("%s runs with a revoked ID: a revocation stops only one job", job.wire_name)
+        return marks
 
     def _run_tracer(self, request: Any) -> Any:
         """Run the task and call the request's hooks. Return ``None``, or how it did not succeed."""

@@ -29,6 +29,7 @@ from backwave_django.core.errors import InvalidOption, UsageError, WorkflowClose
 from backwave_django.core.lifecycle.job import EdgeMode, NewJob
 from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.jobs import ports
+from backwave_django.jobs.enqueue.enqueue import warn_of_other_transactions
 from backwave_django.jobs.enqueue.options import validate_after
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.handles import JobHandle, WorkflowHandle
@@ -226,6 +227,7 @@ class Workflow:
         intake = ports.get_ports().intake
         steps = {name: handle.id for name, handle in self._named.items()}
         new = NewWorkflow(id=self.id, name=self.name, steps=steps)
+        warn_of_other_transactions("a workflow")
         try:
             start = carrier.guarded(partial(intake.start_workflow, new))
             answers = telemetry.send(self._jobs, start)

@@ -14,6 +14,7 @@ from django.utils.translation import gettext_lazy as _
 from backwave_django.conf import get_config
 from backwave_django.core.durations import stored_duration
 from backwave_django.core.lifecycle.leases import DIED, FINISHING, PumpHealth, can_run, is_running
+from backwave_django.logs import warn_once
 from backwave_django.models import Pump
 
 if TYPE_CHECKING:
@@ -96,6 +97,9 @@ def pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
     """Return the pumps, those seen last first; without ``gone`` only those that are alive."""
     pumps = Pump.objects.using(get_config().database).order_by("-seen_at", "-id")
     views = [view(pump, clock=clock) for pump in pumps[:MAX_PUMPS]]
+    if len(views) == MAX_PUMPS:
+        text = "pages, alerts and metrics count only the %d pumps that were seen last"
+        warn_once(text, MAX_PUMPS, logger="backwave.pump")
     return views if gone else [each for each in views if each.claims]
 
 

@@ -28,6 +28,7 @@ from backwave_django.celery_broker.messages import wire_name_of
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.jobs.validators import check_wire_name
+from backwave_django.logs import warn_once
 from backwave_django.models import Job, Outcome
 from backwave_django.models.celery import CeleryChord, CeleryPart, CeleryValue
 from backwave_django.store import default_store
@@ -226,6 +227,17 @@ def test_an_id_that_is_revoked_before_its_message_never_runs(app, harness):
     result = add.apply_async((1, 1), task_id="chosen")
     harness.run_until_idle()
     assert (result.state, Job.objects.filter(state="cancelled").count()) == ("REVOKED", 1)
+
+
+def test_a_task_that_outlives_the_revocation_of_its_id_is_warned_of_once(app, harness, caplog):
+    warn_once.cache_clear()
+    add.apply_async((1, 1), task_id="chosen").revoke()
+    harness.run_until_idle()
+    assert "runs with a revoked ID" not in caplog.text
+    for _ in range(2):
+        add.apply_async((1, 1), task_id="chosen")
+    harness.run_until_idle()
+    assert caplog.text.count("runs with a revoked ID") == 1
 
 
 def test_the_settings_of_the_guide_pass_the_checks(conf, db, settings):

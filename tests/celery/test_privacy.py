@@ -62,6 +62,15 @@ def test_a_retry_of_a_hidden_task_is_the_same_job(harness, admin_client):
     assert (Job.objects.get().spent, shown(admin_client, "barley")) == (3, [])
 
 
+@pytest.mark.parametrize("options", [{}, {"kwargsrepr": "***"}], ids=str)
+def test_a_retry_that_is_a_new_job_keeps_the_mask(harness, admin_client, options):
+    work.stubborn.apply_async(kwargs={"throw": "barley", "priority": 3}, **options)
+    harness.advance(hours=1)
+    _first, retry = Job.objects.filter(wire_name="celery:mill.stubborn").order_by("id")
+    page = admin_client.get(reverse("admin:backwave_job_change", args=[retry.pk])).text
+    assert ("barley" in page) == (not options)
+
+
 @pytest.mark.parametrize("options", [{}, {"argsrepr": "***"}], ids=str)
 def test_the_report_of_a_failure_has_no_hidden_variables(harness, caplog, monkeypatch, options):
     variables = []

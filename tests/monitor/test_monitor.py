@@ -8,7 +8,8 @@ from django.test.utils import CaptureQueriesContext, override_settings
 
 from backwave_django import monitor
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.monitor import database
+from backwave_django.logs import warn_once
+from backwave_django.monitor import database, pumps
 from backwave_django.monitor.jobs.records import read_record
 from backwave_django.monitor.stats import counts
 from backwave_django.store import default_store
@@ -34,6 +35,15 @@ GONE = T0 - timedelta(hours=1)
 
 def test_database_clock_is_aware_and_close_to_ours():
     assert abs(monitor.database_clock() - datetime.now(tz=UTC)) < timedelta(hours=1)  # noqa: TID251 - to compare with
+
+
+def test_the_cap_on_pumps_is_warned_of_once(monkeypatch, caplog):
+    monkeypatch.setattr(pumps, "MAX_PUMPS", 2)
+    warn_once.cache_clear()
+    for lines in (0, 1, 1):
+        PumpFactory.create()
+        monitor.pump_views(clock=T0)
+        assert caplog.text.count("only the 2 pumps") == lines
 
 
 def test_jobs_are_counted_by_state():

@@ -77,6 +77,29 @@ def test_limit_on_selected_rows_is_warned_of():
     assert [message.id for message in found] == ["backwave.W063"]
 
 
+@pytest.mark.parametrize(
+    ("name", "value", "expected"),
+    [
+        ("wsrep_on", "ON", ["backwave.W064"]),
+        ("wsrep_on", "OFF", []),
+        ("group_replication_single_primary_mode", "OFF", ["backwave.W064"]),
+        ("group_replication_single_primary_mode", "ON", []),
+    ],
+)
+def test_several_primaries_are_warned_of(name, value, expected):
+    def as_a_cluster(execute, text, values, *rest):
+        if text.startswith("SHOW VARIABLES WHERE"):
+            assert name in values[0]
+            text, values = (
+                "SELECT 'sql_select_limit', %s UNION SELECT %s, %s",
+                [str(2**64 - 1), name, value],
+            )
+        return execute(text, values, *rest)
+
+    with connection.execute_wrapper(as_a_cluster):
+        assert [message.id for message in check_server(databases=["default"])] == expected
+
+
 def test_mode_that_turns_empty_text_into_null_is_refused():
     if not connection.mysql_is_mariadb:
         pytest.skip("only MariaDB has this mode")

@@ -12,7 +12,7 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack
 
 from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
-from django.db import transaction
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from msgspec.structs import replace
 
 from backwave_django import telemetry
@@ -36,7 +36,7 @@ from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.runtime.parameters import Parameters
 from backwave_django.jobs.tags import CAUSED_BY, Insert, TagValue, carrier, causes, encode_tags
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import SafeLogger, warn_once
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -294,12 +294,28 @@ class BoundOptions(Generic[P, R]):
 def _insert(jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
     try:
         insert: Insert = ports.get_ports().intake.enqueue
+        warn_of_other_transactions(jobs[0].wire_name)
         return telemetry.send(jobs, insert if carrier.guard is None else carrier.guarded(insert))
     except SynchronousOnlyOperation:
         raise SynchronousOnlyOperation(
             f"enqueueing {jobs[0].wire_name!r} from async code would block the event loop; "
             "use await job.aenqueue(...), or aenqueue_many"
         ) from None
+
+
+def warn_of_other_transactions(wire_name: str) -> None:
+    """Log a warning if the caller's transaction is on a database that does not store the job."""
+    using = get_config().database
+    for alias in connections.settings.keys() - {using}:
+        # The blocks of a TestCase are not transactions of the code under test.
+        blocks = connections[alias].atomic_blocks
+        is_open = blocks and not getattr(blocks[-1], "_from_testcase", False)
+        if is_open and not (using == DEFAULT_DB_ALIAS and connections[using].in_atomic_block):
+            text = (
+                "%s was enqueued in a transaction on the database %r, which does not store jobs: "
+                "it can start before the commit, and a rollback does not remove it; use on_commit"
+            )
+            warn_once(text, wire_name, alias)
 
 
 @lru_cache(maxsize=1_000)  # so that each is logged once

@@ -97,7 +97,7 @@ def _slots_wanted_metric(queues: Sequence[QueueView], movement: Movement) -> Met
         MetricSample({"group": name}, number)
         for name, number in slots_wanted(queues, movement).items()
     ]
-    meaning = "Slots that the group could use now, for running and for due jobs."
+    meaning = "Slots that the group could use now. Incomplete above 10000 jobs in a queue."
     return Metric("backwave_slots_wanted", "gauge", meaning, samples)
 
 

@@ -60,6 +60,31 @@ def test_only_the_transaction_of_the_jobs_database_takes_an_enqueue_back(manage)
     }
 
 
+WARN = """
+import logging
+from django.db import transaction
+from tests.processes.app.jobs import noop
+lines, handler = [], logging.Handler()
+handler.emit = lambda record: lines.append(record.getMessage())
+logging.getLogger("backwave.job").addHandler(handler)
+noop.enqueue()
+with transaction.atomic():
+    noop.on_commit()
+with transaction.atomic(using="jobs"):
+    noop.enqueue()
+assert lines == [], lines
+with transaction.atomic():
+    noop.enqueue()
+    noop.enqueue()
+(line,) = lines
+assert "in a transaction on the database 'default'" in line, line
+"""
+
+
+def test_an_enqueue_in_a_transaction_of_another_database_is_warned_of_once(manage):
+    manage("shell", "-c", WARN)
+
+
 @pytest.mark.long
 def test_pumps_and_commands_use_the_jobs_database(manage):
     handle = noop.enqueue()
