@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from typing import Any, Final
+from typing import Any
 
 from django.db import connections
 
-from backwave_django.jobs.runtime.job_warnings import warn
-
-#: The wire names and databases that this process has warned of. Once is enough for each pair.
-_warned: Final[set[tuple[str, str]]] = set()
+from backwave_django.logs import warn_once
 
 
 @contextmanager
@@ -19,15 +16,13 @@ def warning_of_other_writes(writer: str, *, wire_name: str, using: str) -> Itera
     """Log a warning if the block writes to any database but ``using``."""
 
     def watch(execute: Callable[..., Any], sql: object, *rest: Any) -> Any:
-        alias = rest[-1]["connection"].alias
-        is_write = str(sql)[:6].upper() in {"INSERT", "UPDATE", "DELETE"}
-        if is_write and (wire_name, alias) not in _warned:
-            _warned.add((wire_name, alias))
-            warn(
-                "%s wrote to the database %r, which its commit does not cover: "
+        if str(sql)[:6].upper() in {"INSERT", "UPDATE", "DELETE"}:
+            warn_once(
+                "%s: %s wrote to the database %r, which its commit does not cover: "
                 "an interruption repeats these writes, so make them safe to repeat",
+                wire_name,
                 writer,
-                alias,
+                rest[-1]["connection"].alias,
             )
         return execute(sql, *rest)
 

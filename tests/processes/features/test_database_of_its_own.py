@@ -148,4 +148,4 @@ with Harness() as harness:
 def test_checkpoint_or_atomic_job_that_writes_to_another_database_is_logged(manage):
     log = manage("shell", "-c", WRITE_IN_CHECKPOINT)
     assert "a checkpoint wrote to the database 'default'" in log
-    assert log.count("(apart.atomic): an atomic job wrote to the database 'default'") == 1
+    assert log.count("apart.atomic: an atomic job wrote to the database 'default'") == 1
