@@ -205,12 +205,14 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         return About(Limit(pk=target.key), notes)
 
     def _row(self, request: HttpRequest, view: monitor.LimitView) -> Mapping[str, object]:
+        from backwave_django.monitor.limits import unknown_key_notes  # noqa: PLC0415
+
         queue = queue_of(view.key)
         starts = [at for at in (view.next_start, view.hold and view.hold.until) if at]
         return {
             "view": view,
             "name": view.key if queue is None else _("Queue %(queue)s") % {"queue": queue},
-            "notes": monitor.limit_notes(view),
+            "notes": [*monitor.limit_notes(view), *unknown_key_notes(view)],
             "next_start": cells.instant(max(starts)) if starts else None,
             "buttons": self.buttons(request, view, Limit(pk=view.key))
             if queue is None

@@ -7,7 +7,9 @@ import threading
 from collections.abc import Callable
 from contextvars import copy_context
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, TypeVar
+from zlib import crc32
 
 from django.apps import apps
 from django.conf import settings
@@ -240,6 +242,7 @@ def save_schedule(
     spec = context.run(described.spec, carries=True)
     job_type = registry.declared(spec.wire_name)
     same = [each for each in _FOLLOWED if getattr(spec, each) == getattr(job_type, each, None)]
+    same += map("=".join, _key_sources(job_type).items()) if job_type else ()
     spec = replace(spec, tags=json.dumps(json.loads(spec.tags) | {FOLLOWS: " ".join(same)}))
     store = get_ports().intake
     _check_answer(name, store.put_schedule(spec, owner=owner, now=store.clock()))
@@ -267,8 +270,31 @@ def follow_job_type(row: ScheduleRow) -> ScheduleRow:
         return row
     keys = keys_by_limit(job_type.limits, spec.limit_key)
     limit_key = stored_key((limit, keys.get(limit.key)) for limit in job_type.limits)
-    options = {each: getattr(job_type, each) for each in _FOLLOWED if each in spec.split_tags()[1]}
+    follows = spec.split_tags()[1]
+    _warn_of_old_keys(job_type, follows)
+    options = {each: getattr(job_type, each) for each in _FOLLOWED if each in follows}
     return replace(row, spec=replace(spec, limit_key=limit_key, **options))
+
+
+def _key_sources(job_type: JobType[..., Any]) -> dict[str, str]:
+    """Map a checksum of each option that makes keys from arguments to a checksum of its value."""
+    options = {"share": job_type.share, "unique": job_type.unique and "unique"}
+    found = {}
+    for name, value in (options | {f"by {one.key}": one.by for one in job_type.limits}).items():
+        words: list[object] = [value] if isinstance(value, str) else [bool(value)]
+        if code := getattr(value, "__code__", None):  # Its bytecode differs between Pythons.
+            words = [*code.co_varnames, *code.co_names, *code.co_consts]
+        text = repr([word for word in words if isinstance(word, str | int)])
+        found[f"{crc32(name.encode()):08x}"] = f"{crc32(text.encode()):08x}"
+    return found
+
+
+@lru_cache(maxsize=1_000)  # so that each is logged once
+def _warn_of_old_keys(job_type: JobType[..., Any], follows: str) -> None:
+    sources = _key_sources(job_type).items()
+    if any(f"{name}=" in follows and f"{name}={value}" not in follows for name, value in sources):
+        text = "saved schedules of %s do not follow its changed share=, by= or unique=: %s"
+        logger.warning(text, job_type.wire_name, "call save_schedule for each again")
 
 
 def _stored_as(name: str) -> tuple[str, str]:

@@ -270,6 +270,15 @@ def limit_notes(view: LimitView) -> list[str]:
     return [*notes, hold_text(view.hold, clock=view.clock)] if view.hold else notes
 
 
+def unknown_key_notes(view: LimitView) -> list[str]:
+    """Return a warning if an operator limits a key that no job type has, as after a typo."""
+    declared, key = declared_limits(), view.key
+    if queue_of(key) or view.cap == UNLIMITED or view.declared != UNLIMITED or declared.by_job_type:
+        return []
+    is_used = is_pattern(key) and any(each.startswith(key[:-1]) for each in declared.limits.caps)
+    return [] if is_used else [_("No job type has the limit key %s. Check its spelling.") % key]
+
+
 def hold_text(hold: Hold, *, clock: datetime) -> str:
     """Return sentences that say which job has held a key, and until when."""
     at = format_instant(hold.until, now=clock)

@@ -26,7 +26,7 @@ from backwave_django.core.schedules.schedule import (
     describe_clock_problem,
 )
 from backwave_django.core.schedules.transitions import differences
-from backwave_django.jobs.schedules import schedules
+from backwave_django.jobs.schedules import follow_job_type, schedules
 from backwave_django.models import Schedule
 from backwave_django.monitor.labels import state_label
 from backwave_django.store import default_store
@@ -257,6 +257,7 @@ def to_schedule_row(row: Schedule) -> ScheduleRow:
         owner=row.owner,
         enabled=row.enabled,
         retired_at=row.retired_at,
+        shape=row.shape,
     )
 
 
@@ -289,6 +290,8 @@ def _view(
     problem = broken or row.problem
     if row.shape and row.cursor is not None:  # Pumps read a saved schedule only when it is due.
         problem = problem or describe_clock_problem(row.cursor, now=clock)
+        spec = follow_job_type(to_schedule_row(row)).spec
+        row.queue, row.priority, row.limit_key = spec.queue, spec.priority, spec.limit_key
     standing = _find_status(row, problem=problem, clock=clock)
     if standing is ScheduleStatus.ACTIVE and is_failing(runs):
         standing = ScheduleStatus.FAILING

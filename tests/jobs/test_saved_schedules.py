@@ -24,6 +24,7 @@ from tests.admin.conftest import confirm, text_of
 from tests.pumps.running import RunningNode
 from tests.support import factories as f
 from tests.support.waiting import PATIENCE_SECONDS, until
+from tests.tasks.framework import task
 
 pytestmark = pytest.mark.django_db
 NIGHT = datetime(2025, 3, 1, 1, 59, tzinfo=UTC)
@@ -34,6 +35,11 @@ SENT: list[tuple[int, str | None]] = []
 @backwave.job("saved.report")
 def report(customer: int) -> None:
     SENT.append((customer, translation.get_language()))
+
+
+@task(takes_context=True, priority=3)
+def digest(context, customer=0):
+    SENT.append((customer, context.task_result.task.priority))
 
 
 @pytest.fixture(autouse=True)
@@ -65,6 +71,16 @@ def test_schedule_runs_in_the_language_of_its_save_until_it_is_deleted(settings,
         harness.schedules = True
         harness.advance(days=2)
     assert SENT == [(7, "fr")] * 2
+
+
+def test_django_task_runs_on_a_saved_schedule():
+    with Harness(now=NIGHT) as harness:
+        save("plain", job=digest)
+        save("call", job=backwave.job_of(digest).s(7))
+        with pytest.raises(backwave.InvalidOption, match="job_of"):
+            save("changed", job=digest.using(priority=9))
+        harness.advance(days=1)
+    assert sorted(SENT) == [(0, 3), (7, 3)]
 
 
 def test_save_and_delete_are_rolled_back_with_their_transaction():

@@ -21,6 +21,7 @@ from backwave_django.management.base import (
     add_queue_check,
     queue_from,
 )
+from backwave_django.monitor.limits import unknown_key_notes
 
 #: Stands for an option that was not given, whose value does not change.
 KEEP: Final = object()
@@ -107,6 +108,8 @@ class Command(DatabaseCommand):
         subject = f"key {key}" if queue is None else f"queue {queue}"
         notes = " ".join(monitor.limit_notes(view)) or "No limit applies."
         self.stdout.write(f"Changed the limit of {subject}. {notes}")
+        for note in unknown_key_notes(view):
+            self.stderr.write(note)
 
     def _lift_hold(self, key: str, options: dict[str, Any]) -> None:
         now = monitor.database_clock()

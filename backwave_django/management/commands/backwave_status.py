@@ -16,6 +16,7 @@ from backwave_django.conf import get_config
 from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.management.terminal import Verbatim
 from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.limits import hold_text
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The exit code when jobs are not being run.
@@ -87,6 +88,8 @@ class Command(DatabaseCommand):
             columns = "".join(f"{n!s:>9}" for n in (counts.running, counts.due, counts.later))
             mark = "".join(f"  {word}" for word in _queue_notes(queue))
             self.stdout.write(f"{queue.name:<24}{columns}{len(queue.pumps):>7}{mark}")
+        for hold in [each.hold for each in monitor.known_limits(clock=clock) if each.hold][:10]:
+            self.stdout.write(hold_text(hold, clock=clock))
         for group, health in monitor.group_health(pumps).items():
             self.stdout.write(f"group {group}: {health}")
         for view in pumps:

@@ -11,6 +11,7 @@ from django.urls import reverse
 import backwave_django as backwave
 from backwave_django import Limit, monitor, operations
 from backwave_django.core.limits.keys import join_keys, own_keys
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, OperatorAction, Outcome
 from backwave_django.models.queue import Hold
 from backwave_django.monitor.health.standstill import Movement
@@ -127,9 +128,45 @@ def test_saved_schedule_follows_the_limits_of_a_deploy(harness):
 def test_saved_schedule_follows_the_queue_and_priority_of_a_deploy(harness, own, expected):
     backwave.save_schedule("bill", every=60, job=declare(None).options(**own).s(7))
     declare(None, queue="new", priority=5)
+    shown = monitor.schedule_view("bill", clock=harness.now).schedule
+    assert (shown.queue, -shown.priority) == expected
     operations.trigger_schedule("bill", actor=ACTOR, now=harness.now)
     harness.advance(minutes=2)
     assert list(Job.objects.values_list("queue", "priority", "tags")) == [(*expected, {})] * 3
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "warnings"),
+    [
+        ({}, {"share": "shop"}, 1),
+        ({"share": "shop"}, {}, 1),
+        ({"share": lambda shop: shop % 2}, {"share": lambda shop: shop % 3}, 1),
+        ({}, {"unique": lambda shop: f"s{shop}"}, 1),
+        ({}, {"limit": Limit(SHOP.key, rate="100/second", by=lambda shop: f"eu{shop}")}, 1),
+        ({"share": lambda shop: shop}, {"share": lambda shop: shop, "limit": [SHOP, VENDOR]}, 0),
+    ],
+)
+def test_saved_schedules_with_old_keys_are_logged_once(harness, caplog, before, after, warnings):
+    call = declare(SHOP, **before)
+    for shop in (7, 8):
+        backwave.save_schedule(f"bill:{shop}", every=60, job=call.s(shop))
+    declare(**{"limit": SHOP, **after})
+    harness.advance(minutes=2)
+    assert Job.objects.filter(state="succeeded").count() == 4
+    assert caplog.text.count("call save_schedule for each again") == warnings
+
+
+@pytest.mark.parametrize(
+    ("key", "is_known"),
+    [("several.vendro", False), ("several.shop", False), ("shop:*", False)]
+    + [(key, True) for key in (VENDOR.key, SHOP.key, "several.shop:7", "several.*")],
+)
+def test_limit_of_a_mistyped_key_gets_a_warning(admin_client, monkeypatch, key, is_known):
+    monkeypatch.setattr(type(registry), "limits_by_job_type", lambda _self: {})  # Of other tests.
+    declare([SHOP, VENDOR])
+    call_command("backwave_limit", "--key", key, "0", stderr=(errors := StringIO()))
+    page = admin_client.get(reverse("admin:backwave_limit_changelist")).content.decode()
+    assert {"Check its spelling" in text for text in (errors.getvalue(), page)} == {not is_known}
 
 
 def test_removed_limit_stops_no_stored_job(harness):
@@ -230,6 +267,9 @@ def test_operator_sees_and_lifts_a_hold(harness, admin_client, where):
     harness.run_until_idle()
     declare(SHOP).enqueue(7)
     if where == "command":
+        with suppress(SystemExit):  # No pump is running.
+            call_command("backwave_status", stdout=(status := StringIO()))
+        assert "several.shop:7 is on hold" in status.getvalue()
         with pytest.raises(CommandError, match=r"Held keys: several\.shop:7"):
             run("backwave_limit", "--key", SHOP.key, "--lift-hold")
         run("backwave_limit", "--key", "several.shop:7", "--lift-hold")

@@ -1,6 +1,7 @@
 """Jobs in a project with django-tenants."""
 
 import json
+import re
 import subprocess
 import sys
 
@@ -50,7 +51,7 @@ def test_call_keeps_its_tenant_on_the_way_to_the_enqueue_or_is_refused(child_env
     assert seen == {"groups": ["commit", "view"], "content_type": 9001, "language": "fr"}, log
 
 
-def test_each_tenant_has_its_own_saved_schedules_and_changes_no_declared_one(child_environ):
+def test_each_tenant_has_its_own_saved_schedules_and_a_shared_hold_is_logged(child_environ):
     seen, log = told(child_environ, "scheduling")
     assert seen == {
         "acme": ["of acme"],
@@ -59,6 +60,7 @@ def test_each_tenant_has_its_own_saved_schedules_and_changes_no_declared_one(chi
         "retired by acme": 0,
         "retired by public": 1,
     }, log
+    assert re.findall(r"(\S+) holds a limit key that does not name", log) == ["tenants.shared"]
 
 
 def test_unique_key_of_another_tenant_is_refused_and_costs_no_job(child_environ):

@@ -89,3 +89,19 @@ def reset(link):
 @backwave.job("tenants.debounced", unique="index", debounce=3600)
 def debounced(name):
     child(name)
+
+
+def _holding(name, by):
+    limit = backwave.Limit(f"{name}:*", 1, by=by)
+
+    @backwave.job(f"tenants.{name}", limit=limit, retry=backwave.Retry(max_attempts=1))
+    def call(customer):
+        raise backwave.RetryAfter(60, hold=limit)
+
+    return call
+
+
+HOLDING = (
+    _holding("shared", lambda customer: customer),
+    _holding("separate", lambda customer: f"{connection.schema_name}:{customer}"),
+)

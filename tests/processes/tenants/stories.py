@@ -23,7 +23,16 @@ from backwave_django import monitor
 from backwave_django.models import Job, Schedule
 from backwave_django.monitor.database import database_clock
 from backwave_django.testing import Harness
-from tests.processes.tenants.jobs import KINDS, bridged, child, content_type, debounced, reset, who
+from tests.processes.tenants.jobs import (
+    HOLDING,
+    KINDS,
+    bridged,
+    child,
+    content_type,
+    debounced,
+    reset,
+    who,
+)
 from tests.processes.tenants.models import Domain, Tenant
 
 LIVING = ("acme", "globex", "public")
@@ -105,6 +114,11 @@ def scheduling(tenants):
         with pytest.raises(backwave.UsageError, match="another schedule"):
             backwave.delete_schedule("acme/report")
         harness.advance(seconds=61)
+    with Harness(raises=False, schedules=False) as harness:
+        with schema_context("acme"):
+            for each in HOLDING:
+                each.enqueue_many([(7,), (8,)])
+        harness.run_until_idle()
     seen = {}
     for name in LIVING:
         with schema_context(name):
