@@ -70,9 +70,16 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
             here(partial(_insert, job))
             if step is not None:
                 step.last_sent = job.id
+                if step.awaits_hook and step.postponed is not None:  # A rollback may follow.
+                    step.postponed.append(partial(_insert_if_undone, job))
             note_publication(message.headers["id"])
     except StoreUnavailable as error:  # Callers of Celery catch this class.
         raise OperationalError(str(error)) from error
+
+
+def _insert_if_undone(job: NewJob) -> None:
+    if not exists(job.id):
+        _insert(job)
 
 
 def _insert(job: NewJob) -> None:

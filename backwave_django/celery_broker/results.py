@@ -94,7 +94,7 @@ def _poll(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any)
 def _mark(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> Any:
     """Store how a task has ended. In a transaction of its hooks, postpone that."""
     call, step = partial(original, task_id, *args, **kwargs), step_of(task_id)
-    if step is None or step.postponed is None or not is_autocommit_off():
+    if step is None or step.postponed is None or not (step.awaits_hook or is_autocommit_off()):
         return call()
     return step.postponed.append(call)
 

@@ -33,7 +33,7 @@ from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import Notice, Prefork, registry
 from backwave_django.jobs.observers import DeclaredObserver, observers
-from backwave_django.jobs.schedules import add_schedule
+from backwave_django.jobs.schedules import describe_schedule, schedules
 from backwave_django.store import celery_results as tables
 
 _HERE: Final = "backwave_django.celery_broker"
@@ -112,7 +112,10 @@ class Tasks:
             if our_apps():
                 purge = _own_job_type(_purge, "backwave.celery_purge")
                 registry.add(purge)
-                add_schedule(purge.wire_name, job=purge.options(priority=0).s(), every="1 hour")
+                # Any process may get here late, or in a tenant, which ``add_schedule`` objects to.
+                call = purge.options(priority=0).s()
+                when: dict[str, Any] = {"every": "1 hour", "timezone": None, "catch_up": "skip"}
+                schedules.add(describe_schedule(purge.wire_name, None, job=call, **when))
             self._is_loaded = True
 
     def _declare(self, app: Any) -> None:

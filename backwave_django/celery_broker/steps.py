@@ -87,6 +87,9 @@ class Step:
         self.postponed: list[Callable[[], object]] | None = None
         #: ``last_sent``, if the task has succeeded and left its commit to a hook.
         self._uncommitted: UUID | None = None
+        #: Whether the function has ended in a transaction that a hook began, and may roll back.
+        self.awaits_hook = False
+        self._blocks = len(jobs_connection().atomic_blocks)
         if self.has_next_steps:
             _count_members_once(request.task.backend)
 
@@ -95,9 +98,13 @@ class Step:
 
         Nobody would commit the result and the next steps. Raises if this undoes a message.
         """
-        if is_autocommit_off():  # A hook has done that, so another one commits.
-            value = call()
-            self._uncommitted = self.last_sent if exists(self.last_sent) else None
+        if is_autocommit_off() or len(jobs_connection().atomic_blocks) > self._blocks:
+            try:  # A hook has begun a transaction, so another one ends it.
+                value = call()
+            finally:
+                self.awaits_hook = True
+            if is_autocommit_off() and exists(self.last_sent):
+                self._uncommitted = self.last_sent
             return value
         sent = None
         try:
@@ -114,8 +121,8 @@ class Step:
     def after_hooks(self, trace: Callable[[], T]) -> T:
         """Call Celery's tracer, and then the calls that were postponed.
 
-        A hook that turns autocommit off leaves the transaction to a later hook. That one may roll
-        back, which must not undo the task's result, errbacks or next steps.
+        A hook that begins a transaction leaves it to a later hook. That one may roll back, which
+        must not undo the task's result, its errbacks, its next steps or what later hooks send.
         """
         calls = self.postponed = []
         try:
@@ -124,7 +131,8 @@ class Step:
             self.postponed = None
             if is_autocommit_off():
                 jobs_connection().close()
-        if calls:  # The project may turn it off for each new connection.
+        # The project may turn autocommit off for each new connection.
+        if calls and not jobs_connection().in_atomic_block:
             reconnecting(lambda: jobs_connection().set_autocommit(True))
         if self._uncommitted is not None and not exists(self._uncommitted):
             raise TransactionManagementError(_UNCOMMITTED)

@@ -26,7 +26,8 @@ _SELECT: Final = """SELECT DISTINCT j.id, j.wire_name, j.if_duplicate, j.key_has
 # An older job counts if it was requeued and succeeded later, unless it had older arguments.
 _SUCCESSES: Final = """ {job} s{index:backwave_job_unique_last}
 WHERE s.unique_key = j.unique_key AND s.state = 'succeeded'
-  AND COALESCE(s.if_duplicate, '') <> 'wait' AND (s.id > j.id OR s.run > 1
+  AND COALESCE(s.if_duplicate, '') <> 'wait' AND (s.id > j.id
+    OR (s.run > 1 OR s.terminal_at > j.terminal_at)
     AND s.terminal_at >= j.created_at AND COALESCE(j.if_duplicate, '') <> 'debounce')"""
 _FAILED: Final = """{job} j{index:PRIMARY} WHERE j.id {any:jobs} AND j.state <> 'succeeded'
   AND COALESCE(j.if_duplicate, '') <> 'wait' AND (j.key_has_succeeded IS TRUE OR (SELECT 1 FROM"""

@@ -23,6 +23,7 @@ from kombu.exceptions import ContentDisallowed
 
 import backwave_django as backwave
 from backwave_django import operations
+from backwave_django.celery_broker import source
 from backwave_django.celery_broker.beat import entries_of, refuse_second_beat
 from backwave_django.celery_broker.messages import wire_name_of
 from backwave_django.jobs.declare.registry import registry
@@ -370,6 +371,12 @@ def test_results_and_ended_chords_expire(harness):
         backwave.enqueue("backwave.celery_purge").wait(1)
         assert (result.backend.get_state(result.id), CeleryChord.objects.count()) == (state, chords)
     assert (CeleryValue.objects.count(), CeleryPart.objects.count()) == (0, 0)
+
+
+def test_loading_the_tasks_declares_the_purge_without_a_warning(app, caplog):
+    source.Tasks().load()
+    assert schedules.has("backwave.celery_purge")
+    assert "declared after" not in caplog.text
 
 
 def test_other_remote_control_and_consumers_are_refused(app, harness):

@@ -106,6 +106,36 @@ def test_hooks_that_own_the_transaction_lose_no_result_and_no_next_step(end):
     assert sent is None if end is transaction.commit else "transaction.commit()" in str(sent)
 
 
+@pytest.mark.parametrize("commits", [False, True])
+@pytest.mark.parametrize("is_atomic", [False, True])
+def test_a_transaction_of_hooks_keeps_the_result_and_sends_their_tasks_once(is_atomic, commits):
+    def begin(task, **_more):
+        task.request.block = transaction.atomic()
+        task.request.block.__enter__() if is_atomic else transaction.set_autocommit(False)
+
+    def finish(task, **_more):
+        errback.delay()
+        if is_atomic:
+            transaction.set_rollback(not commits)
+            task.request.block.__exit__(None, None, None)
+        elif commits:
+            transaction.commit()
+
+    hooks = [(signals.task_prerun, begin), (signals.task_postrun, finish)]
+    hooks = [(signal, hook, each) for signal, hook in hooks for each in (jam, add)]
+    for signal, hook, each in hooks:
+        signal.connect(hook, sender=each)
+    try:
+        with RunningNode(QUEUES=["default"], POOL_SIZE=1):
+            results = [jam.delay(), add.delay(1, 1)]
+            until(lambda: not Job.objects.filter(terminal_at=None).exists())
+    finally:
+        for signal, hook, each in hooks:
+            signal.disconnect(hook, sender=each)
+    assert [each.state for each in results] == ["FAILURE", "SUCCESS"]
+    assert NOTES.count("errback") == 2
+
+
 def lose_connection():
     is_mysql = connection.vendor == "mysql"
     with suppress(Error), connection.cursor() as cursor:

@@ -3,6 +3,7 @@
 import html
 import re
 from contextlib import suppress
+from datetime import timedelta
 from io import StringIO
 
 import pytest
@@ -116,6 +117,24 @@ def test_success_counts_after_it_is_deleted_and_its_key_is_free(harness, how):
     assert why in command("--type=recovery.*")
     assert harness.run_until_idle() == 0
     assert charge.enqueue(1).created
+
+
+@pytest.mark.parametrize("state", ["cancelled", "expired"])
+def test_two_jobs_of_one_key_that_never_started_run_once(harness, state):
+    queue = backwave.QueueHandle("default")
+    queue.pause(actor="ada")
+    for _ in range(2):
+        job = charge.options(deadline=harness.now + timedelta(seconds=30)).enqueue(1)
+        if state == "cancelled":
+            job.cancel(actor="ada")
+        harness.advance(minutes=5)
+    queue.resume(actor="ada")
+    for _ in range(2):
+        harness.advance(minutes=1)
+        said = command("--type=recovery.*", f"--state={state}")
+    harness.run_until_idle()
+    assert charged == [1]
+    assert "1 job whose unique key has succeeded since" in said
 
 
 @pytest.mark.parametrize("days", [0, 8])
