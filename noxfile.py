@@ -105,7 +105,7 @@ class Step:
     def follow_readme(self, heading: str, arguments: str = "") -> str:
         """Run the README's line under ``heading`` in a clean copy, as a script with nohup would."""
         readme = (ROOT / "README.md").read_text()
-        found = re.search(rf"^## {heading}\n[^#]*?```sh\n(.*)\n```", readme, flags=re.MULTILINE)
+        found = re.search(rf"\n## {heading}\n(?:(?!## ).*\n)*?```sh\n(.*)\n```", readme)
         if found is None:
             self.session.error(f"README.md must have a block of one line under '## {heading}'")
         copy = self.home / "checkout"
