@@ -99,6 +99,11 @@ def is_failing(runs: Sequence[Run]) -> bool:
 MAX_SCHEDULES: Final = 500
 #: How many of the further schedules a list shows for each reason, such as being due next.
 MAX_FURTHER: Final = 50
+#: The names are chosen first, because MariaDB would sort the table to return whole rows.
+_FIRST: Final = """
+SELECT s.* FROM (SELECT name FROM backwave_schedule ORDER BY shape, name LIMIT %s) k
+JOIN backwave_schedule s ON s.name = k.name
+"""
 NEXT_RUNS: Final = 10
 #: A run this late means that no pump takes care of the schedule.
 OVERDUE_AFTER: Final = timedelta(minutes=1)
@@ -184,11 +189,9 @@ def schedule_views(*, clock: datetime, begin: str = "") -> Sequence[ScheduleView
     """
     if begin:
         return _views(_rows().filter(name__gte=begin).order_by("name")[:MAX_FURTHER], clock=clock)
-    # The keys come first, because MariaDB would sort the table to return whole rows.
-    first = list(_rows().order_by("shape", "name").values_list("name", "shape")[:MAX_SCHEDULES])
-    shown = first[: sum(not shape for _name, shape in first) + MAX_FURTHER]
-    rows = list(_rows().filter(pk__in=[name for name, _shape in shown]))
-    if len(shown) < len(first) or len(first) == MAX_SCHEDULES:
+    first = sorted(_rows().raw(_FIRST, [MAX_SCHEDULES]), key=lambda row: (row.shape, row.name))
+    rows = first[: sum(not row.shape for row in first) + MAX_FURTHER]
+    if len(rows) < len(first) or len(first) == MAX_SCHEDULES:
         active = _rows().filter(enabled=True, retired_at=None)
         # A schedule with an error has no next time, or one that is overdue.
         rows += active.filter(next_at=None)[:MAX_FURTHER]

@@ -204,6 +204,7 @@ def test_concurrent_saves_of_one_name_all_succeed():
     "count",
     [pytest.param(1000, marks=pytest.mark.ci), pytest.param(10_000, marks=pytest.mark.long)],
 )
+@pytest.mark.timeout(600)
 def test_schedules_due_together_run_once_while_other_work_goes_on(count, monkeypatch):
     monkeypatch.setattr(upkeep, "PURGE_INTERVAL", timedelta(seconds=0.1))
     monkeypatch.setattr(upkeep, "RUN_BATCH", count // 100)

@@ -97,6 +97,7 @@ def test_chosen_schedules_run_from_a_time_in_the_past(chosen, counts):
 
 
 @pytest.mark.usefixtures("stored")
+@pytest.mark.vendor("sqlite", "postgresql")  # On MySQL, the count depends on the declared queues.
 def test_other_schedules_cost_no_rounds(django_assert_max_num_queries):
     with Harness(schedules=False) as harness, django_assert_max_num_queries(60):
         harness.advance(days=30)

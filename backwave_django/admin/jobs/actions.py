@@ -225,6 +225,8 @@ def _explain_dependents(chosen: JobSelection) -> Iterator[str]:
 
 def _explain_repeats(chosen: JobSelection) -> Iterator[str]:
     """Yield how many of the jobs would repeat finished work."""
+    if not any(kind.has_key for kind in chosen.kinds):
+        return
     number = len(operations.find_repeats(chosen.ids()))
     if number and chosen.selection is None and chosen.total == 1:
         yield _("Another job with this unique key has succeeded since. A requeue repeats its work.")

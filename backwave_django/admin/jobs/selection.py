@@ -50,7 +50,10 @@ class JobSelection(Struct, frozen=True):
     @classmethod
     def of(cls, jobs: Sequence[Job], **options: Any) -> JobSelection:
         """Return a selection of these jobs."""
-        kinds = Counter(monitor.Kind(job.wire_name, job.queue, job.state) for job in jobs)
+        kinds = Counter(
+            monitor.Kind(job.wire_name, job.queue, job.state, has_key=bool(job.unique_key))
+            for job in jobs
+        )
         return cls(jobs, kinds, **options)
 
     @property

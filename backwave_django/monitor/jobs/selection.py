@@ -318,6 +318,7 @@ class Kind(NamedTuple):
     queue: str
     state: str
     is_parent: bool = False
+    has_key: bool = False
 
 
 class Selection:
@@ -353,14 +354,13 @@ class Selection:
         kinds: Counter[Kind] = Counter()
         jobs: list[Job] = []
         is_parent = _has(Dependency.objects.filter(parent_id=OuterRef("pk")))
+        flags = {"is_parent": is_parent, "has_key": Q(unique_key__isnull=False)}
         for rows, segment in self._parts:
             left = count - kinds.total()
             if left <= 0:
                 break
             order = segment.order(backwards=segment.descending)
-            part = (
-                rows.filter(segment.condition).annotate(is_parent=is_parent).order_by(*order)[:left]
-            )
+            part = rows.filter(segment.condition).annotate(**flags).order_by(*order)[:left]
             for job_id, *values in part.values_list("pk", *Kind._fields):
                 kind = Kind(*values)
                 kinds[kind] += 1

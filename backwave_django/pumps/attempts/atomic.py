@@ -188,7 +188,8 @@ def _is_closed_by_job(connection: BaseDatabaseWrapper) -> bool:
     """Return whether code closed the connection. A broken connection does not count."""
     raw = connection.connection
     closed = getattr(raw, "closed", False) and not getattr(raw, "broken", True)
-    return connection.closed_in_transaction or bool(closed)
+    # mysqlclient stays "open" if its connection breaks.
+    return connection.closed_in_transaction or bool(closed) or not getattr(raw, "open", True)
 
 
 def _is_retryable(error: BaseException) -> bool:

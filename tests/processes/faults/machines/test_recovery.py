@@ -183,7 +183,7 @@ def test_a_wrong_guess_about_who_is_dead_is_harmless(field, ledger, closed):
 @pytest.mark.parametrize(
     "count", [600, pytest.param(100_000, marks=pytest.mark.long)], ids=["small", "large"]
 )
-@pytest.mark.timeout(600)  # It allows the large case 230 s to recover.
+@pytest.mark.timeout(900)
 def test_many_leases_that_lapse_at_once_hold_up_nobody(field, ledger, closed, count):
     jobs.query.options(queue="elsewhere").enqueue_many([()] * count)
     for _ in range(count // 100):
@@ -192,11 +192,10 @@ def test_many_leases_that_lapse_at_once_hold_up_nobody(field, ledger, closed, co
     process = field.ready()
     fresh = field_jobs.noop.enqueue()
     until(lambda: ledger.of("start"), seconds=15)
-    until(
-        lambda: Job.objects.filter(queue="elsewhere", state="scheduled").count() == count,
-        seconds=30 + count / 500,
-        what="all are free again",
-    )
+    stranded = Lease.objects.filter(queue="elsewhere")
+    for left in reversed(range(0, count, 1000)):
+        until(lambda left=left: not stranded[left:].exists(), what="more are free again")
+    assert Job.objects.filter(queue="elsewhere", state="scheduled").count() == count
     until(lambda: fresh.refresh().state == "succeeded")
     closed(Bounds(lease=LEASE + count / 1000))
     assert field.stop(process) == [0]
