@@ -14,8 +14,6 @@ from functools import cache
 from pathlib import Path
 
 PATH = os.pathsep.join([os.environ["PATH"], "/usr/sbin"])
-#: Under root, database servers run as nobody, who may be unable to reach the checkout.
-CONDA = Path(tempfile.gettempdir()) / "backwave-programs"
 
 
 def install_from_debian(packages: Mapping[str, str]) -> None:
@@ -31,9 +29,18 @@ def _can_use_apt() -> bool:
     return os.geteuid() == 0 and bool(shutil.which("apt-get")) and _run("apt-get", "update", "-qq")
 
 
+def _own_folder() -> Path:
+    """Return the folder for programs. Under root, servers run as nobody, who must reach it."""
+    folder = Path(tempfile.gettempdir()) / "backwave-programs"
+    folder.mkdir(mode=0o755, exist_ok=True)
+    if folder.lstat().st_uid != os.geteuid():
+        raise RuntimeError(f"{folder} belongs to another user: set TMPDIR")
+    return folder
+
+
 def from_conda(*packages: str) -> Path | None:
     """Return a folder with the programs of these packages, or ``None`` without micromamba."""
-    prefix = CONDA / "-".join(packages).replace("=", "")
+    prefix = _own_folder() / "-".join(packages).replace("=", "")
     if not (prefix / "conda-meta" / "history").exists():
         if not shutil.which("micromamba"):
             return None
@@ -61,7 +68,7 @@ def find_python(version: str) -> str | None:
 def mariadb_of_debian_13() -> Iterator[str]:
     """Run MariaDB 11.8 in a folder of its own, and yield its URL. This needs root."""
     install_from_debian({"debootstrap": "debootstrap"})
-    root, port = CONDA / "trixie", 33118
+    root, port = _own_folder() / "trixie", 33118
     inside = ("chroot", str(root))
     options = ("--no-defaults", "--user=root", "--datadir=/data")
     shutil.rmtree(root / "data", ignore_errors=True)
