@@ -202,7 +202,7 @@ def readme(session: nox.Session) -> None:
 @nox.session(tags=["ci"])
 @nox.parametrize("database", DATABASES, ids=DATABASES)
 def ci(session: nox.Session, database: str) -> None:
-    """Run the tier ci on one database. PostgreSQL gets the newest Python and Django."""
+    """Run the tier ci on one database: MariaDB with the oldest Python, others with the newest."""
     with step_of(session) as step:
         _prepare(step, database)
         step.test("--tier", "ci", "--database", database, WORKERS, *session.posargs)
@@ -227,7 +227,7 @@ def _prepare(step: Step, database: str, *, has_mysql: bool = False) -> None:
 
 @nox.session(tags=["ci"])
 def coverage(session: nox.Session) -> None:
-    """Check that the core's tests take each of its branches, and test what only new versions do."""
+    """Check that the core's own tests take each of its branches."""
     with step_of(session) as step:
         step.install(newest_python())
         step.test(
