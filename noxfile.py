@@ -205,7 +205,9 @@ def ci(session: nox.Session, database: str) -> None:
     """Run the tier ci on one database: MariaDB with the oldest Python, others with the newest."""
     with step_of(session) as step:
         _prepare(step, database)
-        step.test("--tier", "ci", "--database", database, WORKERS, *session.posargs)
+        step.test(
+            "--tier", "ci", "--database", database, WORKERS, "--durations=15", *session.posargs
+        )
 
 
 @nox.session(tags=["long"])
@@ -247,7 +249,12 @@ def oldest(session: nox.Session) -> None:
             step.environ["POSTGRES_BIN"] = str(programs)
         else:
             session.warn("This is not PostgreSQL 14, because micromamba is not installed.")
-        others = ("tests/core", "tests/jobs", "tests/tasks", "tests/pumps/attempts")
+        others = (
+            "tests/core/test_cron.py",
+            "tests/jobs/payload",
+            "tests/jobs/runtime",
+            "tests/tasks",
+        )
         step.test("--database", "postgresql", *STORE, "-m", "not ci")
         step.test("--database", "sqlite", "--tier", "everyday", *others)
 

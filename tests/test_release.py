@@ -83,6 +83,7 @@ def project(tmp_path: Path, need_program: Callable[[str], str]) -> Project:
     return copy
 
 
+@pytest.mark.long
 def test_release_is_dated_built_committed_and_tagged(project):
     answer = project.release("7.1.0")
     assert answer.returncode == 0, answer.stdout + answer.stderr
@@ -197,6 +198,7 @@ def test_copies_that_know_no_commit_differ_by_their_code(project):
     assert version_of(project.root) != before
 
 
+@pytest.mark.long
 def test_upgrade_from_a_git_url_brings_the_new_code(project, tmp_path_factory):
     environment = tmp_path_factory.mktemp("environment")
     python("-m", "venv", "--without-pip", environment)

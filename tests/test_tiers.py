@@ -31,11 +31,21 @@ def pytest_collection_modifyitems(items):
 
 
 def collected(path):
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-p", __name__]
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "--collect-only",
+        "-qq",
+        "--tier=all",
+        "-p",
+        __name__,
+    ]
     subprocess.run(command, cwd=ROOT, env=os.environ | {"TIERS_FILE": str(path)}, check=True)
     return json.loads(path.read_text())
 
 
+@pytest.mark.each_database
 @pytest.mark.vendor(*VENDORS)
 def test_each_test_is_in_exactly_one_tier(tmp_path):
     tests = collected(tmp_path / "tiers.json")

@@ -14,7 +14,8 @@ without a mark             everyday  ci          long
 =========================  ========  ==========  ===============
 
 A test without a database runs once, beside those on SQLite. A test with the mark ``vendor`` runs
-only on the databases that the mark names, and is in the long tier only if it is marked ``long``.
+only on the databases that the mark names. If PostgreSQL is not among them, they take its place
+in CI.
 """
 
 import sys
@@ -83,7 +84,8 @@ def tier_of(item: pytest.Item, vendor: str) -> Tier | None:
         vendor == "sqlite" or (vendor == "postgresql" and is_on_each)
     ):
         return Tier.EVERYDAY
-    return Tier.CI if vendors or is_on_each or vendor == "postgresql" else Tier.LONG
+    is_first = vendor == "postgresql" or (bool(vendors) and "postgresql" not in vendors)
+    return Tier.CI if is_first or is_on_each else Tier.LONG
 
 
 def _vendors_of(item: pytest.Item) -> set[str]:

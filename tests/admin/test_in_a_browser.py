@@ -187,6 +187,7 @@ def test_one_of_two_racing_operators_wins(page, live_server, need_program, tmp_p
     assert winners == [Queue.objects.get().pause_reason]
 
 
+@pytest.mark.long
 def test_steps_fit_a_phone_and_keep_nobody_out(page, live_server):
     with Harness() as harness, body_of(order) as job:
         handle = job.enqueue()

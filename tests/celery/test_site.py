@@ -258,6 +258,7 @@ def test_jobs_have_a_database_of_their_own(site, postgres_server, results_packag
 
 
 @pytest.mark.vendor("sqlite")
+@pytest.mark.long
 def test_a_requeued_member_counts_once_in_a_chord_of_django_db(site, results_package):
     site.configure(results_package + DJANGO_DB)
     site.run("django", "migrate")

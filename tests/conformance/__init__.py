@@ -3,7 +3,3 @@
 A store joins the list in ``conftest.py`` or does not ship. A test takes the ``store`` itself and
 ``observe``, which reads the whole visible state in the same shape from each of them.
 """
-
-import pytest
-
-pytestmark = pytest.mark.each_database

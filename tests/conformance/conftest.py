@@ -18,8 +18,12 @@ MakeSubject = Callable[[StoreSettings], Subject]
 
 ON_A_DATABASE = pytest.mark.django_db(transaction=True)
 SUBJECTS = {"memory": memory_subject, "django": django_subject, "pump": pump_subject}
-#: A pump's own connection and Django's run the same statements, so one of them can wait for CI.
-MARKS = {"memory": [], "django": [ON_A_DATABASE, pytest.mark.ci], "pump": [ON_A_DATABASE]}
+#: A pump's own connection and Django's run the same statements, so one of them can come later.
+MARKS = {
+    "memory": [],
+    "django": [ON_A_DATABASE, pytest.mark.ci],
+    "pump": [ON_A_DATABASE, pytest.mark.each_database],
+}
 
 
 def pytest_configure(config: pytest.Config) -> None:

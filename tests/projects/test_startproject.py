@@ -43,6 +43,7 @@ def project(wheel, tmp_path_factory):
     project.shell(f"{on_server}('DROP DATABASE {name}')")
 
 
+@pytest.mark.long
 def test_commands_that_read_apps_and_tables_work(project):
     assert "No changes detected" in project.manage("makemigrations", "--check")
     assert "[ ]" not in project.manage("showmigrations")

@@ -30,10 +30,10 @@ def empty(connection: BaseDatabaseWrapper) -> None:
     """Delete all rows that no migration made."""
     filled = _filled(connection)
     if connection.vendor == "mysql":
-        # Deleted rows stay in unique indexes for a while. The next test has the same IDs, and an
+        # Deleted rows stay in unique indexes for a while. The next test has the same keys, and an
         # insert that meets such an entry locks the gap beside it.
-        ours = {name for name in filled if name.startswith("backwave_")}
-        with connection.cursor() as cursor:
+        ours = {name for name in filled if name.startswith(("backwave_", "auth_group"))}
+        with connection.cursor() as cursor, connection.constraint_checks_disabled():
             for name in {"backwave_lease", *ours}:
                 cursor.execute(f"TRUNCATE {name}")
         filled = [name for name in filled if name not in ours]

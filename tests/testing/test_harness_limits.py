@@ -52,6 +52,7 @@ def starts():
     return [(at - T0).total_seconds() for at in instants if at is not None]
 
 
+@pytest.mark.long
 def test_declared_rate_of_ten_per_second_holds(harness):
     call.enqueue_many([()] * 150)
     harness.advance(seconds=10)

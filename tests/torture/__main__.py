@@ -117,6 +117,7 @@ def _set_up(url: str, directory: Path) -> None:
 def _other_pumps(release: str, directory: Path) -> Any:
     if release == "none":
         return None
+    os.environ["TORTURE_OTHER_RELEASE"] = release
     _say(f"half of the pumps are of {release}")
     children = importlib.import_module("tests.torture.actors.children")
     path = (unpack(release, directory=directory), Path(__file__).resolve().parents[2])

@@ -35,17 +35,18 @@ def torture(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.timeout(float(SECONDS) + 150)
 @pytest.mark.django_db
-@pytest.mark.each_database
-def test_no_invariant_breaks_under_torture(seed):
-    done = torture("--seconds", SECONDS, "--seed", str(seed))
+@pytest.mark.parametrize(
+    "other", [pytest.param("none", marks=pytest.mark.each_database), last_release()]
+)
+def test_no_invariant_breaks_under_torture(seed, other):
+    done = torture("--seconds", SECONDS, "--seed", str(seed), "--other-release", other)
     print(done.stdout)  # noqa: T201 - shown with a failure, and swallowed otherwise
     assert done.returncode == 0
     assert "no invariant broke" in done.stdout
     assert f"seed {seed}" in done.stdout
     dead, observers = _counted(done.stdout, "dead letters"), _counted(done.stdout, "observers")
     assert dead == observers > 0
-    assert f"half of the pumps are of {last_release()}" in done.stdout
-    assert _counted(done.stdout, "in the other release") > 0
+    assert (_counted(done.stdout, "in the other release") > 0) == (other != "none")
 
 
 def _counted(printed: str, what: str) -> int:

@@ -55,6 +55,7 @@ def test_any_key_in_any_address_is_answered(admin_client, rows, model_admin):
 
 
 @pytest.mark.parametrize("model_admin", ADMINS, ids=lambda each: each.opts.model_name)
+@pytest.mark.long
 def test_any_value_of_any_parameter_is_answered(admin_client, rows, model_admin):
     for value in HOSTILE:
         together = "&".join(f"{parameter}={value}" for parameter in KNOWN)

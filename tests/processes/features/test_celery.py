@@ -210,6 +210,7 @@ def test_a_fork_does_not_end_its_task_and_a_task_does_not_get_the_terminal(mill)
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
+@pytest.mark.long
 def test_a_shutdown_is_announced_while_it_waits_for_a_task(mill, pool):
     pump, result = mill.start(MILL_POOL=pool), work.build.delay("a", str(mill.field.gate))
     mill.field.until(

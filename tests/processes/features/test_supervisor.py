@@ -284,6 +284,7 @@ def test_process_ends_when_an_operator_shuts_one_of_its_pumps_down(field):
 
 
 @pytest.mark.parametrize("options", ["--once", "--max-jobs 1", "--drain --reload"])
+@pytest.mark.long
 def test_jobs_that_stay_behind_are_counted(field, options):
     call_command("backwave_limit", "--queue", "default", "--rate", "1/hour")
     jobs.noop.enqueue_many([()] * 3)
@@ -292,6 +293,7 @@ def test_jobs_that_stay_behind_are_counted(field, options):
     assert process.log.count("due jobs in queue default, left for the next run: 2") == 1
 
 
+@pytest.mark.long
 def test_reload_notices_a_new_module_of_jobs(field, tmp_path):
     (tmp_path / "reloaded").mkdir()
     (tmp_path / "reloaded" / "__init__.py").touch()

@@ -40,6 +40,7 @@ def started(field: Field, *arguments: str) -> Process:
 
 
 @pytest.mark.parametrize("server", ["gunicorn", "uvicorn"])
+@pytest.mark.long
 def test_a_web_process_runs_jobs_and_lets_them_finish_when_it_ends(
     field: Field, ledger: Ledger, server: str
 ) -> None:

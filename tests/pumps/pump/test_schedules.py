@@ -115,6 +115,7 @@ def test_a_row_that_names_other_code_never_runs_it() -> None:
 
 
 @pytest.mark.parametrize("how", ["save", "update", "sql"])
+@pytest.mark.long
 def test_an_edit_is_picked_up_however_it_is_made(how: str) -> None:
     backwave.add_schedule("often", every=timedelta(hours=1), job=tick)
     with RunningNode():

@@ -27,6 +27,7 @@ def is_locked() -> bool:
         return bool(cursor.fetchone()[0])
 
 
+@pytest.mark.long
 def test_job_is_recovered_from_a_pump_that_is_frozen_in_its_heartbeat(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

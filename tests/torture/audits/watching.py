@@ -1,5 +1,6 @@
 """Looks at the leases over and over, each look one statement, which sees one moment."""
 
+import os
 from typing import Any
 
 from django.db import connection
@@ -10,6 +11,7 @@ from tests.torture import jobs
 from tests.torture.actors.loops import Random, Stop, rounds, tried
 from tests.torture.journal import Journal
 
+BEFORE_SEVERAL_LIMITS = ("341cac7", "ab0cb6a")
 # Somebody deletes jobs in SQL: until the next sweep their leases stand alone.
 _LOOK = """
 SELECT l.id, l.job_id, l.run, l.queue, l.limit_key, {instant}, j.id, j.run, j.queue
@@ -68,6 +70,10 @@ def problems(rows: list[tuple[Any, ...]]) -> list[tuple[str, str]]:
     if capped > jobs.CAPPED_LIMIT:
         found.append(("limit-never-exceeded", f"{capped} leases of the queue"))
     keyed = sum(jobs.GATEWAY in own_keys(row[4]) for row in rows)
+    if os.environ.get("TORTURE_OTHER_RELEASE") in BEFORE_SEVERAL_LIMITS:
+        # As the guide to upgrades says, such a pump counts only the leases with this one key.
+        alone = sum(row[4] == jobs.GATEWAY for row in rows)
+        keyed = max(alone, keyed - alone)
     if keyed > jobs.GATEWAY_LIMIT:
         found.append(("key-limit-never-exceeded", f"{keyed} leases of the key"))
     return found

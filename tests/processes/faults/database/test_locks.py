@@ -23,6 +23,7 @@ HELD = (
 
 
 @pytest.mark.vendor("postgresql", "mysql")
+@pytest.mark.long
 def test_a_transaction_that_holds_rows_holds_up_those_rows_only(field, ledger, closed):
     parents = field_jobs.until.enqueue_many([(str(field.gate),)] * len(HELD))
     children = [field_jobs.noop.options(after=parent).enqueue() for parent in parents]

@@ -44,6 +44,7 @@ def test_a_restart_under_a_busy_pump_loses_nothing(field, ledger, closed, own_se
 
 
 @pytest.mark.parametrize("way", ["stopped", "hanging"])
+@pytest.mark.long
 def test_no_lease_of_a_healthy_pump_is_taken_after_an_outage_longer_than_it(
     field, ledger, closed, own_server, way
 ):

@@ -80,6 +80,7 @@ def test_a_pooler_that_the_settings_do_not_name_is_noticed(field, ledger, pooler
     assert process.wait() in {0, 4, -signal.SIGTERM}  # it may have been about to end
 
 
+@pytest.mark.long
 def test_a_direct_database_that_is_another_one_is_noticed(field, ledger, database_url):
     elsewhere = database_url.rpartition("/")[0] + "/postgres"
     environ = {"GROUND_DIRECT": elsewhere}

@@ -81,6 +81,7 @@ def test_bodies_that_ignore_being_cancelled_or_timed_out_are_left_behind(field, 
         until(lambda: fetch("SELECT 1 FROM pg_stat_activity WHERE state LIKE 'idle in%'") == [])
 
 
+@pytest.mark.long
 def test_a_body_that_kills_its_process_again_and_again_ends_as_crashed(field, ledger, closed):
     handle = jobs.kill_always.enqueue()
     parent = field.ready("--processes", "2", pumps=2, LEASE_DURATION=600)

@@ -24,6 +24,7 @@ def kinds(handle):
 
 
 @pytest.mark.parametrize("first", ["lost", "waits for its retry"])
+@pytest.mark.long
 def test_lost_jobs_come_back_though_the_key_of_one_is_asked_for_again(field, ledger, closed, first):
     others = jobs.first_waits.enqueue_many([(str(field.gate),)] * 10)
     keyed: backwave.JobHandle[Any]

@@ -63,6 +63,7 @@ def test_a_delay_counts_from_the_databases_clock_whoever_enqueues(field, ledger,
     assert field.stop(process) == [0]
 
 
+@pytest.mark.long
 def test_a_clock_that_is_set_while_pumps_run_changes_nothing(field, ledger, closed, clock):
     every_second()
     wrong, right = field.ready(environ=clock.environ), field.ready()
