@@ -14,6 +14,14 @@ class BackwaveConfig(AppConfig):
     verbose_name = _("Background jobs")
     default_auto_field = "django.db.models.BigAutoField"
 
+    def import_models(self) -> None:
+        """Also let Celery find ``backwave://``, because an earlier app's ``ready`` may connect."""
+        super().import_models()
+        from backwave_django.wiring import may_serve_celery  # noqa: PLC0415 - as in ready
+
+        if may_serve_celery():
+            import backwave_django.celery_broker  # noqa: F401, PLC0415 - It imports Celery.
+
     def ready(self) -> None:
         """Register the checks, connect the parts, and import the modules in which apps have jobs.
 

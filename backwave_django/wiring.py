@@ -55,7 +55,7 @@ def wire(app: AppConfig) -> None:
     post_migrate.connect(_sync_schedules, sender=app)
     _wire_settings()
     setting_changed.connect(_wire_settings)
-    if _may_serve_celery():
+    if may_serve_celery():
         from backwave_django.celery_broker.source import install  # noqa: PLC0415
 
         install()
@@ -87,7 +87,7 @@ def _fit_tables(*, using: str, **_: object) -> None:
         fit_unmigrated(connections[using])
 
 
-def _may_serve_celery() -> bool:
+def may_serve_celery() -> bool:
     """Return whether Celery names us in the settings, or has its configuration elsewhere."""
     broker = getattr(settings, "CELERY_BROKER_URL", None) or getattr(settings, "BROKER_URL", None)
     urls = (

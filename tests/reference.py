@@ -164,7 +164,9 @@ def checks() -> str:
     # These texts are not literals in the call.
     found["backwave.I001"][0] = "A setting has a [deprecated form](../how-to/operate/upgrade.md)."
     found["backwave.E035"][1] = atomic.ONE_PUMP
-    found["backwave.W001"][0] = _warn_of_unserved("…", ["…"]).replace("'…'", "…")
+    paste = 'In BACKWAVE["GROUPS"]["…"], set "QUEUES": ….'
+    for number, user in (("backwave.W001", "…"), ("backwave.W044", "Celery")):
+        found[number] = [_warn_of_unserved(["…"], [user]).replace("'…'", "…"), paste]
     return "\n".join(f"- `{key}`: {' '.join(found[key])}".rstrip() for key in sorted(found))
 
 

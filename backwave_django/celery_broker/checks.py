@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -14,12 +15,12 @@ from django.conf import settings
 from django.core.checks import CheckMessage, Error, Info, Warning  # noqa: A004 - Django's name
 
 from backwave_django.celery_broker import beat
-from backwave_django.celery_broker.apps import OPTIONS, BrokerOptions, is_ours, our_apps, queue_name
+from backwave_django.celery_broker.apps import OPTIONS, BrokerOptions, is_ours, our_apps
 from backwave_django.celery_broker.connections import jobs_connection
-from backwave_django.celery_broker.job_type import CeleryJob, routed_queue
+from backwave_django.celery_broker.job_type import CeleryJob
 from backwave_django.celery_broker.messages import PREFIX
 from backwave_django.celery_broker.source import Tasks
-from backwave_django.celery_broker.worker import boot_steps
+from backwave_django.celery_broker.worker import boot_steps, prefork_of
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.declare.overrides import matches
@@ -28,14 +29,10 @@ from backwave_django.store.backends import behind
 
 #: The tracer is not a public interface, so each of these versions is tested.
 TESTED: Final = ((5, 5), (5, 6), (5, 7))
-_OBEYED: Final = ("worker_deduplicate_successful_tasks", "worker_disable_rate_limits")
-_OF_PREFORK: Final = (
-    "worker_concurrency",
-    "worker_max_tasks_per_child",
-    "worker_max_memory_per_child",
-    "worker_redirect_stdouts",
-    "worker_redirect_stdouts_level",
-)
+#: The settings that pumps ignore, and those among them that pumps obey, with each pool or one.
+_IGNORED: Final = r"worker_.*|beat_.*remote_control.*|task_send_sent_event|broker_transport"
+_OBEYED: Final = r"worker_(deduplicate_successful_tasks|disable_rate_limits|hijack_root_logger)"
+_OF_PREFORK: Final = r"worker_(concurrency|max_(tasks|memory)_per_child|redirect_stdouts(_level)?)"
 _SENT_BY_PREFORK: Final = ("after_setup_logger", "after_setup_task_logger")
 _UNSENT: Final = (
     *("setup_logging", "heartbeat_sent"),
@@ -49,8 +46,7 @@ def find_problems() -> list[CheckMessage]:
     jobs = [each for each in registry.all() if isinstance(each, CeleryJob)]
     found = list(_of_project())
     for app in our_apps():
-        found += [*_errors(app), *_warnings(app, jobs), *_of_queues(app), *_of_beat(app)]
-        found += _of_names(app)
+        found += [*_errors(app), *_warnings(app, jobs), *_of_beat(app), *_of_names(app)]
     return found
 
 
@@ -107,6 +103,7 @@ def _of_project() -> Iterator[CheckMessage]:
 def _errors(app: Any) -> Iterator[CheckMessage]:
     problems = []
     try:
+        prefork_of(app)
         options = BrokerOptions.read(app.conf.broker_transport_options)
         database = behind(jobs_connection())
         if options.outside_transaction and database is not None and database.has_one_writer:
@@ -157,13 +154,21 @@ def _warnings(app: Any, jobs: list[CeleryJob]) -> Iterator[CheckMessage]:
         )
 
 
+def _ignored_settings(app: Any, *, is_prefork: bool) -> Iterator[str]:
+    obeyed = f"{_OBEYED}|{_OF_PREFORK}" if is_prefork else _OBEYED
+    for name, default in DEFAULTS.items():
+        is_ignored = re.fullmatch(_IGNORED, name) and not re.fullmatch(obeyed, name)
+        if is_ignored and app.conf.get(name) != default:
+            yield name
+    if not is_ours(app.conf.broker_read_url):
+        yield "broker_read_url"
+    if app.conf.get("result_chord_expires") and is_ours(app.conf.result_backend):
+        yield "result_chord_expires"
+
+
 def _ignored(app: Any) -> Iterator[str]:
     is_prefork = app.conf.broker_transport_options.get("pool") == "prefork"
-    obeyed = (*_OBEYED, *(_OF_PREFORK if is_prefork else ()))
-    for name, default in DEFAULTS.items():
-        is_workers = name.startswith("worker_") and name not in obeyed
-        if (is_workers or name == "task_send_sent_event") and app.conf.get(name) != default:
-            yield name
+    yield from _ignored_settings(app, is_prefork=is_prefork)
     for name in sorted(app.conf.broker_transport_options.keys() - set(OPTIONS)):
         yield f"transport option {name}"
     for name in (*_UNSENT, *(() if is_prefork else _SENT_BY_PREFORK)):
@@ -188,20 +193,6 @@ def _ignored_of_tasks(jobs: list[CeleryJob]) -> Iterator[str]:
             yield f"Strategy of {job.task.name}"
         for option in sorted(job.set_by.keys() & {"retry", "retry_on", "give_up_on"}):
             yield f"{option} in JOB_OPTIONS for {job.task.name}"
-
-
-def _of_queues(app: Any) -> Iterator[CheckMessage]:
-    """Report the queues of schedules and ``task_queues``. Another check has those of tasks."""
-    named = {queue_name(app, name) for name in app.amqp.queues}
-    for entry in app.conf.beat_schedule.values():
-        named.add(routed_queue(app, entry.get("task", ""), dict(entry.get("options") or {})))
-    for queue in sorted(named - get_config().queues - registry.queues()):
-        yield Warning(
-            f"Celery sends tasks to queue {queue!r}, but no group serves it.",
-            hint=f'Add "{queue}" to the QUEUES of a group in BACKWAVE["GROUPS"]. With weights, '
-            "queues take turns, as in a Celery worker.",
-            id="backwave.W044",
-        )
 
 
 def _of_beat(app: Any) -> Iterator[CheckMessage]:

@@ -22,6 +22,10 @@ from backwave_django.store.sql.faults import is_transient
 T = TypeVar("T")
 
 _RETRY_SECONDS: Final = 0.5
+_MIGRATE: Final = (
+    "backwave:// has no tables yet: run manage.py migrate; if this error stops that command, run "
+    "it once with CELERY_RESULT_BACKEND=cache+memory:// in the environment"
+)
 
 
 def jobs_connection() -> BaseDatabaseWrapper:
@@ -36,6 +40,12 @@ def is_autocommit_off() -> bool:
         if each.alias == using and each.connection is not None:
             return not (each.autocommit or each.in_atomic_block)
     return False
+
+
+def lacks_table(name: str) -> bool:
+    """Return whether a missing table explains an error. A failed transaction cannot tell."""
+    connection = jobs_connection()
+    return not (connection.in_atomic_block or name in connection.introspection.table_names())
 
 
 def in_harness() -> bool:
@@ -68,7 +78,10 @@ def reconnecting(call: Callable[[], T]) -> T:
             ctx = current()
             may_wait = ctx is not None and timedelta(0) < ctx.lease_left < timedelta.max
             in_transaction = jobs_connection().in_atomic_block or is_autocommit_off()
-            if in_transaction or not is_transient(error) or (has_tried and not may_wait):
+            is_fault = not (in_transaction or is_transient(error))
+            if is_fault and here(lambda: lacks_table("backwave_celeryvalue")):
+                raise type(error)(_MIGRATE) from error
+            if in_transaction or is_fault or (has_tried and not may_wait):
                 raise
         here(lambda: jobs_connection().close())
         if has_tried and ctx is not None:

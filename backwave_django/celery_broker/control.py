@@ -12,12 +12,13 @@ from uuid import UUID
 
 from celery import platforms, states
 from celery.backends.base import DisabledBackend
+from django.db import DatabaseError
 from kombu.utils.functional import maybe_list
 
 from backwave_django import operations
 from backwave_django.celery_broker.apps import main_app, queue_name
 from backwave_django.celery_broker.broadcasts import is_for
-from backwave_django.celery_broker.connections import outside_transaction
+from backwave_django.celery_broker.connections import lacks_table, outside_transaction
 from backwave_django.celery_broker.messages import (
     ANY_REVOCATION,
     PREFIX,
@@ -68,7 +69,12 @@ def purge(queue: str) -> int:
 
 def count_due(queue: str) -> int:
     """Return the length of one of Celery's queues. As on Redis, later tasks are not in it."""
-    return tables.count_due(PREFIX, queue_name(main_app(), queue), now=ports.get_ports().now())
+    try:
+        return tables.count_due(PREFIX, queue_name(main_app(), queue), now=ports.get_ports().now())
+    except DatabaseError:
+        if lacks_table("backwave_job"):  # A project's own check may ask before the first migrate.
+            return 0
+        raise
 
 
 def _cancel(job_id: UUID) -> None:

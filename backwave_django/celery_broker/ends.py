@@ -7,7 +7,7 @@ itself decides, by the task's options, about results, hooks, errbacks, chords an
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Final
 
 from billiard.einfo import ExceptionInfo
@@ -57,7 +57,7 @@ def settle(event: OutcomeEvent) -> None:
     except Exception as error:  # Its body is refused, so only the headers say what it was.
         task.backend.mark_as_failure(message.headers.get("id", str(event.job_id)), error)
         return
-    end = _ENDS.get(event.cause, _fail) if is_known else _unknown
+    end = (_time_out if event.cause is Cause.TIMED_OUT else _fail) if is_known else _unknown
     if event.state is JobState.CANCELLED or event.cause is Cause.EXPIRED:
         end = _revoke
     headers = {"id": request.id, "task": task.name} | message.headers | {"retries": retries}
@@ -123,12 +123,9 @@ def _time_out(request: Any, _event: OutcomeEvent) -> None:
         _announce_failure(request, error, info)
 
 
-def _lose(request: Any, event: OutcomeEvent) -> None:
-    """End a task whose process has died. With ``acks_late``, its job has run again often enough."""
-    _fail(request, event, is_lost=True)
-
-
-def _fail(request: Any, event: OutcomeEvent, *, is_lost: bool = False) -> None:
+def _fail(request: Any, event: OutcomeEvent) -> None:
+    """Fail a task. If its process has died, a task with ``acks_late`` has run often enough."""
+    is_lost = event.cause in {Cause.INTERRUPTED, Cause.LAPSED, Cause.CRASHED}
     task, backend = request.task, request.task.backend
     has_results = not isinstance(backend, DisabledBackend)
     state = backend.get_state(request.id) if has_results else states.PENDING
@@ -160,12 +157,3 @@ def _info(error: Exception) -> Any:
         raise error  # noqa: TRY301 - Celery needs a traceback.
     except Exception:
         return ExceptionInfo()
-
-
-#: What Celery is told for each cause of a dead letter. Any other cause is a plain failure.
-_ENDS: Final[Mapping[Cause, Callable[[Any, OutcomeEvent], None]]] = {
-    Cause.TIMED_OUT: _time_out,
-    Cause.INTERRUPTED: _lose,
-    Cause.LAPSED: _lose,
-    Cause.CRASHED: _lose,
-}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from functools import cache, partial
+from functools import partial
 from typing import Any
 
 from django.utils import timezone
@@ -28,9 +28,7 @@ from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.enqueue import BoundOptions, warn_of_other_transactions
-from backwave_django.logs import SafeLogger
-
-logger = SafeLogger("backwave.job")
+from backwave_django.logs import warn_once
 
 
 class _Encoded:
@@ -137,12 +135,8 @@ def _priority(message: Message, app: Any, options: BrokerOptions) -> int | None:
     number = min(max(int(message.properties.get("priority") or 0), 0), MAX_PRIORITY)
     if not number:
         return None
-    order = options.priorities or _warn_of_guess(guess_priorities(app))
+    order = options.priorities or guess_priorities(app)
+    if not options.priorities:
+        text = 'a task has a priority, assuming "%s": set "priorities" in broker_transport_options'
+        warn_once(text, order)
     return number if order == "high_first" else -number
-
-
-@cache
-def _warn_of_guess(order: str) -> str:
-    text = 'a task has a priority, assuming "%s": set "priorities" in broker_transport_options'
-    logger.warning(text, order)
-    return order

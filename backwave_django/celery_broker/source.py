@@ -1,4 +1,4 @@
-"""The registration of ``backwave://`` with Celery, and of Celery's tasks with the registry.
+"""The registration of Celery's tasks and schedules with the registry.
 
 ``install`` runs while Django starts, and only names things. Celery's task modules are imported when
 a list of job types is first needed, because they may need all apps to be ready.
@@ -9,18 +9,16 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Final
+from typing import Any
 
 from celery import signals
 from celery.app import amqp
-from celery.app.backends import BACKEND_ALIASES
 from django.apps import apps
 from django.db import router
-from kombu.transport import TRANSPORT_ALIASES
 
 from backwave_django.celery_broker import beat, ends, worker
-from backwave_django.celery_broker.apps import SCHEME, our_apps
-from backwave_django.celery_broker.job_type import job_type_of
+from backwave_django.celery_broker.apps import our_apps, queue_name
+from backwave_django.celery_broker.job_type import job_type_of, routed_queue
 from backwave_django.celery_broker.messages import PREFIX, default_repr, wire_name_of
 from backwave_django.celery_broker.steps import current_step
 from backwave_django.celery_broker.tracing import HANDLED
@@ -36,13 +34,9 @@ from backwave_django.jobs.observers import DeclaredObserver, observers
 from backwave_django.jobs.schedules import describe_schedule, schedules
 from backwave_django.store import celery_results as tables
 
-_HERE: Final = "backwave_django.celery_broker"
-
 
 def install() -> None:
-    """Let Celery find the transport and the backend, and the registry find Celery's tasks."""
-    TRANSPORT_ALIASES[SCHEME] = f"{_HERE}.transport:Transport"
-    BACKEND_ALIASES[SCHEME] = f"{_HERE}.backend:Backend"
+    """Let the registry find Celery's tasks, and observe their ends."""
     amqp.saferepr = default_repr  # A message does not say who has written its argsrepr.
     signals.beat_init.connect(beat.refuse_second_beat)
     settle = _own_job_type(ends.settle, "backwave.celery_end")
@@ -137,6 +131,16 @@ class Tasks:
         names = (each for app in our_apps() for each in tuple(app.tasks))
         found = next((each for each in names if name in {each, wire_name_of(each)}), None)
         return None if found is None else job_type_of(found)
+
+    def queues(self) -> set[str]:
+        """Return the queues that ``task_queues`` and ``beat_schedule`` name."""
+        self.load()
+        named = {queue_name(app, name) for app in our_apps() for name in app.amqp.queues}
+        return named | {
+            routed_queue(app, entry.get("task", ""), dict(entry.get("options") or {}))
+            for app in our_apps()
+            for entry in app.conf.beat_schedule.values()
+        }
 
     def prepare(self) -> None:
         """Do what a worker does before it starts its pool."""

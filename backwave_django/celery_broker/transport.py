@@ -8,7 +8,6 @@ from queue import Empty
 from typing import Any, Final, NoReturn
 
 from amqp.protocol import queue_declare_ok_t
-from django.db import DatabaseError
 from kombu import serialization
 from kombu.transport import virtual
 from kombu.utils import json as kombu_json
@@ -16,7 +15,7 @@ from kombu.utils import uuid
 
 from backwave_django.celery_broker import broadcasts, control
 from backwave_django.celery_broker.apps import NO_REDIS, SCHEME, BrokerOptions, main_app
-from backwave_django.celery_broker.connections import here, jobs_connection
+from backwave_django.celery_broker.connections import here
 from backwave_django.celery_broker.messages import Message
 from backwave_django.celery_broker.publishing import publish
 from backwave_django.core.errors import UsageError
@@ -37,23 +36,12 @@ def _is_json(value: object) -> bool:
     return True
 
 
-def _count_due(queue: str) -> int:
-    """Return the length of a queue. A project's own check may ask before the first ``migrate``."""
-    connection = jobs_connection()
-    try:
-        return control.count_due(queue)
-    except DatabaseError:
-        if connection.in_atomic_block or "backwave_job" in connection.introspection.table_names():
-            raise
-        return 0
-
-
 class _Lengths:
     """As much of a Redis client as code needs that only counts waiting tasks."""
 
     def llen(self, name: str) -> int:
         """Return the number of due tasks in a queue."""
-        return here(partial(_count_due, name))
+        return here(partial(control.count_due, name))
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"backwave:// has only llen: client.{name} needs Redis itself")
@@ -134,7 +122,7 @@ class Channel(virtual.Channel):
         return queue_declare_ok_t(queue or f"amq.gen-{uuid()}", count, 0)
 
     def _size(self, queue: str) -> int:
-        return here(partial(_count_due, queue))
+        return here(partial(control.count_due, queue))
 
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:  # noqa: ARG002 - Kombu's
         if not _replies.get(queue):

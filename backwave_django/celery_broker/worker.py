@@ -6,7 +6,7 @@ import logging
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
 from functools import cache
 from threading import current_thread, main_thread
 from types import SimpleNamespace
@@ -15,6 +15,7 @@ from typing import Any, Final
 from celery import VERSION, signals
 from celery.app.log import TaskFormatter
 from celery.result import denied_join_result
+from celery.utils import sysinfo
 from celery.utils.imports import symbol_by_name
 from celery.utils.log import LoggingProxy, mlevel
 from django.db import connections
@@ -22,6 +23,7 @@ from django.db import connections
 from backwave_django.celery_broker import broadcasts
 from backwave_django.celery_broker.apps import BrokerOptions
 from backwave_django.celery_broker.messages import HOSTNAME
+from backwave_django.core.errors import InvalidOption
 from backwave_django.jobs.declare.registry import Notice, Prefork
 
 #: The sender of the signals of a pool's process.
@@ -83,17 +85,10 @@ def _set_up_logging(app: Any) -> None:
         handler.setLevel(level)
         handler.setFormatter(TaskFormatter(conf.worker_log_format, use_color=False))
         base.addHandler(handler)
-    for signal, logger, layout in (
-        (signals.after_setup_logger, root, conf.worker_log_format),
-        (
-            signals.after_setup_task_logger,
-            logging.getLogger("celery.task"),
-            conf.worker_task_log_format,
-        ),
-    ):
-        signal.send(
-            None, logger=logger, loglevel=level, logfile=None, format=layout, colorize=False
-        )
+    about = {"sender": None, "loglevel": level, "logfile": None, "colorize": False}
+    of_tasks, task_format = logging.getLogger("celery.task"), conf.worker_task_log_format
+    signals.after_setup_logger.send(logger=root, format=conf.worker_log_format, **about)
+    signals.after_setup_task_logger.send(logger=of_tasks, format=task_format, **about)
 
 
 def _redirect_output(app: Any, stack: ExitStack) -> None:
@@ -108,14 +103,23 @@ def _redirect_output(app: Any, stack: ExitStack) -> None:
 
 def prefork_of(app: Any) -> Prefork | None:
     """Return the pool of an app that has chosen ``prefork``. Raises ``InvalidOption``."""
-    conf = app.conf
-    if BrokerOptions.read(conf.broker_transport_options).pool != "prefork":
+    if BrokerOptions.read(app.conf.broker_transport_options).pool != "prefork":
         return None
+    is_auto = VERSION >= (5, 7) and sysinfo.is_auto_concurrency(app.conf.worker_concurrency)
+    processes = sysinfo.cpu_budget().count if is_auto else _number(app, "worker_concurrency")
     return Prefork(
-        processes=int(conf.worker_concurrency or 0) or os.cpu_count() or 1,
-        max_jobs=int(conf.worker_max_tasks_per_child or 0) or None,
-        max_memory=int(conf.worker_max_memory_per_child or 0) * 1024 or None,
+        processes=processes or os.cpu_count() or 1,
+        max_jobs=_number(app, "worker_max_tasks_per_child") or None,
+        max_memory=_number(app, "worker_max_memory_per_child") * 1024 or None,
     )
+
+
+def _number(app: Any, setting: str) -> int:
+    """Return the value of a setting, which may be a text, or 0 if it is not set."""
+    with suppress(TypeError, ValueError, OverflowError):
+        if (number := int(app.conf[setting] or 0)) >= 0:
+            return number
+    raise InvalidOption(setting, app.conf[setting], "must be a whole number, 0 or more")
 
 
 @contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping, Sequence
 
 from django.apps import apps
@@ -78,21 +79,26 @@ def import_problems(path: str) -> Iterator[str]:
 
 @checks.register(TAG)
 def check_queues(**_kwargs: object) -> list[checks.CheckMessage]:
-    """Report job types whose queue no group serves: their jobs would never run."""
+    """Report the queues in use that no group serves, because their jobs would never run."""
     if conf.problems():
         return []
-    served = conf.get_config().queues
-    unserved: dict[str, list[str]] = {}
-    for job_type in registry.all():
-        if job_type.queue not in served:
-            unserved.setdefault(job_type.queue, []).append(job_type.wire_name)
+    config = conf.get_config()
+    users = [each for each in registry.all() if each.queue not in config.queues]
+    of_celery = registry.source.queues() if registry.source else set()
+    queues = sorted(of_celery.union(each.queue for each in users) - config.queues)
+    if not queues:
+        return []
+    group = config.groups.get("default") or next(iter(config.groups.values()))
+    # With weights, no queue starves. A group that has a strict order keeps it.
+    weights = dict.fromkeys([*group.queues, *queues], 1) | dict(group.weights or {})
+    value = list(weights) if group.weights is None and len(group.queues) > 1 else weights
+    as_text = json.dumps(value, ensure_ascii=False)
     return [
         checks.Warning(
-            _warn_of_unserved(queue, sorted(names)),
-            hint=f'Add "{queue}" to the QUEUES of a group in BACKWAVE["GROUPS"].',
-            id="backwave.W001",
+            _warn_of_unserved(queues, [each.wire_name for each in users] or ["Celery"]),
+            hint=f'In BACKWAVE["GROUPS"]["{group.name}"], set "QUEUES": {as_text}.',
+            id="backwave.W001" if users else "backwave.W044",
         )
-        for queue, names in sorted(unserved.items())
     ]
 
 
@@ -204,12 +210,8 @@ def check_secrets(**_kwargs: object) -> list[checks.CheckMessage]:
     return []
 
 
-def _warn_of_unserved(queue: str, names: Sequence[str]) -> str:
-    verb = "uses" if len(names) == 1 else "use"
-    return f"{_join_names(names)} {verb} queue {queue!r}, but no group serves it."
-
-
-def _join_names(names: Sequence[str]) -> str:
-    rest = len(names) - 3
-    shown = ", ".join(names[:3])
-    return f"{shown} and {rest} more" if rest > 0 else shown
+def _warn_of_unserved(queues: Sequence[str], names: Sequence[str]) -> str:
+    who = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if names[3:] else "")
+    verb = "use" if names[1:] else "uses"
+    noun, them = ("queues", "them") if queues[1:] else ("queue", "it")
+    return f"{who} {verb} {noun} {', '.join(map(repr, queues))}, but no group serves {them}."

@@ -28,3 +28,13 @@ def app(monkeypatch):
     work.NOTES.clear()
     source.install()
     return work.app
+
+
+@pytest.fixture
+def conf(app):
+    """Changes to the app's configuration, for one test."""
+    app.finalize()  # Tasks copy their defaults once, and would keep those of this test.
+    before = dict(app.conf.changes)
+    yield app.conf
+    app.conf.changes.clear()
+    app.conf.changes.update(before)

@@ -40,6 +40,7 @@ from tests.celery.mill.work import NOTES, Jam, add, echo, jam, total
 
 pytestmark = pytest.mark.usefixtures("app")
 GUIDE = Path(__file__).parents[2] / "docs/how-to/integrate/come-from-celery.md"
+PREFORK = {"broker_transport_options": {"pool": "prefork"}}
 ACTOR = backwave.Actor(name="maria")
 
 
@@ -47,16 +48,6 @@ ACTOR = backwave.Actor(name="maria")
 def harness(app, db):
     with Harness(raises=False) as harness:
         yield harness
-
-
-@pytest.fixture
-def conf(app):
-    """Changes to the app's configuration, for one test."""
-    app.finalize()  # Tasks copy their defaults once, and would keep those of this test.
-    before = dict(app.conf.changes)
-    yield app.conf
-    app.conf.changes.clear()
-    app.conf.changes.update(before)
 
 
 def job_of(result):
@@ -243,7 +234,9 @@ def test_a_task_that_outlives_the_revocation_of_its_id_is_warned_of_once(app, ha
 
 def test_the_settings_of_the_guide_pass_the_checks(conf, db, settings):
     names = {"INSTALLED_APPS": []}
-    for block in re.findall(r"```python\n(.*?)```", GUIDE.read_text(), flags=re.DOTALL):
+    for block in re.findall(
+        r"```python\n# settings.py\n(.*?)```", GUIDE.read_text(), flags=re.DOTALL
+    ):
         exec(block.replace("shop.tasks.render", "mill.add"), names)  # noqa: S102 - our own docs
     conf.update({key[7:].lower(): names[key] for key in names if key.startswith("CELERY_")})
     settings.BACKWAVE = settings.BACKWAVE | names["BACKWAVE"]
@@ -475,6 +468,11 @@ def test_the_mill_passes_the_checks(db):
         ({"broker_transport_options": {}}, "W046", "threads"),
         ({"broker_transport_options": {"pool": "gevent"}}, "E072", "prefork"),
         ({"beat_cron_starting_deadline": 60}, "W041", "beat_cron_starting_deadline"),
+        ({"result_chord_expires": 60}, "W041", "result_chord_expires"),
+        ({"broker_read_url": "memory://"}, "W041", "broker_read_url"),
+        (PREFORK | {"worker_concurrency": "many"}, "E072", "worker_concurrency='many'"),
+        (PREFORK | {"worker_max_tasks_per_child": -1}, "E072", "worker_max_tasks_per_child=-1"),
+        (PREFORK | {"worker_max_memory_per_child": "1GB"}, "E072", "whole number"),
         ({"task_protocol": 1}, "E072", "task_protocol"),
         ({"result_backend": "rpc://"}, "E072", "rpc"),
         ({"beat_schedule": {"x": {"task": "t", "schedule": 0.1}}}, "E071", "one second"),

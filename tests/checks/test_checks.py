@@ -1,5 +1,6 @@
 """System checks: each reports under its id, names the setting and says what to write."""
 
+import ast
 import copy
 import json
 
@@ -120,10 +121,31 @@ def test_job_type_whose_queue_no_group_serves_is_a_warning(job_types):
     assert found == [
         django_checks.Warning(
             "shop.a, shop.b, shop.c and 1 more use queue 'bulk', but no group serves it.",
-            hint='Add "bulk" to the QUEUES of a group in BACKWAVE["GROUPS"].',
+            hint='In BACKWAVE["GROUPS"]["default"], set "QUEUES": {"default": 1, "bulk": 1}.',
             id="backwave.W001",
         )
     ]
+
+
+@pytest.mark.parametrize(
+    ("given", "start"),
+    [
+        (["default"], '{"default": 1, "q0": 1, '),
+        ({"default": 3, "mail": 2}, '{"default": 3, "mail": 2, "q0": 1, '),
+        (["mail", "default"], '["mail", "default", "q0", '),
+    ],
+)
+def test_many_queues_get_one_warning_whose_setting_serves_them(job_types, settings, given, start):
+    def body() -> None: ...
+
+    for number in range(39):
+        job_types.add(JobType(body, Declaration(wire_name=f"shop.{number}", queue=f"q{number}")))
+    settings.BACKWAVE = {"GROUPS": {"main": {"QUEUES": given}}}
+    (found,) = check_queues()
+    value = found.hint.removeprefix('In BACKWAVE["GROUPS"]["main"], set "QUEUES": ')
+    assert value.startswith(start)
+    settings.BACKWAVE = {"GROUPS": {"main": {"QUEUES": ast.literal_eval(value[:-1])}}}
+    assert check_queues() == []
 
 
 def test_job_type_with_a_served_queue_is_clean(job_types):

@@ -55,6 +55,9 @@ class Source(Protocol):
     def load(self) -> None:
         """Declare all job types and schedules, once."""
 
+    def queues(self) -> set[str]:
+        """Return the queues that Celery's settings name."""
+
     def prepare(self) -> None:
         """Prepare a process whose forks will run tasks."""
 

@@ -12,6 +12,7 @@ import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from io import StringIO
 from pathlib import Path
 from typing import Any, Final
 
@@ -92,6 +93,7 @@ class Command(BaseCommand):
     """Run pumps in the foreground."""
 
     help = "Run the pumps of one or more worker groups until you stop them."
+    _is_warned = False
 
     def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> CommandParser:
         """Return a parser that keeps the line breaks of the tables."""
@@ -170,16 +172,23 @@ class Command(BaseCommand):
         parser.add_argument(FORKSERVER_OPTION, type=int, help=argparse.SUPPRESS)
         parser.add_argument(ATTEMPT_OPTION, type=int, nargs=2, help=argparse.SUPPRESS)
 
+    def execute(self, *args: Any, **options: Any) -> Any:
+        """Note whether a parent has printed the warnings. After a reload, there may be others."""
+        self._is_warned = options.get("child_of") is not None and not options["reload"]
+        return super().execute(*args, **options)
+
     def check(self, *args: Any, **kwargs: Any) -> None:
         """Connect before the checks, because some query the database and would raise."""
         if self._is_whole_process():
             limit_waits()
+        # The checks raise their errors, so only their warnings are dropped.
+        check = BaseCommand(stderr=StringIO()).check if self._is_warned else super().check
         with suppress(ConfigurationError):  # a check reports it, with its id
             config = get_config()
             _connect(config)
             with _outage_as_command_error(config):
-                super().check(tags=[SERVER_TAG], databases=[config.database])
-        super().check(*args, **kwargs)
+                check(tags=[SERVER_TAG], databases=[config.database])
+        check(*args, **kwargs)
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the pumps, and exit with one of the codes in ``EPILOG``."""
