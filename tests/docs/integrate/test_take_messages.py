@@ -1,8 +1,11 @@
 """The guide with kombu's broker in memory. tests/taking_messages/ runs it with real ones."""
 
 import sys
+from unittest.mock import Mock
 
 import environ
+import pytest
+from django.db import DatabaseError, connection
 from kombu import Connection
 
 from backwave_django.models import Job
@@ -35,3 +38,21 @@ def test_message_becomes_one_job_and_its_outcome_a_message(project, settings, mo
         harness.run_until_idle()
         outcome = broker.SimpleQueue(jobs.OUTCOMES).get_nowait()
         assert outcome.payload == {"message": "a", "state": "succeeded"}
+
+
+def test_consumer_outlives_its_database_connection(project, monkeypatch, transactional_db):
+    if connection.vendor == "sqlite":
+        pytest.skip("only a server drops connections")
+    monkeypatch.setitem(
+        sys.modules, "testproject.broker.jobs", project.run(GUIDE.block("def ship"))
+    )
+    consumer = project.run(GUIDE.block("class Command")).OrderConsumer(Connection("memory://"))
+    drop = {
+        "postgresql": "SELECT pg_terminate_backend(pg_backend_pid())",
+        "mysql": "KILL CONNECTION_ID()",
+    }
+    with pytest.raises(DatabaseError), connection.cursor() as cursor:
+        cursor.execute(drop[connection.vendor])
+    message = Mock(properties={"message_id": "a"}, decode=lambda: {"order_id": 42})
+    consumer.take(message)
+    assert (Job.objects.count(), message.ack.call_count) == (1, 1)

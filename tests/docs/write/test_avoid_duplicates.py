@@ -3,6 +3,7 @@ from unittest.mock import Mock, call
 
 import pytest
 
+from testproject.bench.models import Row
 from tests.docs.pages import Guide
 
 GUIDE = Guide("write/avoid-duplicates.md")
@@ -43,6 +44,21 @@ def test_burst_is_one_job_that_waits_a_minute_at_most(catalog, harness):
         catalog.reindex.enqueue(7)
         harness.advance(seconds=4)
     catalog.search.update.assert_called_once_with(7)
+
+
+def test_many_rows_are_sent_in_one_call_and_a_late_one_is_not_lost(project, harness):
+    warehouse = project.module("stats", warehouse=Mock()).warehouse
+    project.module("stats.models", Event=Row)
+    jobs = project.run(GUIDE.block("def send_events"))
+    for burst in (range(3), [3]):
+        for n in burst:
+            jobs.record(Row(n=n))
+        assert harness.advance(seconds=6) == 1
+    assert [[row.n for row in each.args[0]] for each in warehouse.send.mock_calls] == [
+        [0, 1, 2],
+        [3],
+    ]
+    assert not Row.objects.exists()
 
 
 def test_atomic_job_raises_the_price_once(catalog, harness, products):

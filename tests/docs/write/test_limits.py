@@ -1,4 +1,7 @@
 from datetime import datetime, timedelta
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from threading import Thread
+from types import SimpleNamespace
 from unittest.mock import Mock
 from zoneinfo import ZoneInfo
 
@@ -55,10 +58,9 @@ def test_each_tenant_runs_two_imports_under_an_operators_rate(imports, harness):
 
 @pytest.fixture
 def billing(project):
-    refusal = Mock(status_code=429, headers={"Retry-After": "600"})
-    project.module("billing", vendor=Mock(refund=Mock(return_value=refusal)))
+    project.module("billing", vendor=Mock())
     project.run(GUIDE.block("def bill"))
-    return project.run(GUIDE.block("def refund"))
+    return project.run(GUIDE.block("def send_webhook"))
 
 
 @pytest.mark.parametrize(("customers", "running"), [(1, 2), (9, 10)])
@@ -77,8 +79,38 @@ def test_quota_allows_ten_thousand_starts_in_the_worst_day(billing):
     assert starts == 10_000
 
 
-def test_429_stops_one_customer_until_an_operator_lifts_the_hold(billing, harness):
-    billing.refund.enqueue(7, 1)
+@pytest.fixture
+def customer_site():
+    """A server that gives the next of its ``answers``, and notes the key of each request."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self):
+            self.rfile.read(int(self.headers["Content-Length"]))
+            site.keys.append(self.headers["Idempotency-Key"])
+            status, wait = site.answers.pop(0)
+            self.send_response(status)
+            if wait:
+                self.send_header("Retry-After", wait)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        site = SimpleNamespace(url=f"http://127.0.0.1:{server.server_port}/", answers=[], keys=[])
+        Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        yield site
+        server.shutdown()
+
+
+def test_webhook_is_retried_until_it_is_accepted(billing, harness, customer_site):
+    harness.raises = False
+    date = "Wed, 21 Oct 2015 07:28:00 GMT"
+    customer_site.answers = [(500, ""), (429, ""), (429, date), (302, ""), (204, "")]
+    job = billing.send_webhook.enqueue(7, customer_site.url, {"paid": 1}).wait(3600)
+    assert (job.state, customer_site.keys) == ("succeeded", [str(job.id)] * 5)
+
+
+def test_429_stops_one_customer_until_an_operator_lifts_the_hold(billing, harness, customer_site):
+    customer_site.answers = [(429, "600")]
+    billing.send_webhook.enqueue(7, customer_site.url, {})
     harness.run_until_idle()
     billing.bill.enqueue_many([(7, 2), (7, 3), (8, 4)])
     assert harness.advance(seconds=500) == 1

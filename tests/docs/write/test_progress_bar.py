@@ -31,7 +31,16 @@ def page(request, job_id):
     return HttpResponse(f'<progress data-url="progress"></progress><script>{SCRIPT}</script>')
 
 
+def page_that_keeps_the_bar(request, job_id):
+    """Count the loads, and show when the script has stopped its timer."""
+    spy = "sessionStorage.loads = +(sessionStorage.loads || 0) + 1; const stop = clearInterval;"
+    spy += "clearInterval = (t) => { stop(t); window.stopped = true; };"
+    spy += "navigation.onnavigate = () => { window.leaving = true; };"
+    return HttpResponse(f'<progress data-url="progress"></progress><script>{spy}{SCRIPT}</script>')
+
+
 urlpatterns = [
+    path("<uuid:job_id>/kept", page_that_keeps_the_bar),
     path("<uuid:job_id>/", page),
     path("<uuid:job_id>/progress", guide["import_progress"]),
 ]
@@ -43,7 +52,10 @@ def test_bar_shows_the_progress_and_the_page_reloads_at_the_end(
     live_server, need_program, tmp_path
 ):
     with browser(need_program("chromium"), tmp_path) as opened, RunningNode(HEARTBEAT_INTERVAL=0.2):
-        opened.open(f"{live_server.url}/{work.enqueue().id}/")
+        url = f"{live_server.url}/{work.enqueue().id}/"
+        opened.open(url)
         opened.wait_for("document.querySelector('progress').position === 30 / 80")
         seen.set()
         opened.wait_for("document.body.innerText === 'Done'")
+        opened.open(f"{url}kept")
+        opened.wait_for("window.stopped && !window.leaving && sessionStorage.loads <= 2")

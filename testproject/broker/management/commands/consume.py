@@ -4,6 +4,7 @@ from typing import Any
 
 from django.conf import settings
 from django.core.management.base import BaseCommand
+from django.db import connection as database
 from django.db import transaction
 from kombu import Connection, Message, Queue
 from kombu.mixins import ConsumerMixin
@@ -29,6 +30,8 @@ class OrderConsumer(ConsumerMixin):
         except Exception:  # whatever somebody else has sent
             self.set_aside(message)
         else:
+            if database.connection is not None and not database.is_usable():
+                database.close()  # It was dropped while idle. Django opens a new one.
             once = ship.options(unique=f"message:{key}", if_duplicate="reject")
             with transaction.atomic():
                 once.options(tags={"message": key}).enqueue(order_id)
