@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from datetime import datetime, timedelta
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Final, Self
 from uuid import UUID
 
 from django.utils import timezone
@@ -21,10 +21,12 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.tasks.adapter import as_job
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.next_due import list_waiting_jobs, next_instant, queues_in_use
 from backwave_django.store.opening import DjangoExecutor, override_clock, with_observers
+from backwave_django.testing.assertions import expected_call, read_calls
 from backwave_django.testing.clock import VirtualClock
 from backwave_django.testing.commit_hooks import CommitHooks
 from backwave_django.testing.inline import InlineAttempts
@@ -32,6 +34,11 @@ from backwave_django.testing.schedules import HarnessStore
 from backwave_django.testing.turns import Round, Run, groups_for
 
 logger = SafeLogger("backwave")
+
+_EARLIER_CALLBACKS: Final = (
+    "does not run on_commit callbacks from before it was opened: open it before the code that "
+    "enqueues, or use captureOnCommitCallbacks"
+)
 
 
 class Harness:
@@ -137,10 +144,7 @@ class Harness:
         self._commit()
         done = self._round(self._attempts.run)
         if not (done or self._has_run) and self._hooks.count_earlier():
-            logger.warning(
-                "the harness found no job, and does not run on_commit callbacks from before it was "
-                "opened: open it before the code that enqueues, or use captureOnCommitCallbacks"
-            )
+            logger.warning("the harness found no job, and %s", _EARLIER_CALLBACKS)
         self._has_run = True
         errors, lost_writes = self._attempts.take_errors(), self._attempts.take_lost_writes()
         if errors and self.raises:
@@ -176,6 +180,35 @@ class Harness:
         self._commit()
         wire_name = None if job is None else _wire_name(job)
         return list_waiting_jobs(wire_name, using=self._using)
+
+    def assert_enqueued(self, job: Any, /, *args: Any, **kwargs: Any) -> JobHandle:
+        """Assert that a job of this type or task is waiting with these arguments, and return it.
+
+        Arguments that you leave out may have any value. Pass each by position or by name. A model
+        instance stands for its primary key. A failure shows the nearest jobs, without secrets.
+        """
+        wanted = expected_call(_wire_name(job), args, kwargs)
+        calls = read_calls(self.enqueued())
+        nearest = sorted(calls, key=lambda handle: wanted.distance(calls[handle]))[:5]
+        if nearest and not any(wanted.distance(calls[nearest[0]])):
+            return nearest[0]
+        shown = "".join(f"\n  {calls[handle]}" for handle in nearest) or " none"
+        error = AssertionError(f"{wanted} is not enqueued. Nearest waiting jobs:{shown}")
+        if self._hooks.count_earlier():
+            error.add_note(f"Note that the harness {_EARLIER_CALLBACKS}.")
+        raise error
+
+    def assert_not_enqueued(self, job: Any = None, /, *args: Any, **kwargs: Any) -> None:
+        """Assert that no job is waiting, or none that ``assert_enqueued`` would accept."""
+        calls = list(read_calls(self.enqueued()).values())
+        if job is not None or args or kwargs:
+            wanted = expected_call(_wire_name(job), args, kwargs)
+            calls = [call for call in calls if not any(wanted.distance(call))]
+        if calls:
+            shown = "".join(f"\n  {call}" for call in calls[:5])
+            raise AssertionError(f"Expected no such job, but found {len(calls):,}:{shown}")
+        if self._hooks.count_earlier():
+            logger.warning("the harness found no job, and %s", _EARLIER_CALLBACKS)
 
     def fail_next(self, job: Any, error: BaseException | type[BaseException] | None = None) -> None:
         """Let the next attempt of ``job`` (a job type or wire name) fail with ``error``."""

@@ -69,6 +69,17 @@ def test_a_task_is_a_job_in_the_callers_transaction(harness):
     assert (result.get(), job_of(result).state) == (5, "succeeded")
 
 
+def test_a_test_asserts_a_tasks_arguments_beside_a_task_of_another_project(harness, app):
+    app.send_task("elsewhere.add", [2])
+    add.apply_async([2], {"y": 3}, kwargsrepr="hidden")
+    harness.assert_enqueued(add, x=2, y=3)
+    harness.assert_not_enqueued(add, 3)
+    with pytest.raises(AssertionError) as caught:
+        harness.assert_not_enqueued()
+    assert "celery:elsewhere.add(" in str(caught.value)
+    assert "celery:mill.add(x='********', y='********')" in str(caught.value)
+
+
 @pytest.mark.parametrize(
     "value",
     [

@@ -1,4 +1,5 @@
 import django
+from django.core.mail import send_mail
 from django.db import transaction
 
 from backwave_django.testing import Harness
@@ -10,7 +11,7 @@ GUIDE = Guide("integrate/send-mail.md")
 
 def use_the_guide(project, settings, *, port):
     """Apply the settings for this version of Django, with the test's own server."""
-    recipe = GUIDE.block("MAILERS") if django.VERSION >= (6, 1) else GUIDE.block("EMAIL_BACKEND")
+    recipe = GUIDE.block("MAILERS = {\n") if django.VERSION >= (6, 1) else GUIDE.block("EMAIL_HOST")
     given = project.run(recipe.replace("mail.example.com", "127.0.0.1"))
     if django.VERSION >= (6, 1):
         given.MAILERS["smtp"]["OPTIONS"]["port"] = port
@@ -29,9 +30,16 @@ def test_mail_is_sent_by_a_job_unless_its_transaction_rolls_back(
         use_the_guide(project, settings, port=server.port)
         for rolls_back in (True, False):
             with transaction.atomic():
-                project.run(GUIDE.block("send_mail("))
+                project.run(GUIDE.block("import send_mail"))
                 transaction.set_rollback(rolls_back)
         assert [job.wire_name for job in harness.enqueued()] == ["backwave.send_mail"]
         assert not server.offered
         harness.run_until_idle()
     assert server.recipients == [["ada@example.com"]]
+
+
+def test_the_guides_test_passes(monkeypatch, tmp_path, settings, db, mailoutbox):
+    given = Project(monkeypatch, tmp_path).run(GUIDE.block("def test_mail"), send_mail=send_mail)
+    with Harness() as harness:
+        given.test_mail_waits_for_a_pump(settings, harness, mailoutbox)
+    assert mailoutbox[0].to == ["ada@example.com"]

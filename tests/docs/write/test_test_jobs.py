@@ -40,9 +40,10 @@ def test_with_pytest(folder):
     for block in (
         GUIDE.block("pytest_plugins"),
         GUIDE.block("def test_reminder("),
+        GUIDE.block("def test_reminder_is_enqueued"),
         GUIDE.block("def test_wrong_address"),
         task.replace("django.tasks", "django_tasks") if django.VERSION < (6, 0) else task,
     ):
         write(block, folder)
     command = f"{sys.executable} -m pytest --ds settings"
-    assert "4 passed" in run(command, place=folder, environ=os.environ)
+    assert "5 passed" in run(command, place=folder, environ=os.environ)

@@ -1,0 +1,87 @@
+from unittest.mock import ANY
+
+import pytest
+from cryptography.fernet import Fernet
+from django.db import transaction
+from django.test import TestCase
+
+import backwave_django as backwave
+from backwave_django.testing import Harness
+from testproject.bench.models import Row
+from tests.tasks.framework import task
+
+
+@backwave.job("asserted.send")
+def send(order, lines=(), *more, copy=False, **rest): ...
+
+
+@task
+def send_task(order, lines=(), *more, copy=False, **rest): ...
+
+
+@pytest.fixture
+def harness(db):
+    with Harness() as harness:
+        yield harness
+
+
+@pytest.mark.parametrize("job", [send, send_task], ids=["job", "task"])
+def test_arguments_match_by_position_or_name(harness, job):
+    transaction.on_commit(lambda: job.enqueue(7, ({"row": 8},), 9, note="a"))
+    assert harness.assert_enqueued(job).record.queue == "default"
+    harness.assert_enqueued(job, order=7, note="a", copy=False)
+    harness.assert_enqueued(job, Row(pk=7), ({"row": Row(pk=8)},), 9)
+    harness.assert_enqueued(job, ANY, [ANY])
+    harness.assert_not_enqueued(job, 7, [], note="a")
+    harness.assert_not_enqueued(job, 7, ANY, 10)
+    harness.assert_not_enqueued(job, other=ANY)
+    for args in ((), (job,), (job, 7)):
+        with pytest.raises(AssertionError, match=r"found 1:\n  .*\(order=7"):
+            harness.assert_not_enqueued(*args)
+
+
+def test_failure_shows_the_nearest_jobs_first(harness):
+    send_task.enqueue(1, copy=True)
+    send.enqueue_many([{"order": 3}, {"order": 2, "copy": True}])
+    with pytest.raises(AssertionError) as caught:
+        harness.assert_enqueued(send, 1, copy=True)
+    assert str(caught.value).splitlines() == [
+        "asserted.send(order=1, copy=True) is not enqueued. Nearest waiting jobs:",
+        "  asserted.send(order=2, copy=True)",
+        "  asserted.send(order=3)",
+        f"  {__name__}.send_task(order=1, copy=True)",
+    ]
+
+
+def test_secrets_are_compared_but_not_shown(harness, settings, monkeypatch):
+    settings.BACKWAVE = {"SECRET_KEYS": [Fernet.generate_key()]}
+    monkeypatch.setattr(send, "secret", ("order",))
+    send.enqueue("hunter2")
+    harness.assert_enqueued(send, "hunter2")
+    with pytest.raises(AssertionError, match=r"order='\*+'") as caught:
+        harness.assert_enqueued(send, "hunter3")
+    assert "hunter" not in str(caught.value)
+
+
+def test_misspelled_job_or_argument_is_an_error(harness):
+    with pytest.raises(backwave.UnknownJobType):
+        harness.assert_not_enqueued("asserted.sent")
+    with pytest.raises(TypeError, match="multiple values"):
+        harness.assert_not_enqueued(send, 1, order=1)
+
+
+class InTestCase(TestCase):
+    def test_rolled_back_job_is_not_enqueued(self):
+        harness = self.enterContext(Harness())
+        with transaction.atomic():
+            send.enqueue(1)
+            send.on_commit(2)
+            transaction.set_rollback(True)
+        harness.assert_not_enqueued()
+        handle = send.on_commit(3)
+        assert harness.assert_enqueued(send, 3) == handle
+
+    def test_callback_from_before_the_harness_is_named(self):
+        transaction.on_commit(lambda: send.enqueue(1))
+        with Harness() as harness, pytest.raises(AssertionError, match="before it was opened"):
+            harness.assert_enqueued(send)
