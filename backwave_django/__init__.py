@@ -4,6 +4,10 @@
 this package imports no models.
 """
 
+import sys
+from typing import TYPE_CHECKING
+
+from backwave_django.core import habits as _habits
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor, WorkflowAnswer
 from backwave_django.core.errors import (
     BackwaveError,
@@ -123,3 +127,14 @@ __all__ = [
     "status",
     "workflow",
 ]
+
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> object:
+        """Raise the usual error, with advice for a name of another queue."""
+        text = f"module {__name__!r} has no attribute {name!r}"
+        if advice := _habits.advice_for(name, _habits.PACKAGE):
+            # ``from ... import`` would replace an ``AttributeError`` with its own text.
+            is_import = sys._getframe(1).f_code.co_name == "_handle_fromlist"  # noqa: SLF001 - documented
+            raise (ImportError if is_import else AttributeError)(f"{text}: {advice}")
+        raise AttributeError(text)

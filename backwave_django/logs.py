@@ -55,6 +55,13 @@ def warn_once(text: str, *values: object, logger: str = "backwave.job") -> None:
     SafeLogger(logger).warning(text, *values)
 
 
+def warn_in_job(text: str, *values: object) -> None:
+    """Log ``text % values`` after the ID and wire name of the running job."""
+    ctx = running_context.get()
+    job = (ctx.job_id, ctx.wire_name) if ctx else ("?", "?")
+    SafeLogger("backwave.job").warning(f"job %s (%s): {text}", *job, *values)
+
+
 def _escape_value(value: object, *, lines: bool = False) -> object:
     """Return a harmless value as it is, because handlers and formats may rely on its type."""
     try:

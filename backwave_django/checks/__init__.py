@@ -6,10 +6,9 @@ of its check; the other ids, and the warnings, belong to the rest of the project
 
 from backwave_django.checks.atomic import check_atomic
 from backwave_django.checks.databases import check_caches, check_databases, check_server
+from backwave_django.checks.declarations import check_own_process, check_schedules
 from backwave_django.checks.event_loop import check_event_loop
 from backwave_django.checks.mail import check_admins, check_mail
-from backwave_django.checks.processes import check_own_process
-from backwave_django.checks.schedules import check_schedules
 from backwave_django.checks.settings import (
     check_job_options,
     check_paths,

@@ -54,6 +54,7 @@ def check_databases(**_kwargs: object) -> list[checks.CheckMessage]:
         found += _pooler_warnings(config, connection.settings_dict)
     for alias in connections:
         found += _pool_warnings(alias, connections[alias].settings_dict, config)
+    found += _routing_errors(config)
     return found
 
 
@@ -96,8 +97,7 @@ def check_routers(
     """Report a router that lets ``migrate`` record our migrations without making the tables."""
     if conf.problems() or (alias := conf.get_config().database) not in (databases or ()):
         return []
-    models = apps.get_app_config("backwave").get_models()
-    if all(router.allow_migrate_model(alias, model) for model in models):
+    if _allows_tables(alias):
         return []
     return [
         checks.Warning(
@@ -107,6 +107,26 @@ def check_routers(
             id="backwave.W055",
         )
     ]
+
+
+def _allows_tables(alias: str) -> bool:
+    models = apps.get_app_config("backwave").get_models()
+    return all(router.allow_migrate_model(alias, model) for model in models)
+
+
+def _routing_errors(config: conf.Config) -> Iterator[checks.CheckMessage]:
+    """Report tables in another database. Another alias for the same one may migrate them."""
+    if config.is_pooled or len(connections.settings) == 1 or _allows_tables(config.database):
+        return
+    names = {alias: each["NAME"] for alias, each in connections.settings.items()}
+    allowed = [alias for alias in names if _allows_tables(alias)]
+    if allowed and all(names[alias] != names[config.database] for alias in allowed):
+        yield checks.Error(
+            f'A router puts the tables of Backwave into DATABASES["{allowed[0]}"], but jobs are '
+            f'stored in DATABASES["{config.database}"].',
+            hint=f'Set BACKWAVE["DATABASE"] = "{allowed[0]}".',
+            id="backwave.E076",
+        )
 
 
 #: The prefix of Django's name for an in-memory test database. The harness works on it.

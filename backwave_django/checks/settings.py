@@ -29,6 +29,15 @@ def check_settings(**_kwargs: object) -> list[checks.CheckMessage]:
         checks.Error(problem.text, hint=problem.hint, id=f"backwave.{problem.check}")
         for problem in conf.problems()
     ]
+    prefixed = [name for name in dir(settings) if name.startswith("BACKWAVE_")]
+    if prefixed and not hasattr(settings, "BACKWAVE"):
+        found.append(
+            checks.Warning(
+                f"Backwave does not read {', '.join(prefixed)}.",
+                hint='Set one dict, such as BACKWAVE = {"TIMEOUT": 60}.',
+                id="backwave.W070",
+            )
+        )
     if not settings.USE_TZ:
         found.append(
             checks.Error(

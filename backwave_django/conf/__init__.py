@@ -54,7 +54,7 @@ def _clear_cache(*, setting: str, **_kwargs: object) -> None:
 
 def read(given: object) -> tuple[Config | None, tuple[Problem, ...]]:
     """Return the ``Config`` that ``given`` describes, or ``None`` and its problems."""
-    reader = Reader()
+    reader = Reader(Config)
     try:
         old = translate(given)
     except InvalidOption as error:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
 from typing import Final, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from backwave_django.core import habits
 from backwave_django.core.durations import in_words
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.settings.fields import Nested, NestedByName, Section, Setting, settings_of
@@ -46,7 +47,8 @@ class Place(Struct, frozen=True):
 class Reader:
     """A reader of sections. It collects errors in ``problems`` and never raises them."""
 
-    def __init__(self) -> None:
+    def __init__(self, top: type[Section]) -> None:
+        self._top = top
         self.problems: list[Problem] = []
 
     def section(
@@ -127,8 +129,16 @@ class Reader:
         for key in given:
             if key not in valid:
                 text = f"{place.name} has no setting {key!r}."
-                advice = f"Valid settings: {', '.join(valid)}."
-                self.problems.append(Problem(place.check, text, advice))
+                advice = f"{self._next_step(str(key), valid)} Valid settings: {', '.join(valid)}."
+                self.problems.append(Problem(place.check, text, advice.strip()))
+
+    def _next_step(self, key: str, valid: Sequence[str]) -> str:
+        """Return where an unknown key belongs, or what replaces it. Empty if neither is known."""
+        name = key.upper().removeprefix("CELERY_")
+        if name in valid:
+            return f"Use {name!r}."
+        homes = (f"Set it under {home}." for home in _homes(name, self._top, "BACKWAVE"))
+        return habits.advice_for(name, habits.SETTINGS) or next(homes, "")
 
     def refuse(self, error: InvalidOption, place: Place) -> None:
         """Record a value that its reader has refused."""
@@ -141,3 +151,13 @@ class Reader:
         if _SECRET.search(shown):
             shown = "not valid, and not shown because it may contain a password"
         self.problems.append(Problem(place.check, f"{place.name} is {shown}.", advice))
+
+
+def _homes(key: str, section: type[Section], path: str) -> Iterator[str]:
+    """Yield the path of each section that has ``key``, outer ones first."""
+    if any(each.key == key for each in settings_of(section)):
+        yield path
+    for each in settings_of(section):
+        if isinstance(each.read, Nested | NestedByName):
+            name = '["default"]' if isinstance(each.read, NestedByName) else ""
+            yield from _homes(key, each.read.section, f'{path}["{each.key}"]{name}')

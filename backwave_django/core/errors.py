@@ -168,12 +168,13 @@ class UnknownJobType(UsageError, LookupError):
     UnknownJobType: no job type is registered as 'ad'; did you mean 'add'?
     """
 
-    def __init__(self, wire_name: str, known: Sequence[str] = ()) -> None:
+    def __init__(self, wire_name: str, known: Sequence[str] = (), *, in_pump: bool = False) -> None:
+        restart = "if it is new, restart the pump, or use runpumps --reload; otherwise "
         hint = (
             f"; did you mean {' or '.join(map(repr, known))}?"
             if known
-            else ": declare it in the jobs or tasks module of an installed app, or import its "
-            "module there"
+            else f": {restart if in_pump else ''}declare it in the jobs or tasks module of an "
+            "installed app, or import its module there"
         )
         super().__init__(f"no job type is registered as {wire_name!r}{hint}")
         self.wire_name = wire_name

@@ -11,6 +11,7 @@ from asgiref.sync import sync_to_async
 from django.db import connections
 
 from backwave_django.conf import get_config
+from backwave_django.core import habits
 from backwave_django.core.durations import as_timeout, in_words
 from backwave_django.core.errors import (
     InsideTransaction,
@@ -85,6 +86,7 @@ class Output:
         return None if text is None else decode(text)
 
 
+@habits.explaining(habits.HANDLE, private=("set_record", "set_enqueued"))
 class JobHandle(Generic[R_co]):
     """A job's ID, with the state and output that were last read from the database.
 
@@ -122,7 +124,7 @@ class JobHandle(Generic[R_co]):
         record = ports.get_ports().monitor.read_record(self.id)
         if record is None:
             raise JobGone(self.id)
-        return self.set_record(record)
+        return self._set_record(record)
 
     async def arefresh(self) -> Self:
         """``refresh`` for async code."""
@@ -133,7 +135,7 @@ class JobHandle(Generic[R_co]):
         history = ports.get_ports().monitor.read_history(self.id)
         if history is None:
             raise JobGone(self.id)
-        self.set_record(history.record)
+        self._set_record(history.record)
         return history
 
     async def ahistory(self) -> JobHistory:
@@ -323,17 +325,23 @@ class JobHandle(Generic[R_co]):
                 "pumps see it only after the commit; wait after the block"
             )
 
-    def set_record(self, record: JobRecord) -> Self:
+    def _set_record(self, record: JobRecord) -> Self:
         """Store a record of the job, and return this handle."""
         self._record, self._state = record, record.state
         return self
 
-    def set_enqueued(self, answer: Enqueued) -> Self:
+    def _set_enqueued(self, answer: Enqueued) -> Self:
         """Keep the store's answer to an enqueue, and return this handle."""
         self.id, self.created, self._state, self._created_at = answer
         return self
 
 
+# Backwave's own modules call these. They are not members, so that editors do not offer them.
+set_record: Final = JobHandle._set_record  # noqa: SLF001
+set_enqueued: Final = JobHandle._set_enqueued  # noqa: SLF001
+
+
+@habits.explaining(habits.WORKFLOW_HANDLE)
 class WorkflowHandle:
     """A reference to a workflow. Create one from the ID of any workflow.
 

@@ -9,6 +9,8 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Final, TypeAlias
 
+from django.db.models import Choices
+
 from backwave_django.core.bounds import MAX_TAGS_BYTES
 from backwave_django.core.errors import InvalidOption, PayloadTooLarge
 from backwave_django.core.lifecycle.job import Enqueued, NewJob
@@ -63,7 +65,10 @@ def validate_tags(tags: object) -> dict[str, TagValue]:
         raise InvalidOption(
             "tags", tags, 'must be a dict of names and values, such as {"tenant": "acme"}'
         )
-    for name, value in tags.items():
+    plain = {
+        name: value.value if isinstance(value, Choices) else value for name, value in tags.items()
+    }
+    for name, value in plain.items():
         if type(name) is not str or not name:
             raise InvalidOption("tags", name, "the name of a tag must be a non-empty str")
         if name.startswith(CARRIED):
@@ -72,7 +77,7 @@ def validate_tags(tags: object) -> dict[str, TagValue]:
             raise InvalidOption(f"tags[{name!r}]", value, "must be a str, a number, True or False")
         if type(value) is float and not math.isfinite(value):
             raise InvalidOption(f"tags[{name!r}]", value, "must be a finite number")
-    return dict(tags)
+    return plain
 
 
 def encode_tags(tags: Mapping[str, TagValue]) -> str:

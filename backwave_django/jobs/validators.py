@@ -6,7 +6,8 @@ import inspect
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final
+from enum import StrEnum
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from uuid import UUID
 
 from django.apps import apps
@@ -26,6 +27,8 @@ from backwave_django.core.texts import is_storable, trim
 
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
+
+Word = TypeVar("Word", bound=StrEnum)
 
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]*", re.ASCII)
 #: The modules of an app that every process imports to find jobs.
@@ -136,6 +139,14 @@ def task_names(task: Task[..., Any]) -> tuple[str, ...]:
     aliases = () if declared is None else declared.aliases
     given = None if declared is None else declared.wire_name
     return (check_wire_name(task.module_path) if given is None else given, *aliases)
+
+
+def check_member(kind: type[Word], value: object, option: str) -> Word:
+    """Return the member of ``kind`` that ``value`` names; else raise ``InvalidOption``."""
+    if isinstance(value, str) and value in set(kind):
+        return kind(value)
+    choices = ", ".join(repr(member.value) for member in kind)
+    raise InvalidOption(option, value, f"must be one of {choices}")
 
 
 def check_retry(value: object) -> Retry:

@@ -24,6 +24,7 @@ from django.core.exceptions import SynchronousOnlyOperation
 from msgspec.structs import replace
 
 from backwave_django import telemetry
+from backwave_django.core import habits
 from backwave_django.core.bounds import MAX_STEP_CHARS, MAX_WORKFLOW_CHARS
 from backwave_django.core.errors import InvalidOption, UsageError, WorkflowClosed
 from backwave_django.core.lifecycle.job import EdgeMode, NewJob
@@ -32,11 +33,11 @@ from backwave_django.jobs import ports
 from backwave_django.jobs.enqueue.enqueue import warn_of_other_transactions
 from backwave_django.jobs.enqueue.options import validate_after
 from backwave_django.jobs.enqueue.signatures import Signature
-from backwave_django.jobs.handles import JobHandle, WorkflowHandle
+from backwave_django.jobs.handles import JobHandle, WorkflowHandle, set_enqueued
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.tags import TagValue, carrier, encode_tags
 from backwave_django.jobs.tasks.adapter import as_job
-from backwave_django.jobs.validators import check_key
+from backwave_django.jobs.validators import check_key, check_member
 
 if TYPE_CHECKING:
     from backwave_django.jobs.framework import Task
@@ -210,7 +211,7 @@ class Workflow:
         after_mode: EdgeMode | str = EdgeMode.ON_SUCCESS,
         name: str | None = None,
     ) -> JobHandle[R]:
-        mode = _mode(after_mode)
+        mode = check_member(EdgeMode, after_mode, "after_mode")
         if name is not None and check_key("name", name, cap=MAX_STEP_CHARS) in self._named:
             raise InvalidOption("name", name, "another step of this workflow has this name")
         parents = tuple((parent, mode) for parent in validate_after(after))
@@ -237,7 +238,7 @@ class Workflow:
                 "`async with backwave.workflow(...)`, or await the aenqueue of a chain"
             ) from None
         for handle, answer in zip(self._handles, answers, strict=True):
-            handle.set_enqueued(answer)
+            set_enqueued(handle, answer)
 
 
 def workflow(name: str) -> Workflow:
@@ -253,13 +254,7 @@ def workflow(name: str) -> Workflow:
     return Workflow(name)
 
 
-def _mode(value: object) -> EdgeMode:
-    if isinstance(value, str) and value in set(EdgeMode):
-        return EdgeMode(value)
-    choices = ", ".join(repr(mode.value) for mode in EdgeMode)
-    raise InvalidOption("after_mode", value, f"must be one of {choices}")
-
-
+@habits.explaining(habits.CALL)
 class Graph:
     """Calls that run one after the other, or side by side. It may be part of another one.
 

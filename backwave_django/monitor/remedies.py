@@ -35,7 +35,8 @@ def no_group_remedy() -> str:
 def unknown_type_remedy(wire_name: str) -> str:
     """Return what to do about jobs that no pump can run."""
     text = _(
-        "Deploy code that can run this job type. If you renamed it, declare it with "
+        "If you have just added this job type, restart the pumps, or use runpumps --reload. "
+        "Otherwise, deploy code that can run it. If you renamed it, declare it with "
         'aliases=["%(type)s"]. Then restart the pumps.'
     )
     return text % {"type": wire_name}

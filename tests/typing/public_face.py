@@ -216,6 +216,10 @@ def options_are_typed() -> None:
 
     send_receipt.options(delay=[5])  # type: ignore[arg-type]  # refused: no duration
     send_receipt.options(dely=timedelta(1))  # type: ignore[call-arg]  # refused: no such option
+    send_receipt.delay(1)  # type: ignore[attr-defined]  # refused: Celery's name
+    _ = parent.status  # type: ignore[attr-defined]  # refused: Django's name
+    _ = backwave.shared_task  # type: ignore[attr-defined]  # refused: Celery's name
+    backwave.Retry(max=3)  # type: ignore[call-arg]  # refused: RQ's name
     backwave.job(queue=3)  # type: ignore[call-overload]  # refused: a queue is a name
 
 

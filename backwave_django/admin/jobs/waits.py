@@ -42,7 +42,8 @@ class EventForm(ActionForm):
     name = forms.CharField(label=gettext_lazy("Event"), strip=False)
     value = forms.CharField(
         label=gettext_lazy("Value"),
-        help_text=gettext_lazy('JSON, such as true, false, 42 or "a text".'),
+        required=False,
+        help_text=gettext_lazy('Optional. JSON, such as true, false, 42 or "a text".'),
     )
 
     def __init__(self, data: Any, *, target: JobSelection, **about: Any) -> None:
@@ -68,7 +69,7 @@ class EndWaitForm(ActionForm):
 
 def _send_event(chosen: JobSelection, values: Mapping[str, Any], **by: Any) -> ActionMessage:
     name = _find(chosen, values["name"], WaitKind.EVENT)
-    value = read_json(values["value"], option="value")
+    value = read_json(values["value"], option="value") if values["value"] else None
     answer = operations.send_event(chosen.jobs[0].pk, name, value, **by)
     if not answer.result.changed:
         return unchanged(answer.detail or _("the job no longer exists"))

@@ -17,6 +17,7 @@ from zlib import crc32
 
 from msgspec import Struct, field
 
+from backwave_django.core import habits
 from backwave_django.core.durations import in_words
 from backwave_django.core.errors import InvalidOption, InvalidOptionType
 from backwave_django.core.settings.fields import Section, setting
@@ -77,6 +78,15 @@ class Retry(Section):
             maximum: timedelta | float = ...,
             jitter: float = ...,
         ) -> None: ...
+
+    else:
+
+        def __new__(cls, *_args: object, **given: object) -> Retry:
+            """Refuse an unknown option with advice, which the generated ``__init__`` lacks."""
+            for name in given.keys() - cls.__dataclass_fields__.keys():
+                hint = habits.not_an_option(name, cls.__dataclass_fields__, habits.RETRY)
+                raise InvalidOptionType(name, given[name], hint)
+            return super().__new__(cls)
 
     def __post_init__(self) -> None:
         try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta
 from enum import StrEnum
 from operator import attrgetter
@@ -22,6 +22,7 @@ from typing import (
 from msgspec import Struct
 
 from backwave_django.compat.deprecation import old_attribute
+from backwave_django.core import habits
 from backwave_django.core.durations import Duration
 from backwave_django.core.errors import InvalidDeclaration, WrongArguments
 from backwave_django.core.lifecycle.outcomes import Failure
@@ -52,6 +53,8 @@ from backwave_django.jobs.validators import derive_wire_name
 
 P = ParamSpec("P")
 R = TypeVar("R")
+F = TypeVar("F")
+Upcaster: TypeAlias = Callable[[dict[str, Any]], dict[str, Any]]
 
 #: Computes the wait after a failure, from the number of the attempt (1 is the first) and the
 #: exception. ``None`` leaves it to the retry policy.
@@ -113,6 +116,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
     unique: UniqueRule | None = None
 
 
+@habits.explaining(habits.JOB)
 class JobType(Generic[P, R]):
     """A declared job: what ``@job`` returns.
 
@@ -143,9 +147,9 @@ class JobType(Generic[P, R]):
         _check(declaration, self._function)
         #: The options of the decorator, without those of the settings.
         self.in_code: Final = declaration
-        self.configure(declaration, {})
+        self.apply_settings(declaration, {})
         self._wire_name = declaration.wire_name
-        self._upcasters: dict[int, Callable[[dict[str, Any]], dict[str, Any]]] = {}
+        self._upcasters: dict[int, Upcaster] = {}
         self._position_upcasters: dict[int, Callable[[Any], Any]] = {}
         self.version = 1 if declaration.version is None else declaration.version
         self.aliases: Final = declaration.aliases
@@ -167,7 +171,7 @@ class JobType(Generic[P, R]):
         self.__name__, self.__qualname__ = code.__name__, code.__qualname__
         self.__doc__ = code.__doc__
 
-    def configure(self, declaration: Declaration, set_by: Mapping[str, str]) -> None:
+    def apply_settings(self, declaration: Declaration, set_by: Mapping[str, str]) -> None:
         """Take the options that settings may change. ``set_by`` has the entry that set each."""
         self._declared = declaration
         self.set_by = set_by
@@ -296,26 +300,13 @@ class JobType(Generic[P, R]):
         """Enqueue one job after the transaction's commit. See ``BoundOptions.on_commit``."""
         return self._plain.on_commit(*args, **kwargs)
 
-    def upcast(
-        self, *, from_version: int
-    ) -> Callable[
-        [Callable[[dict[str, Any]], dict[str, Any]]], Callable[[dict[str, Any]], dict[str, Any]]
-    ]:
+    def upcast(self, *, from_version: int) -> Callable[[Upcaster], Upcaster]:
         """Declare a function that converts arguments of an older version to the next version.
 
         The function gets a dictionary of arguments by name and returns the new one. The version
         after the newest such function becomes that of the job type.
         """
-        self._check_upcast(from_version, self._upcasters)
-
-        def declare(
-            upcaster: Callable[[dict[str, Any]], dict[str, Any]],
-        ) -> Callable[[dict[str, Any]], dict[str, Any]]:
-            self._upcasters[from_version] = upcaster
-            self.version = max(self.version, from_version + 1)
-            return upcaster
-
-        return declare
+        return self._upcaster_into(self._upcasters, from_version)
 
     def upcast_position(
         self, *, from_version: int
@@ -325,14 +316,7 @@ class JobType(Generic[P, R]):
         The decorated function gets the position and returns the new one. Without it, job functions
         get the positions of older versions as they are.
         """
-        self._check_upcast(from_version, self._position_upcasters)
-
-        def declare(upcaster: Callable[[Any], Any]) -> Callable[[Any], Any]:
-            self._position_upcasters[from_version] = upcaster
-            self.version = max(self.version, from_version + 1)
-            return upcaster
-
-        return declare
+        return self._upcaster_into(self._position_upcasters, from_version)
 
     def position_from(self, position: Any, version: int) -> Any:
         """Upcast a position that ``version`` of the job type saved."""
@@ -341,12 +325,13 @@ class JobType(Generic[P, R]):
             position = position if upcaster is None else upcaster(position)
         return position
 
-    def _check_upcast(self, from_version: object, declared_already: Container[object]) -> None:
+    def _upcaster_into(self, upcasters: dict[int, F], from_version: int) -> Callable[[F], F]:
+        """Return the decorator that adds a function to ``upcasters``."""
         if type(from_version) is not int or from_version < 1:
             raise InvalidDeclaration(
                 f"{self.label}: from_version={from_version!r}: must be a whole number, 1 or more"
             )
-        if from_version in declared_already:
+        if from_version in upcasters:
             raise InvalidDeclaration(f"{self.label}: two upcasters from version {from_version}")
         declared = self._declared.version
         if declared is not None and from_version >= declared:
@@ -354,6 +339,13 @@ class JobType(Generic[P, R]):
                 f"{self.label}: an upcaster from version {from_version} makes version "
                 f"{from_version + 1}, but version={declared} is declared; raise it"
             )
+
+        def declare(upcaster: F) -> F:
+            upcasters[from_version] = upcaster
+            self.version = max(self.version, from_version + 1)
+            return upcaster
+
+        return declare
 
     def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         """Return the arguments of a call as they are stored.
@@ -369,6 +361,11 @@ class JobType(Generic[P, R]):
                 raise WrongArguments(self.wire_name, "a decorator shifts its arguments")  # noqa: TRY301 - as bind does
         except WrongArguments as error:
             if not parameters.is_guess or parameters.injected.keys() & kwargs.keys():
+                for name in kwargs.keys() - parameters.signature.parameters.keys():
+                    advice = habits.advice_for(name, habits.ENQUEUE_OPTIONS)
+                    if advice or name in OptionValues.__annotations__:
+                        instead = advice or f"pass {name}="
+                        error.add_note(f"Options go into job.options(...).enqueue(...): {instead}")
                 raise
             if self.secret and args:
                 error.add_note("If a decorator changes the call, pass the arguments by name.")
@@ -416,12 +413,7 @@ class JobType(Generic[P, R]):
                 values = self._upcast(upcaster, values, step)
         return tuple(values.pop(UNNAMED, ())), values
 
-    def _upcast(
-        self,
-        upcaster: Callable[[dict[str, Any]], dict[str, Any]],
-        values: dict[str, Any],
-        step: int,
-    ) -> dict[str, Any]:
+    def _upcast(self, upcaster: Upcaster, values: dict[str, Any], step: int) -> dict[str, Any]:
         try:
             return dict(upcaster(values))
         except Exception as error:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pkgutil import resolve_name
 from typing import Any, Final, NamedTuple, TypeAlias, TypedDict
 
+from backwave_django.core import habits
 from backwave_django.core.durations import Duration
 from backwave_django.core.errors import InvalidOption, InvalidOptionType
 from backwave_django.core.lifecycle.job import IfDuplicate
@@ -22,6 +23,7 @@ from backwave_django.jobs.enqueue.shares import Share
 from backwave_django.jobs.tags import TagValue, validate_tags
 from backwave_django.jobs.validators import (
     check_exceptions,
+    check_member,
     check_queue,
     check_retry,
     check_wire_name,
@@ -103,12 +105,6 @@ def _aliases(aliases: object, _name: str) -> tuple[str, ...]:
     )
 
 
-def _timeout_mode(mode: object, _name: str) -> TimeoutMode:
-    if not isinstance(mode, str) or mode not in {each.value for each in TimeoutMode}:
-        raise InvalidOption("timeout_mode", mode, "must be 'signal' or 'raise'")
-    return TimeoutMode(mode)
-
-
 def _secret(names: object, _name: str) -> tuple[str, ...]:
     listed = (names,) if isinstance(names, str) else names
     if isinstance(listed, list | tuple | set) and all(isinstance(name, str) for name in listed):
@@ -149,7 +145,7 @@ OPTIONS: Final[Mapping[str, Option]] = {
     "give_up_on": Option(lambda value, name: check_exceptions(name, value), _imported),
     "retry_delay": Option(_accepting(callable, "a function(attempt, error)")),
     "timeout": Option(_optional(check_timeout), _as_given, in_claim=True),
-    "timeout_mode": Option(_timeout_mode, _as_given),
+    "timeout_mode": Option(partial(check_member, TimeoutMode), _as_given),
     "limit": Option(check_limits, _as_given, in_claim=True),
     "share": Option(_as_given),
     "aliases": Option(_aliases),
@@ -192,11 +188,8 @@ def has_claim_option(job_type: JobType[Any, Any]) -> bool:
 def build_declaration(wire_name: str | None, /, **options: object) -> Declaration:
     """Validate the options of ``job`` and return a declaration. Raises ``InvalidOption``."""
     for name in sorted(options.keys() - OPTIONS.keys()):
-        near = difflib.get_close_matches(name, OPTIONS, n=1)
-        if name in Retry.__dataclass_fields__:
-            near = [f"retry=backwave.Retry({name}=...)"]
-        hint = f"did you mean {near[0]}?" if near else f"valid options: {', '.join(OPTIONS)}"
-        raise InvalidOptionType(name, options[name], f"is not an option; {hint}")
+        hint = habits.not_an_option(name, OPTIONS, habits.JOB_OPTIONS)
+        raise InvalidOptionType(name, options[name], hint)
     values = {name: OPTIONS[name].check(value, name) for name, value in options.items()}
     named = None if wire_name is None else check_wire_name(wire_name)
     return Declaration(wire_name=named, **_combine(values))

@@ -42,7 +42,7 @@ class Overrides:
                 f"{job_type.wire_name} runs at most once.",
                 'Set "retry_on" too, or "at_most_once": False.',
             )
-        job_type.configure(merged, sources)
+        job_type.apply_settings(merged, sources)
 
 
 def _read(key: str, entry: Mapping[str, object]) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.errors import (
     DuplicateWireName,
     InvalidDeclaration,
+    InvalidOption,
     JobTimedOut,
     UndecodablePayload,
     UnknownJobType,
@@ -111,7 +112,7 @@ class Registry:
                 if overrides is not None:
                     overrides(job_type)
                 elif job_type.set_by:
-                    job_type.configure(job_type.in_code, {})
+                    job_type.apply_settings(job_type.in_code, {})
             for job_type in job_types:
                 if "limit" in job_type.set_by:
                     self._refuse_other_cap(job_type)
@@ -158,6 +159,8 @@ class Registry:
 
     def get(self, wire_name: str) -> AnyJobType:
         """``find``, but raise ``UnknownJobType`` and name the nearest wire names."""
+        if callable(wire_name):
+            raise InvalidOption("wire_name", wire_name, "must be a text: use job.enqueue(...)")
         found = self.find(wire_name)
         if found is None:
             near = difflib.get_close_matches(wire_name, self._by_name, n=3)
@@ -319,7 +322,7 @@ def route(wire_name: str, payload: str, version: int) -> tuple[AnyJobType, Call]
     """Return the job type and the arguments to call it with, or why there are none."""
     job_type = registry.find(wire_name)
     if job_type is None:
-        return CannotRun(Unroutable.UNKNOWN_TYPE, UnknownJobType(wire_name))
+        return CannotRun(Unroutable.UNKNOWN_TYPE, UnknownJobType(wire_name, in_pump=True))
     if version > job_type.version:
         newer = f"the payload has version {version}, this process knows {job_type.version}"
         newer += f" of {wire_name!r}"

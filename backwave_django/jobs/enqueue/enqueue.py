@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from datetime import datetime
-from functools import cache, lru_cache
+from functools import cache
 from operator import attrgetter
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack
+from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar, Unpack
 
 from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from backwave_django import telemetry
 from backwave_django.compat.deprecation import old_attribute
 from backwave_django.conf import get_config
+from backwave_django.core import habits
 from backwave_django.core.errors import InvalidOption, UsageError, WrongArguments
 from backwave_django.core.lifecycle.job import Enqueued, NewJob
 from backwave_django.jobs import ports
@@ -32,16 +33,20 @@ from backwave_django.jobs.enqueue.options import (
 )
 from backwave_django.jobs.enqueue.shares import Share, share_of
 from backwave_django.jobs.enqueue.signatures import Signature
-from backwave_django.jobs.handles import JobHandle
+from backwave_django.jobs.handles import JobHandle, set_enqueued
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.runtime.parameters import Parameters
 from backwave_django.jobs.tags import CAUSED_BY, Insert, TagValue, carrier, causes, encode_tags
-from backwave_django.logs import SafeLogger, warn_once
+from backwave_django.logs import warn_once
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-logger = SafeLogger("backwave.job")
+#: This is not an error, because the pumps may have other settings than this process.
+_UNSERVED: Final = (
+    "%s is enqueued in queue %r, but no group serves it; use one of %s, or add it to the "
+    'QUEUES of a group in BACKWAVE["GROUPS"]'
+)
 
 
 class Target(Protocol):
@@ -99,6 +104,7 @@ class Target(Protocol):
         """Return the arguments of a call as they are stored."""
 
 
+@habits.explaining(habits.JOB)
 class BoundOptions(Generic[P, R]):
     """A job type with options: what ``JobType.options`` returns.
 
@@ -167,7 +173,7 @@ class BoundOptions(Generic[P, R]):
         or ``StoreError``. Nothing has been written then.
         """
         (answer,) = _insert([self.new_job(args, kwargs)])
-        return JobHandle(answer.id).set_enqueued(answer)
+        return set_enqueued(JobHandle(answer.id), answer)
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """``enqueue`` for async code."""
@@ -186,7 +192,7 @@ class BoundOptions(Generic[P, R]):
             self._new_numbered_job(number, call, now) for number, call in enumerate(calls, start=1)
         ]
         answers = _insert(jobs) if jobs else ()
-        return [JobHandle(answer.id).set_enqueued(answer) for answer in answers]
+        return [set_enqueued(JobHandle(answer.id), answer) for answer in answers]
 
     async def aenqueue_many(
         self, calls: Iterable[tuple[Any, ...] | list[Any] | Mapping[str, Any]]
@@ -210,7 +216,7 @@ class BoundOptions(Generic[P, R]):
 
         def insert_now() -> None:
             (answer,) = _insert([replace(job, parents=self._options.parents())])
-            handle.set_enqueued(answer)
+            set_enqueued(handle, answer)
 
         transaction.on_commit(insert_now)
         return handle
@@ -265,7 +271,7 @@ class BoundOptions(Generic[P, R]):
                 about=about,
             )
         if options.queue is not None and options.queue not in get_config().queues:
-            _warn_of_queue(options.queue, wire_name)
+            warn_once(_UNSERVED, wire_name, options.queue, ", ".join(sorted(get_config().queues)))
         now = now or ports.get_ports().now
         due_at = options.due_at(now)
         return NewJob(
@@ -316,18 +322,6 @@ def warn_of_other_transactions(wire_name: str) -> None:
                 "it can start before the commit, and a rollback does not remove it; use on_commit"
             )
             warn_once(text, wire_name, alias)
-
-
-@lru_cache(maxsize=1_000)  # so that each is logged once
-def _warn_of_queue(queue: str, wire_name: str) -> None:
-    # This is not an error, because the pumps may have other settings than this process.
-    logger.warning(
-        "%s is enqueued in queue %r, but no group serves it; use one of %s, or add it to the "
-        'QUEUES of a group in BACKWAVE["GROUPS"]',
-        wire_name,
-        queue,
-        ", ".join(sorted(get_config().queues)),
-    )
 
 
 def _limit_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:

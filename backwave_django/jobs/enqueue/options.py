@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
-from enum import StrEnum
+from functools import partial
 from typing import Any, Final, TypedDict
 from uuid import UUID
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from backwave_django.core import habits
 from backwave_django.core.bounds import MAX_PRIORITY, MAX_UNIQUE_KEY_CHARS, MIN_PRIORITY
 from backwave_django.core.durations import ABOVE_ZERO, Duration, as_delay, as_duration
 from backwave_django.core.errors import InvalidOption
@@ -25,6 +25,7 @@ from backwave_django.jobs.tags import TagValue, validate_tags
 from backwave_django.jobs.validators import (
     check_attempts,
     check_key,
+    check_member,
     check_queue,
     check_retry,
     validate_instant,
@@ -95,8 +96,12 @@ class Options(Struct, frozen=True, kw_only=True):
         ``rule`` is that of the job type.
         """
         values = {name: value for name, value in given.items() if value is not None}
-        _refuse_unknown(values)
-        _refuse_pair(values, "delay", "due_at")
+        for name in values.keys() - _CHECKS.keys():
+            hint = habits.not_an_option(name, _CHECKS, habits.ENQUEUE_OPTIONS)
+            raise InvalidOption(name, values[name], hint)
+        if "delay" in values and "due_at" in values:
+            hint = "cannot be combined with delay: pass one of them"
+            raise InvalidOption("due_at", values["due_at"], hint)
         changes = {}
         for name, value in values.items():
             attribute, check = _CHECKS[name]
@@ -171,14 +176,6 @@ def check_priority(value: object) -> int:
     return _PRIORITY(value, "priority")
 
 
-def _delay(value: object) -> timedelta:
-    return as_delay(value, option="delay")
-
-
-def _due_at(value: object) -> datetime:
-    return validate_instant("due_at", value)
-
-
 def _deadline(value: object) -> timedelta | datetime:
     if isinstance(value, datetime):
         return validate_instant("deadline", value)
@@ -219,7 +216,7 @@ def unique_rule(
     key = unique if callable(unique) else check_unique(unique)
     if debounce is None:
         policy = IfDuplicate.ALLOW_AFTER_FAILURE if if_duplicate is None else if_duplicate
-        return UniqueRule(key, IfDuplicate(_one_of("if_duplicate", IfDuplicate)(policy)))
+        return UniqueRule(key, check_member(IfDuplicate, policy, "if_duplicate"))
     if if_duplicate is not None:
         raise InvalidOption("if_duplicate", if_duplicate, _NOT_DEBOUNCED)
     quiet = as_duration(debounce, option="debounce", minimum=ABOVE_ZERO)
@@ -240,19 +237,9 @@ def validate_after(value: object) -> tuple[UUID, ...]:
     raise InvalidOption("after", value, "must be a list of job handles or job IDs (UUID)")
 
 
-def _one_of(option: str, kind: type[StrEnum]) -> Callable[[object], StrEnum]:
-    def check(value: object) -> StrEnum:
-        if isinstance(value, str) and value in {member.value for member in kind}:
-            return kind(value)
-        choices = ", ".join(repr(member.value) for member in kind)
-        raise InvalidOption(option, value, f"must be one of {choices}")
-
-    return check
-
-
 _CHECKS: Final[dict[str, tuple[str, Callable[[Any], Any]]]] = {
-    "delay": ("due", _delay),
-    "due_at": ("due", _due_at),
+    "delay": ("due", partial(as_delay, option="delay")),
+    "due_at": ("due", partial(validate_instant, "due_at")),
     "queue": ("queue", check_queue),
     "priority": ("priority", check_priority),
     "tags": ("tags", validate_tags),
@@ -261,25 +248,11 @@ _CHECKS: Final[dict[str, tuple[str, Callable[[Any], Any]]]] = {
     "max_attempts": ("max_attempts", check_attempts),
     "timeout": ("timeout", check_timeout),
     "unique": ("unique", check_unique),
-    "if_duplicate": ("if_duplicate", _one_of("if_duplicate", IfDuplicate)),
+    "if_duplicate": ("if_duplicate", partial(check_member, IfDuplicate, option="if_duplicate")),
     "after": ("after", validate_after),
-    "after_mode": ("after_mode", _one_of("after_mode", EdgeMode)),
+    "after_mode": ("after_mode", partial(check_member, EdgeMode, option="after_mode")),
     "about": ("about", about_text),
 }
-
-
-def _refuse_unknown(values: Mapping[str, object]) -> None:
-    for name in values.keys() - _CHECKS.keys():
-        near = difflib.get_close_matches(name, _CHECKS, n=1)
-        hint = f"did you mean {near[0]}?" if near else f"valid options: {', '.join(_CHECKS)}"
-        raise InvalidOption(name, values[name], f"is not an option; {hint}")
-
-
-def _refuse_pair(values: Mapping[str, object], one: str, other: str) -> None:
-    if one in values and other in values:
-        raise InvalidOption(
-            other, values[other], f"cannot be combined with {one}: pass one of them"
-        )
 
 
 def _refuse_without_effect(

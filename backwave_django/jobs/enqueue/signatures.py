@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from inspect import currentframe
 from typing import TYPE_CHECKING, Any, Generic, Protocol
 
+from backwave_django.core import habits
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.schedules.rules import Rule
@@ -75,6 +76,7 @@ def is_importing() -> bool:
     return frame is not None
 
 
+@habits.explaining(habits.SIGNATURE)
 @dataclass(frozen=True, slots=True)
 class Signature(Generic[R_co]):
     """One call: ``cleanup.s(30)``. It does not change, and may be enqueued any number of times.

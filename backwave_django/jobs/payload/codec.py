@@ -2,11 +2,12 @@
 
 A value is decoded with the same type and value, or is refused at encoding with its path. The types
 are None, bool, int, float, str, list, tuple, dict with str keys, datetime, date, time, timedelta,
-Decimal, UUID, bytes, and ``OutcomeEvent``. There are three deliberate exceptions:
+Decimal, UUID, bytes, and ``OutcomeEvent``. There are four deliberate exceptions:
 
 - A zone that is not from the standard library becomes its offset from UTC at that instant.
-- A subclass of str (Django's ``SafeString``) comes back as str. Enum members and lazy
+- A subclass of str (Django's ``SafeString``) comes back as str. Other enum members and lazy
   translations, which only look like text, are refused; so is a subclass of any other type.
+- A member of Django's choices comes back as its value, as it does from a model's field.
 - A database that re-orders the keys of JSON objects gives a dict back in its own order.
 
 The text is JSON that every supported database can store, ``jsonb`` included, and holds neither NUL
@@ -23,6 +24,8 @@ from enum import Enum
 from functools import lru_cache
 from typing import Any, Final, NoReturn, TypeAlias
 from uuid import UUID
+
+from django.db.models import Choices
 
 from backwave_django.core.bounds import MAX_OUTPUT_BYTES, MAX_PAYLOAD_BYTES
 from backwave_django.core.errors import PayloadTooLarge, UndecodablePayload
@@ -67,6 +70,15 @@ def encode(value: object, *, where: str, limit: int = MAX_OUTPUT_BYTES) -> str:
         raise refused.error(where) from None
     except Overflow as overflow:
         raise PayloadTooLarge(where, limit + overflow.excess, limit) from None
+
+
+def encode_exact(value: object, write_odd: tags.WriteOdd, *, where: str, limit: int) -> str:
+    """Like ``encode``, but refuse choices, and offer ``write_odd`` what the codec lacks."""
+    token = tags.write_odd.set(write_odd)
+    try:
+        return encode(value, where=where, limit=limit)
+    finally:
+        tags.write_odd.reset(token)
 
 
 def encode_output(value: object) -> str | None:
@@ -244,7 +256,7 @@ def _write_event(event: OutcomeEvent, depth: int, room: int) -> str:
 
 
 def _write_key(key: Any, room: int = MAX_PAYLOAD_BYTES) -> str:
-    if not _is_text(type(key)):
+    if not _is_text(type(key)) and not (_is_choice(key) and isinstance(key, str)):
         raise ValueRefused(f"a key is of type {type(key).__name__}", "use keys of type str")
     text = str.__str__(key)
     if len(text) > room:
@@ -260,11 +272,17 @@ _write_name = lru_cache(maxsize=4096, typed=True)(_write_key)
 
 
 def _write_other(value: Any, depth: int, room: int) -> str:
-    if (text := tags.write_odd.get()(value)) is not None:
+    if (write := tags.write_odd.get()) and (text := write(value)) is not None:
         return text
+    if _is_choice(value):
+        return _WRITERS.get(type(value.value), _write_other)(value.value, depth, room)
     if _is_text(type(value)):
         return _write_str(str.__str__(value), depth, room)
     raise refusal_of(type(value))
+
+
+def _is_choice(value: object) -> bool:
+    return issubclass(type(value), Choices) and tags.write_odd.get() is None
 
 
 def _is_text(kind: type) -> bool:

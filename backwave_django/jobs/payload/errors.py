@@ -14,6 +14,7 @@ from enum import Enum
 from typing import Final
 from uuid import UUID
 
+from django.db.models.fields.files import FieldFile
 from django.utils.functional import LazyObject, Promise
 
 from backwave_django.core.errors import UnserializableValue
@@ -108,6 +109,11 @@ _HINTS: Final[tuple[tuple[Callable[[type], bool], str], ...]] = (
         _has("build_absolute_uri"),
         "pass the values that the job needs; for the user, the primary key",
     ),
+    (_is(FieldFile), "pass its .name, or the primary key of its row"),
+    (_has("read"), "save it, and pass its name: default_storage.save(file.name, file)"),
+    (_has("__fspath__"), "pass str(path), if the pumps can reach that file"),
+    (_has("refresh", "id"), "pass its .id"),
+    (_has("model_dump"), "pass its fields: value.model_dump()"),
     (_is(set, frozenset), "pass sorted(value) or list(value)"),
     (_is(bytearray, memoryview), "pass bytes(value)"),
     (_is(Generator, MappingView, deque, range, map, filter, zip), "pass list(value)"),

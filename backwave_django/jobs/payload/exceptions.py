@@ -27,7 +27,7 @@ from django.utils.safestring import SafeString
 from backwave_django.core.bounds import MAX_MESSAGE_CHARS
 from backwave_django.core.errors import PayloadTooLarge, UndecodablePayload, UnserializableValue
 from backwave_django.core.texts import make_storable
-from backwave_django.jobs.payload.codec import decode, encode
+from backwave_django.jobs.payload.codec import decode, encode, encode_exact
 
 T = TypeVar("T")
 
@@ -170,7 +170,7 @@ _UNPACK: Final[dict[str, Callable[[Any], object]]] = {
 
 def _fits(value: object, *, limit: int = _MOST_BYTES) -> bool:
     try:
-        encode(value, where="exception", limit=limit)
+        encode_exact(value, lambda _odd: None, where="exception", limit=limit)
     except (PayloadTooLarge, UnserializableValue):
         return False
     return True

@@ -21,9 +21,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import fields
-from datetime import date, datetime, time, timedelta, timezone, tzinfo
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self, TypeAlias, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -43,9 +43,8 @@ _TINY_OFFSET: Final = re.compile(r"([+-])00:00:00\.(\d{6})$", re.ASCII)
 _Clock = TypeVar("_Clock", datetime, time)
 
 #: Gets each value or zone that the codec would simplify or refuse. It may return the value's text.
-write_odd: Final[ContextVar[Callable[[object], str | None]]] = ContextVar(
-    "backwave_write_odd", default=lambda _value: None
-)
+WriteOdd: TypeAlias = Callable[[object], str | None]
+write_odd: Final[ContextVar[WriteOdd | None]] = ContextVar("backwave_write_odd", default=None)
 
 #: What people see instead of a secret, and the text that shows that a payload may have one.
 MASK: Final = "********"
@@ -214,8 +213,8 @@ def _note_zone(value: datetime | time) -> dict[str, Any]:
     elif isinstance(zone, timezone):
         if zone.tzname(None) != timezone(zone.utcoffset(None)).tzname(None):
             note["name"] = zone.tzname(None)
-    elif zone is not None:
-        write_odd.get()(zone)
+    elif zone is not None and (write := write_odd.get()):
+        write(zone)
     return note
 
 
@@ -248,10 +247,6 @@ def _text(content: object) -> str:
     return content
 
 
-def _read_float(content: object) -> float:
-    return finite_float(_text(content))
-
-
 def _read_decimal(content: object) -> Decimal:
     value = Decimal(_text(content))
     if not value.is_finite():
@@ -259,23 +254,12 @@ def _read_decimal(content: object) -> Decimal:
     return value
 
 
-def _read_datetime(content: object) -> datetime:
-    text = _text(content)
-    value = datetime.fromisoformat(text)
-    return value.replace(tzinfo=_exact_zone(value.tzinfo, text))
-
-
-def _read_time(content: object) -> time:
-    text = _text(content)
-    value = time.fromisoformat(text)
-    return value.replace(tzinfo=_exact_zone(value.tzinfo, text))
-
-
-def _exact_zone(zone: tzinfo | None, text: str) -> tzinfo | None:
+def _read_clock(kind: type[_Clock], content: object) -> _Clock:
+    value = kind.fromisoformat(text := _text(content))
     # ``fromisoformat`` takes an offset of less than a second for UTC.
     if (tiny := _TINY_OFFSET.search(text)) is not None:
-        return timezone(timedelta(microseconds=int("".join(tiny.groups()))))
-    return zone
+        return value.replace(tzinfo=timezone(timedelta(microseconds=int("".join(tiny.groups())))))
+    return value
 
 
 def _read_timedelta(content: object) -> timedelta:
@@ -305,13 +289,13 @@ def _read_tuple(content: object) -> tuple[object, ...]:
 _READERS: Final[dict[str, Callable[[object], object]]] = {
     "bytes": lambda content: base64.b64decode(_text(content), validate=True),
     "date": lambda content: date.fromisoformat(_text(content)),
-    "datetime": _read_datetime,
+    "datetime": lambda content: _read_clock(datetime, content),
     "decimal": _read_decimal,
     "event": _read_event,
-    "float": _read_float,
+    "float": lambda content: finite_float(_text(content)),
     "int": lambda content: int(_text(content), 16),
     "secret": lambda content: Secret(_text(content)),
-    "time": _read_time,
+    "time": lambda content: _read_clock(time, content),
     "timedelta": _read_timedelta,
     "tuple": _read_tuple,
     "uuid": lambda content: UUID(_text(content)),

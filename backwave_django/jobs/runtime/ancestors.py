@@ -8,7 +8,7 @@ from uuid import UUID
 from backwave_django.core.errors import NotAnAncestor
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.jobs import ports
-from backwave_django.jobs.handles import JobHandle
+from backwave_django.jobs.handles import JobHandle, set_record
 from backwave_django.jobs.ports import JobRecord
 from backwave_django.jobs.validators import is_task, task_names
 
@@ -47,12 +47,12 @@ class StoredAncestors:
     def parents(self) -> tuple[JobHandle, ...]:
         """Return the direct parents, as read now."""
         found = ports.get_ports().ancestors.parents(self._job.job_id)
-        return tuple(JobHandle(record.id).set_record(record) for record in found)
+        return tuple(set_record(JobHandle(record.id), record) for record in found)
 
     def find(self, wanted: Ancestor) -> JobHandle:
         """Return an ancestor, as read now. Raises ``NotAnAncestor``."""
         record = self._find(wanted)
-        return JobHandle(record.id).set_record(record)
+        return set_record(JobHandle(record.id), record)
 
     def _find(self, wanted: Ancestor) -> JobRecord:
         if isinstance(wanted, JobHandle):

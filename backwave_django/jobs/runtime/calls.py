@@ -44,9 +44,9 @@ from backwave_django.core.signals import AttemptSignal, GiveUp, Released, Suspen
 from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.payload.exceptions import MARK, decode_exception, encode_exception
 from backwave_django.jobs.runtime.checkpoints import Checkpoints
-from backwave_django.jobs.runtime.job_warnings import warn
 from backwave_django.jobs.runtime.saved_codec import decode_saved, encode_saved
 from backwave_django.jobs.validators import check_key
+from backwave_django.logs import warn_in_job as warn
 
 #: The name of the remembered call that the running code belongs to.
 running_call: Final[ContextVar[str | None]] = ContextVar("backwave_running_call", default=None)

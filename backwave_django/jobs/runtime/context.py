@@ -18,6 +18,7 @@ from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
 
 from backwave_django.compat.deprecation import old_keyword, warn
+from backwave_django.core import habits
 from backwave_django.core.durations import Duration, as_timeout
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.states import JobState
@@ -44,6 +45,7 @@ P = ParamSpec("P")
 Row = TypeVar("Row")
 
 
+@habits.explaining(habits.CONTEXT)
 class JobContext:
     """The context of one attempt: information about the job, and actions for its function.
 
@@ -75,6 +77,7 @@ class JobContext:
         self._open_services = services
         self._container: svcs.Container | None = None
         self._progress = progress
+        self._has_own_progress = False
         self._lease_left = lease_left
         self._open_checkpoints = checkpoints
         self._added_tags: dict[str, TagValue] = {}
@@ -215,6 +218,7 @@ class JobContext:
 
     def progress(self, done: int, total: int | None = None, message: str = "") -> None:
         """Report progress, which handles and the admin see within a second, and after the end."""
+        self._has_own_progress = True
         self._progress(done, total, message)
 
     def track(
@@ -257,9 +261,16 @@ class JobContext:
 
         Each loop has its own position. Give loops a ``name`` if a later attempt may run other
         loops, or the same ones in another order. ``remember`` and waits are refused inside a loop.
+
+        The loop reports its rows as progress, unless the job calls ``progress`` itself.
         """
+
+        def report(done: int, total: Callable[[], int | None]) -> None:
+            if not self._has_own_progress:
+                self._progress(done, total(), name or "")
+
         with self._steps.checkpoints.refusing_misuse():
-            return self._steps.loops.begin(rows, size, name=name)
+            return self._steps.loops.begin(rows, size, name=name, report=report)
 
     def remember(self, name: str, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Return ``call(*args, **kwargs)``, and store the answer under ``name``.

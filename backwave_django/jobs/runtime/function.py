@@ -107,40 +107,30 @@ class JobFunction:
             return async_to_sync(_await_guarded)(result, guard)
         return result
 
-    def _callable(
-        self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
-    ) -> Callable[..., Any]:
+    def _callable(self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         if self.cls is None:
             return self._function(ctx, args, kwargs)
         if self.cls in services.registry():
             with services.making_instances():
-                return self._run_of(ctx.services.get(self.cls))
+                return ctx.services.get(self.cls).run
         filled = {name: injection.fill(ctx) for name, injection in self._constructor.items()}
-        return self._run_of(self.cls(**filled))
+        return self.cls(**filled).run
 
     async def _acallable(
         self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
-    ) -> Callable[..., Any]:
+    ) -> Any:
         if self.cls is None:
             return self._function(ctx, args, kwargs)
         if self.cls in services.registry():
             with services.making_instances():
-                return self._run_of(await ctx.services.aget(self.cls))
+                return (await ctx.services.aget(self.cls)).run
         filled = {n: await injection.afill(ctx) for n, injection in self._constructor.items()}
-        return self._run_of(self.cls(**filled))
+        return self.cls(**filled).run
 
-    def _function(
-        self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]
-    ) -> Callable[..., Any]:
-        function: Callable[..., Any] = self.code
+    def _function(self, ctx: JobContext, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         if self._first is None:
-            return function
-        return partial(function, self._first(ctx, args, kwargs))
-
-    @staticmethod
-    def _run_of(instance: Any) -> Callable[..., Any]:
-        method: Callable[..., Any] = instance.run
-        return method
+            return self.code
+        return partial(self.code, self._first(ctx, args, kwargs))
 
 
 async def _await_guarded(coroutine: Any, guard: Guard | None) -> Any:
@@ -173,12 +163,9 @@ def _find_callable(code: Any) -> Callable[..., Any]:
 
 def _refuse_method(function: Callable[..., Any]) -> None:
     place = function.__qualname__.rpartition(".")[0]
-    if place and not place.endswith("<locals>") and _first_of(function) == "self":
+    is_in_class = place and not place.endswith("<locals>")
+    if is_in_class and [each.name for each in parameters_of(function)[:1]] == ["self"]:
         raise InvalidDeclaration(
             f"{function.__qualname__} is a method and would run without self: "
             "decorate a function, or a class with a method run(self)"
         )
-
-
-def _first_of(function: Callable[..., Any]) -> str:
-    return next((parameter.name for parameter in parameters_of(function)), "")

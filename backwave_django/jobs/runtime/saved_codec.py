@@ -1,21 +1,27 @@
 """The codec of positions and answers, which a replay must get as the first attempt had them.
 
-Beyond the payload codec, it keeps job handles and text from ``mark_safe``. Other readers, such as
-the admin and older pumps, get a job's ID and plain text.
+Beyond the payload codec, it keeps text from ``mark_safe``, and what Backwave's own calls return:
+handles, answers, and the result of a task's ``enqueue``. Other readers, such as the admin and older
+pumps, get an ID and plain text.
 """
 
 from __future__ import annotations
 
 import json
 import re
+from datetime import datetime
 from typing import Any, Final
 
+from django.utils.module_loading import import_string
 from django.utils.safestring import SafeString
+from msgspec import convert, to_builtins
 
-from backwave_django.jobs.handles import JobHandle
+from backwave_django.core.actions import ActionAnswer, WorkflowAnswer
+from backwave_django.jobs.handles import JobHandle, WorkflowHandle
+from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.payload import extended_types as tags
-from backwave_django.jobs.payload.codec import decode, encode
-from backwave_django.jobs.runtime.job_warnings import warn
+from backwave_django.jobs.payload.codec import decode, encode, encode_exact
+from backwave_django.logs import warn_in_job as warn
 
 #: White space before a text that is safe. JSON escapes these characters inside of texts.
 _SAFE: Final = "\r\t\r"
@@ -26,19 +32,24 @@ def encode_saved(value: object, *, where: str, limit: int) -> str:
     """Like ``encode``. Logs a warning if a replay will get a simpler value."""
     simplified: set[str] = set()
 
-    def write(odd: object) -> str | None:
+    def write(odd: Any) -> str | None:
         if type(odd) is JobHandle:
             return tags.noted("uuid", f'"{odd.id}"', note={"created": odd.created})
+        if type(odd) is WorkflowHandle:
+            return tags.noted("uuid", f'"{odd.id}"', note={"workflow": True})
+        if type(odd) is ActionAnswer or type(odd) is WorkflowAnswer:
+            subject = odd.job_id if isinstance(odd, ActionAnswer) else odd.workflow_id
+            return tags.noted("uuid", f'"{subject}"', note={"answer": to_builtins(odd)})
+        if type(odd).__name__ == "TaskResult" and odd.status == "READY" and as_id(odd.id):
+            call = json.dumps([odd.backend, odd.enqueued_at.isoformat(), odd.args, odd.kwargs])
+            note = {"task": odd.task.module_path, "call": call}
+            return tags.noted("uuid", f'"{odd.id}"', note=note)
         if type(odd) is SafeString:
             return _SAFE + encode(str.__str__(odd), where=where, limit=limit)
         simplified.add(type(odd).__name__)
         return None
 
-    token = tags.write_odd.set(write)
-    try:
-        text = encode(value, where=where, limit=limit)
-    finally:
-        tags.write_odd.reset(token)
+    text = encode_exact(value, write, where=where, limit=limit)
     if simplified:
         warn(
             "%s was saved without its %s, so a replay gets plain text or a fixed offset: "
@@ -58,12 +69,38 @@ def _restore(pairs: list[tuple[str, Any]]) -> object:
     match pairs:
         case [("$safe", str(text))]:
             return SafeString(text)
-        case [("$uuid", {"created": bool(created)}), ("$uuid", str(job_id))]:
-            return JobHandle(job_id, created=created)
+        case [("$uuid", dict(note)), ("$uuid", str(subject))]:
+            return _restore_noted(subject, note)
         case [("$int", dict(note)), ("$int", str(digits))]:
             return tags.NotedInt(int(digits, 16), note)
         case _:
             return tags.restore(pairs)
+
+
+def _restore_noted(subject: str, note: dict[str, Any]) -> object:
+    """Return the handle, answer or result that an ID with this note stands for."""
+    match note:
+        case {"created": bool(created)}:
+            return JobHandle(subject, created=created)
+        case {"workflow": True}:
+            return WorkflowHandle(subject)
+        case {"answer": dict(fields)}:
+            return convert(fields, ActionAnswer if "job_id" in fields else WorkflowAnswer)
+        case {"task": str(path), "call": str(call)}:
+            return _task_result(import_string(path), subject, call)
+        case _:
+            return tags.restore([("$uuid", subject)])
+
+
+def _task_result(task: Any, job_id: str, call: str) -> object:
+    """Return the result of a task as its ``enqueue`` returned it, even if the job is deleted."""
+    from backwave_django.jobs.framework import framework_of_task  # noqa: PLC0415
+
+    base, (backend, at, args, kwargs) = framework_of_task(task).base, json.loads(call)
+    given = {"task": task, "id": job_id, "backend": backend, "args": args, "kwargs": kwargs}
+    ready = {"status": base.TaskResultStatus.READY, "enqueued_at": datetime.fromisoformat(at)}
+    unset = dict.fromkeys(("started_at", "finished_at", "last_attempted_at"))
+    return base.TaskResult(**given, **ready, **unset, errors=[], worker_ids=[])
 
 
 _DECODER: Final = json.JSONDecoder(object_pairs_hook=_restore)

@@ -50,7 +50,7 @@ def job_options(
     def declare(function: Function) -> Function:
         if is_task(function):
             raise InvalidDeclaration("@job_options goes below @task, on the function")
-        declare_on(function, declaration)
+        setattr(function, DECLARATION, declaration)
         return function
 
     return declare
@@ -92,7 +92,7 @@ def declared_job(task: Task[P, R]) -> JobType[P, R]:
         return known
     decorated = _find_original_task(task)
     declaration = replace(
-        declared_on(task.func) or Declaration(),
+        getattr(task.func, DECLARATION, None) or Declaration(),
         wire_name=wire_name,
         queue=decorated.queue_name,
         priority=decorated.priority,
@@ -130,14 +130,3 @@ def task_at(path: str) -> JobType[..., Any] | None:
         raise
     found: object = getattr(module, name, None)
     return declared_job(found) if is_task(found) else None
-
-
-def declare_on(function: Callable[..., Any], declaration: Declaration) -> None:
-    """Store the declaration of ``job_options`` on the function of a task."""
-    setattr(function, DECLARATION, declaration)
-
-
-def declared_on(function: Callable[..., Any]) -> Declaration | None:
-    """Return the declaration of ``job_options`` on a task's function, or ``None``."""
-    found: Declaration | None = getattr(function, DECLARATION, None)
-    return found

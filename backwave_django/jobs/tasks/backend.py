@@ -13,6 +13,7 @@ from django.apps import apps
 from django.core import checks
 
 from backwave_django import conf
+from backwave_django.core import habits
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.framework import (
@@ -32,6 +33,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+@habits.explaining(habits.TASK)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackwaveTask(Task):  # type: ignore[type-arg]  # Django's own is not generic when it runs
     """A Django task whose function is a job type.

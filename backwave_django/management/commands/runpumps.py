@@ -28,6 +28,7 @@ from backwave_django.conf import Config, GroupSettings, get_config
 from backwave_django.conf.reference import listing
 from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.core.groups import StopRule
+from backwave_django.core.habits import with_flag_advice
 from backwave_django.core.settings.validators import whole
 from backwave_django.core.texts import same_word, trim
 from backwave_django.jobs.declare.registry import registry
@@ -96,10 +97,12 @@ class Command(BaseCommand):
     _is_warned = False
 
     def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> CommandParser:
-        """Return a parser that keeps the line breaks of the tables."""
+        """Return a parser that keeps the line breaks of the tables, and explains foreign flags."""
         kwargs.setdefault("epilog", EPILOG)
         kwargs.setdefault("formatter_class", argparse.RawDescriptionHelpFormatter)
-        return super().create_parser(prog_name, subcommand, **kwargs)
+        parser = super().create_parser(prog_name, subcommand, **kwargs)
+        vars(parser)["error"] = lambda text: CommandParser.error(parser, with_flag_advice(text))
+        return parser
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Declare the options."""

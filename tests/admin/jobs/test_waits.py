@@ -139,6 +139,13 @@ def test_operator_sends_the_event_once(person, waiting):
     assert steps_on(client, waiting)[-1] == (name, "event", "received", "")
 
 
+def test_operator_sends_an_event_without_a_value(person, waiting):
+    confirm(
+        person(*VIEW, "send_job_event"), url(waiting, "send_event"), name="<b>approval", value=" "
+    )
+    assert (waiting.wait(60).state, waiting.output) == ("succeeded", None)
+
+
 def test_operator_ends_a_wait_and_requeues_from_it(person, waiting, harness):
     client = person(*VIEW, "end_job_wait", "run_job_now", "requeue_job")
     text = text_of(client.get(url(waiting)))

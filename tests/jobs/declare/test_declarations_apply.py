@@ -55,7 +55,7 @@ def test_schedule_refuses_a_unique_key():
 def test_mistyped_option_names_the_right_one():
     with pytest.raises(TypeError, match="timout=3: is not an option; did you mean timeout"):
         make("sync.eu", timout=3)
-    with pytest.raises(TypeError, match=r"did you mean retry=backwave.Retry\(max_attempts"):
+    with pytest.raises(TypeError, match=r"pass retry=backwave.Retry\(max_attempts"):
         make("sync.eu", max_attempts=3)
 
 

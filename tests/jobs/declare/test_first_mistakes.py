@@ -4,7 +4,7 @@ import pytest
 from django.db import transaction
 
 import backwave_django as backwave
-from backwave_django.jobs.enqueue.enqueue import _warn_of_queue
+from backwave_django.logs import warn_once
 from tests.support.tables import changed, without_jobs_table
 
 
@@ -29,7 +29,7 @@ def test_enqueue_before_migrate_says_to_migrate(transactional_db, change):
 
 
 def test_mistyped_queue_is_logged_once_with_those_that_exist(db, caplog):
-    _warn_of_queue.cache_clear()
+    warn_once.cache_clear()
     for queue in ("mail", "mial", "mial"):
         assert greet.options(queue=queue).enqueue().created
     (line,) = caplog.messages

@@ -170,7 +170,7 @@ REPORTS = {
 ELSEWHERE = {"admin.BackwaveJobsAdminMixin": "browsing", "backwave.on_outcome": "observing"}
 #: These take no stored job, or only one that a way above has given them.
 OTHERS = {
-    "JobHandle": "id created set_record set_enqueued",
+    "JobHandle": "id created",
     "WorkflowHandle": "id",
     "BackwaveBackend": "check enqueue aenqueue validate_task",
     "backwave": "add_schedule aenqueue chain context current job job_of job_options parallel "

@@ -8,10 +8,11 @@ if its source has new ones.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sized
 from contextlib import AbstractContextManager
 from datetime import date, time, timedelta
 from decimal import Decimal
+from functools import cache
 from itertools import islice
 from pathlib import PurePath
 from typing import Any, Final, TypeAlias
@@ -39,10 +40,12 @@ from backwave_django.jobs.payload.extended_types import NotedInt
 from backwave_django.jobs.runtime.calls import running_call
 from backwave_django.jobs.runtime.checkpoints import DIGEST, Checkpoints
 from backwave_django.jobs.runtime.durable.fingerprints import Fingerprint
-from backwave_django.jobs.runtime.job_warnings import warn
+from backwave_django.logs import warn_in_job as warn
 
 #: Chunks, each with the position after it.
 _Pages: TypeAlias = "Iterator[tuple[list[Any], dict[str, Any]]]"
+#: Takes the number of finished rows, and a function for their total, which may cost a query.
+_Report: TypeAlias = "Callable[[int, Callable[[], int | None]], None]"
 
 #: The keys of positions: how many rows were read, or the primary key of the last one.
 _ROWS: Final = "rows"
@@ -67,7 +70,7 @@ class ChunkLoops:
         self._unnamed = 0
 
     def begin(
-        self, rows: Iterable[Any], size: int, *, name: str | None
+        self, rows: Iterable[Any], size: int, *, name: str | None, report: _Report
     ) -> Iterator[AbstractContextManager[list[Any]]]:
         """Return blocks that give up to ``size`` rows each, from the saved position on."""
         if type(size) is not int or size < 1:
@@ -85,18 +88,23 @@ class ChunkLoops:
                 raise UsageError(_OTHER_ROWS)
             given = 0 if after is None else getattr(digest, "note", {}).get(_ROWS)
             pages = _read_by_key(ordered, size, after=after, digest=source, given=given)
+            done, left = given or 0, ordered if after is None else ordered.filter(pk__gt=after)
+            total: Callable[[], int | None] = cache(lambda: done + left.count())
         elif is_finished and is_known:
-            return iter(())
+            done = position.get(_ROWS, 0) if isinstance(position, dict) else 0
+            pages, total = iter(()), lambda: done
         else:
             done = _read_position(position, _ROWS) or 0
             if isinstance(rows, set | frozenset):
                 rows = _sort(rows, is_unchecked=bool(done) and digest is None)
             pages = _closing(rows, _read_counted(rows, size, done=done, saved_digest=digest))
-        if not is_finished:
-            return self._blocks(pages, name=saved_as)
-        if not isinstance(rows, QuerySet):
-            next(pages, None)  # This compares the source with the digest.
-        return iter(())
+            total = cache(lambda: len(rows) if isinstance(rows, Sized) else None)
+            if is_finished:
+                next(pages, None)  # This compares the source with the digest.
+        if is_finished:
+            report(done, lambda: done)
+            return iter(())
+        return self._blocks(_reporting(pages, report, done=done, total=total), name=saved_as)
 
     def _next_unnamed(self) -> str:
         """Return the next place, leaving out those of loops in calls that a replay skips."""
@@ -140,6 +148,17 @@ class ChunkLoops:
                 checkpoints.in_loop = False
         checkpoints.has_left_loop = had_left
         checkpoints.mark([Checkpoint(Mark.FINISHED.key(name), "null")])
+
+
+def _reporting(
+    pages: _Pages, report: _Report, *, done: int, total: Callable[[], int | None]
+) -> _Pages:
+    """Yield ``pages``, and report how many rows came before each."""
+    for chunk, position in pages:
+        report(done, total)
+        done += len(chunk)
+        yield chunk, position
+    report(done, lambda: done)
 
 
 def _read_position(position: object, kind: str) -> Any:

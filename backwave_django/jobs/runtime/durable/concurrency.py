@@ -42,7 +42,7 @@ from backwave_django.jobs.runtime.checkpoints import Checkpoints
 from backwave_django.jobs.runtime.durable import tasks
 from backwave_django.jobs.runtime.durable.tasks import Task
 from backwave_django.jobs.runtime.durable.waits import Begun, Waits
-from backwave_django.jobs.runtime.job_warnings import warn
+from backwave_django.logs import warn_in_job as warn
 
 T = TypeVar("T")
 

@@ -33,7 +33,7 @@ from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.workflows import NewWorkflow
 from backwave_django.core.signals import Released, Suspended
 from backwave_django.jobs import ports
-from backwave_django.jobs.handles import JobHandle
+from backwave_django.jobs.handles import JobHandle, set_record
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.ports import JobRecord
@@ -183,7 +183,7 @@ class Waits:
         if wait.kind is WaitKind.GATHER:
             if begun.parts and not begun.is_fixed:
                 self._checkpoints.mark(EndedParts(wait.name, begun.parts))
-            return [JobHandle(record.id).set_record(record) for record in begun.parts]
+            return [set_record(JobHandle(record.id), record) for record in begun.parts]
         if wait.kind is WaitKind.SNOOZE:
             return None
         value = self._time_out(event_key(wait.name)) if begun.event is None else begun.event.value

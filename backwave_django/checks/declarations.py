@@ -1,11 +1,13 @@
-"""The check that this platform can run an attempt in its own process."""
+"""Checks of what code declares: schedules, and job types that need their own process."""
 
 from __future__ import annotations
 
 from django.core import checks
 
 from backwave_django.checks.settings import TAG
+from backwave_django.core.errors import UsageError
 from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.limitations import CAN_ISOLATE, IS_LINUX
 
 
@@ -27,3 +29,19 @@ def check_own_process(**_kwargs: object) -> list[checks.CheckMessage]:
             id="backwave.W009",
         )
     ]
+
+
+@checks.register(TAG)
+def check_schedules(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Report declared schedules that cannot be stored: bad arguments, or a duplicate name."""
+    try:
+        schedules.specs()
+    except UsageError as error:
+        return [
+            checks.Error(
+                f"A schedule in your code is not valid: {error}.",
+                hint="Fix the arguments of @backwave.schedule or backwave.add_schedule.",
+                id="backwave.E033",
+            )
+        ]
+    return []

@@ -1,0 +1,217 @@
+"""Names that people bring from other queues, and what to use instead.
+
+The names are those of Django's tasks, Celery, huey, django-q2, RQ and procrastinate. They only
+improve error messages: each stays an error, also for ``hasattr`` and for type checkers. In each
+table, a key lists the names that get the same advice.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Mapping
+from difflib import get_close_matches
+from typing import Any, Final, TypeAlias, TypeVar
+
+Habits: TypeAlias = Mapping[str, str]
+C = TypeVar("C", bound=type)
+
+_ATTEMPTS: Final = "max_attempts retries max_retries"
+_OPTIONS: Final[Habits] = {
+    "queue_name routing_key cluster": "pass queue=",
+    "time_limit soft_time_limit job_timeout": "pass timeout=",
+    "queueing_lock": "pass unique=",
+    "lock": 'pass unique= with if_duplicate="wait"',
+    "at_front": "pass priority=",
+    "meta headers description group shadow": "pass tags=",
+    "rate_limit": 'declare limit=backwave.Limit("key", rate="10/second")',
+    "hook link_error on_success on_failure on_stopped": "declare a job with @backwave.on_outcome",
+    "ignore_result result_ttl failure_ttl save": 'set BACKWAVE["RETENTION"]',
+    "backend broker connection serializer": "remove it: jobs are stored in your database",
+    "retry_backoff retry_backoff_max retry_jitter default_retry_delay initial multiplier maximum "
+    "jitter": "pass retry=backwave.Retry(initial=..., multiplier=..., maximum=..., jitter=...)",
+}
+JOB_OPTIONS: Final[Habits] = {
+    **_OPTIONS,
+    f"{_ATTEMPTS} retry_kwargs": "pass retry=backwave.Retry(max_attempts=...), the first included",
+    "name": 'pass the name first: @backwave.job("orders.send")',
+    "bind takes_context context pass_context": "add the parameter ctx=backwave.context()",
+    "autoretry_for": "pass retry_on=",
+    "dont_autoretry_for throws": "pass give_up_on=",
+    "acks_late reject_on_worker_lost track_started": "remove it: this is the default",
+    "base task_middleware": 'set BACKWAVE["MIDDLEWARE"]',
+    "expires ttl deadline": "pass deadline= to options() when you enqueue",
+    "delay due_at after depends_on": "pass delay=, due_at= or after= to options() when you enqueue",
+    "cron run_every schedule": "put @backwave.schedule(...) above @backwave.job",
+}
+ENQUEUE_OPTIONS: Final[Habits] = {
+    **_OPTIONS,
+    _ATTEMPTS: "pass max_attempts=, the first included",
+    "run_after": "pass due_at= for a datetime, or delay= for a duration",
+    "eta schedule_at next_run": "pass due_at=",
+    "countdown schedule_in": "pass delay=",
+    "expires ttl": "pass deadline=",
+    "retry_delay": "pass retry=backwave.Retry(initial=...)",
+    "depends_on": "pass after=",
+    "link chain": "use backwave.chain(first.s(), second.s()).enqueue()",
+    "id task_id job_id task_name": "pass unique= to avoid duplicates, or keep handle.id",
+    "args kwargs task_kwargs": "pass the arguments to enqueue()",
+    "sync": "call the job like a function",
+    "repeat repeats": "use backwave.save_schedule()",
+}
+RETRY: Final[Habits] = {
+    "max retries max_retries": "pass max_attempts=, the first included",
+    "interval wait delay linear_wait": "pass initial=",
+    "backoff exponential_wait": "pass multiplier=",
+    "retry_exceptions": "pass retry_on= to @backwave.job",
+}
+CALL: Final[Habits] = {
+    "delay defer send delay_on_commit": "use enqueue(), which is part of your transaction",
+    "apply_async apply_async_on_commit schedule": "use options(delay=...).enqueue()",
+    "defer_async": "use aenqueue()",
+}
+JOB: Final[Habits] = {
+    **CALL,
+    "using configure": "use options()",
+    "call acall call_local apply run func": "call the job like a function",
+    "si signature subtask": "use s()",
+    "map starmap chunks batch_defer batch_defer_async": "use enqueue_many() or aenqueue_many()",
+    "get_result aget_result AsyncResult": "use backwave.JobHandle(job_id)",
+    "name module_path": "use wire_name",
+    "queue_name": "use queue",
+    "request update_state": "add the parameter ctx=backwave.context()",
+    "revoke": "call cancel() on the handles from backwave.find_jobs(type=...)",
+}
+SIGNATURE: Final[Habits] = {
+    "delay apply_async": "use enqueue()",
+    "set options": "set options first: job.options(...).s(...)",
+    "link link_error on_error then": "use backwave.chain() or @backwave.on_outcome",
+}
+TASK: Final[Habits] = {
+    **CALL,
+    "apply_async schedule": "use using(run_after=...).enqueue()",
+    "options s enqueue_many on_commit": "call it on backwave.job_of(task)",
+}
+HANDLE: Final[Habits] = {
+    "result return_value latest_result": "use refresh().output",
+    "get join": "use wait(timeout).output",
+    "status get_status ready is_ready is_finished is_failed is_queued is_started successful "
+    "success failed": "use refresh().state, which is a backwave.JobState",
+    "errors traceback exc_info attempts retries started_at": "use history().attempts",
+    "args kwargs": "use history().arguments",
+    "info meta get_meta": "use refresh().progress or record.tags",
+    "revoke abort": "use cancel(actor=...)",
+    "forget": "use delete(actor=...)",
+    "retry restore": "use requeue(actor=...)",
+    "task_id job_id pk": "use id",
+    "enqueued_at": "use created_at",
+    "finished_at ended_at date_done": "use refresh().record.terminal_at",
+    "name func_name task queue": "use record.wire_name or record.queue",
+}
+WORKFLOW_HANDLE: Final[Habits] = {
+    "state ready successful failed": "use refresh().status",
+    "get join wait result results output": "use the handles in steps, or those from flow.add()",
+    "completed_count": "use refresh().counts",
+    "revoke": "use cancel(actor=...)",
+}
+CONTEXT: Final[Habits] = {
+    "id request job task": "use job_id, wire_name, attempt or queue",
+    "retries attempts": "use attempt, which counts from 1",
+    "max_retries": "use max_attempts",
+    "retry": "raise backwave.RetryAfter(delay), or let the exception pass",
+    "update_state save_meta meta": "use progress(done, total) or add_tags()",
+    "should_abort is_aborted abort_reason": "use cancelled or raise_if_cancelled()",
+    "sleep": "use wait() or snooze()",
+}
+PACKAGE: Final[Habits] = {
+    "task shared_task db_task on_commit_task app Celery": "use @backwave.job",
+    "periodic periodic_task db_periodic_task crontab": 'use @backwave.schedule("0 2 * * *")',
+    "async_task send_task get_queue Queue": "use job.enqueue(), or backwave.enqueue(wire_name)",
+    "AsyncResult TaskResult Job result fetch": "use backwave.JobHandle(job_id)",
+    "TaskResultStatus JobStatus states": "use backwave.JobState",
+    "current_task get_current_job TaskContext": "add the parameter ctx=backwave.context()",
+    "group chord async_iter": "use backwave.parallel(...).then(...)",
+    "async_chain": "use backwave.chain()",
+    "signature": "use job.s()",
+    "lock_task": 'declare limit=backwave.Limit("key", 1)',
+    "RetryStrategy": "use backwave.Retry",
+    "RetryTask": "raise backwave.RetryAfter",
+    "Ignore Reject CancelExecution": "raise backwave.GiveUp",
+    "SoftTimeLimitExceeded": "use backwave.JobTimedOut",
+    "signal signals": "use @backwave.on_outcome",
+    "Harness": "import it from backwave_django.testing",
+}
+_GROUP: Final = 'BACKWAVE["GROUPS"]["default"]'
+SETTINGS: Final[Habits] = {
+    "WORKERS CONCURRENCY WORKER_CONCURRENCY THREADS CONSUMER": f'Set {_GROUP}["POOL_SIZE"].',
+    "QUEUE TASK_QUEUES": f'Set {_GROUP}["QUEUES"].',
+    "POLL": f'Set {_GROUP}["POLL_INTERVAL"].',
+    "BACKEND BROKER_URL RESULT_BACKEND URL CONNECTION REDIS ORM": "Remove it. Jobs are stored in "
+    'the database that BACKWAVE["DATABASE"] names.',
+    "TASK_ALWAYS_EAGER ALWAYS_EAGER IMMEDIATE SYNC ASYNC": "In tests, use "
+    "backwave_django.testing.Harness. While you develop, run: manage.py runpumps --reload.",
+    "RETRIES MAX_RETRIES": 'Set BACKWAVE["RETRY"]["MAX_ATTEMPTS"], the first included.',
+    "TASK_TIME_LIMIT DEFAULT_TIMEOUT": 'Set BACKWAVE["TIMEOUT"].',
+    "RESULTS RESULT_EXPIRES DEFAULT_RESULT_TTL SAVE_LIMIT": 'Set BACKWAVE["RETENTION"].',
+    "BEAT_SCHEDULE SCHEDULES TIMEZONE TIME_ZONE UTC CATCH_UP": "Use @backwave.schedule.",
+    "TASK_ROUTES TASK_ANNOTATIONS": 'Set BACKWAVE["JOB_OPTIONS"].',
+    "RECYCLE MAX_RSS": "Pass --max-jobs or --max-memory to runpumps.",
+    "IMPORTS IMPORT_PATHS": "Import these modules in the jobs module of an installed app.",
+}
+FLAGS: Final[Habits] = {
+    "-c -w --concurrency --workers --autoscale": f'set {_GROUP}["POOL_SIZE"]',
+    "-P -k --pool --worker-type --worker-class --num-workers": "pass --processes N",
+    "-Q -q -X --queue-name --exclude-queues": "pass --queues A,B with the queues to serve",
+    "--burst --batch --one-shot --run-once": "pass --drain",
+    "--max-tasks --max-tasks-per-child": "pass --max-jobs N",
+    "--max-memory-per-child": "pass --max-memory SIZE",
+    "-B --beat --scheduler --with-scheduler": "remove it: pumps run the schedules",
+    "-l --loglevel --log-level --logfile --verbose --quiet": 'set the logger "backwave" in LOGGING',
+    "-A -a --app --backend": "remove it: pumps find the jobs of all installed apps",
+    "-n --name --hostname --worker-id": "pass --group NAME to choose settings, or remove it",
+    "--time-limit --soft-time-limit": 'set BACKWAVE["TIMEOUT"]',
+    "--interval --delay --fetch-job-polling-interval": f'set {_GROUP}["POLL_INTERVAL"]',
+    "--shutdown-timeout --shutdown-graceful-timeout": f'set {_GROUP}["SHUTDOWN_TIMEOUT"]',
+    "-D --detach --pid --pidfile": "remove it: run the command under systemd or in a container",
+}
+
+
+def advice_for(name: str, habits: Habits) -> str | None:
+    """Return what to use instead of ``name``, or ``None`` if the table does not have it."""
+    return next((advice for names, advice in habits.items() if name in names.split()), None)
+
+
+def not_an_option(name: str, valid: Collection[str], habits: Habits) -> str:
+    """Return the hint for an unknown option: its replacement, a similar one, or all valid ones."""
+    near = [f"did you mean {each}?" for each in get_close_matches(name, valid, n=1)]
+    otherwise = near[0] if near else f"valid options: {', '.join(valid)}"
+    return f"is not an option; {advice_for(name, habits) or otherwise}"
+
+
+def with_flag_advice(message: str) -> str:
+    """Return an error of argparse, with a line for each flag of another queue's worker."""
+    if not message.startswith("unrecognized arguments"):
+        return message
+    # RQ takes its queues without a flag.
+    flags = re.findall(r"(?<!\S)(--[\w-]+|-\w)", message) or ["--queue-name"]
+    found = {advice: flag for flag in flags if (advice := advice_for(flag, FLAGS))}
+    return "\n".join([message, *(f"{flag}: {advice}" for advice, flag in found.items())])
+
+
+def explaining(habits: Habits, *, private: Collection[str] = ()) -> Callable[[C], C]:
+    """Let a class add advice to the ``AttributeError`` for a name of another queue.
+
+    The names in ``private`` have gained an underscore, and still work without it.
+    """
+
+    def find(self: object, name: str) -> Any:
+        if advice := advice_for(name, habits):
+            text = f"{type(self).__name__!r} object has no attribute {name!r}: {advice}"
+            raise AttributeError(text, name=name)
+        # This raises Python's own error, or the one that a property has raised.
+        return object.__getattribute__(self, f"_{name}" if name in private else name)
+
+    def decorate(kind: C) -> C:
+        kind.__getattr__ = find  # type: ignore[attr-defined]  # Type checkers must not see it.
+        return kind
+
+    return decorate

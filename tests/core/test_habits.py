@@ -1,0 +1,67 @@
+import copy
+import pickle
+
+import pytest
+
+from backwave_django.core import habits
+from backwave_django.core.errors import UnknownJobType
+from backwave_django.core.lifecycle.retries import Retry
+
+
+@habits.explaining({"delay defer": "use enqueue()"}, private=["old"])
+class Thing:
+    _old = 1
+
+    @property
+    def broken(self):
+        raise AttributeError("its own error")
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("defer", "'Thing' object has no attribute 'defer': use enqueue()"),
+        ("def", "'Thing' object has no attribute 'def'"),
+        ("broken", "its own error"),
+    ],
+)
+def test_missing_attribute_stays_an_attribute_error(name, text):
+    with pytest.raises(AttributeError) as caught:
+        getattr(Thing(), name)
+    assert str(caught.value) == text
+
+
+def test_name_that_became_private_still_works():
+    assert Thing().old == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "hint"),
+    [("run_after", "pass due_at="), ("aftr", "did you mean after?"), ("x", "valid options: after")],
+)
+def test_replacement_comes_before_a_similar_name(name, hint):
+    assert hint in habits.not_an_option(name, ["after"], habits.ENQUEUE_OPTIONS)
+
+
+@pytest.mark.parametrize(
+    ("message", "lines"),
+    [
+        ("unrecognized arguments: -Qmail --burst=1 --zzz", ["-Q", "--burst"]),
+        ("unrecognized arguments: high low", ["--queue-name"]),
+        ("argument --processes: -c is not valid", []),
+    ],
+)
+def test_each_foreign_flag_gets_a_line(message, lines):
+    first, *rest = habits.with_flag_advice(message).splitlines()
+    assert (first, [line.partition(":")[0] for line in rest]) == (message, lines)
+
+
+def test_retry_names_its_option_and_can_be_copied():
+    with pytest.raises(TypeError, match="max=3: is not an option; pass max_attempts="):
+        Retry(max=3)
+    policy = Retry(3, jitter=0)
+    assert copy.deepcopy(policy) == pickle.loads(pickle.dumps(policy)) == policy  # noqa: S301 - our own
+
+
+def test_pump_that_lacks_a_job_type_asks_for_a_restart():
+    assert "restart the pump, or use runpumps --reload" in str(UnknownJobType("a", in_pump=True))
