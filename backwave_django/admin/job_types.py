@@ -11,13 +11,11 @@ from django.http import HttpRequest
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
-from msgspec import Struct
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionMessage, unchanged
 from backwave_django.admin.base.pages import OnePageAdmin
 from backwave_django.admin.base.permissions import has_perm
-from backwave_django.admin.display import cells
 from backwave_django.admin.run_form import RunForm, call_of
 from backwave_django.core.settings.fields import format_value
 from backwave_django.jobs.enqueue.limits import Limit
@@ -26,26 +24,6 @@ from backwave_django.models import JobType
 
 #: The maximum number of types in the list.
 MAX_SHOWN: Final = 200
-
-
-class Figures(Struct, frozen=True):
-    """The figures of a period. Each pair holds the median and the 95th percentile."""
-
-    number: str
-    failed: str
-    bad: bool
-    waited: tuple[str, str]
-    ran: tuple[str, str]
-
-
-def _figures(runs: monitor.Runs) -> Figures:
-    return Figures(
-        number=f"{runs.number:,}",
-        failed=cells.share(runs.failed, runs.number),
-        bad=runs.failed > 0,
-        waited=(cells.duration(runs.waited(0.5)), cells.duration(runs.waited(0.95))),
-        ran=(cells.duration(runs.ran(0.5)), cells.duration(runs.ran(0.95))),
-    )
 
 
 def _run(view: monitor.TypeView, values: Mapping[str, Any], **by: Any) -> ActionMessage:
@@ -77,20 +55,28 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the types with the most failures first."""
-        from backwave_django.admin.display.charts import attempts_chart  # noqa: PLC0415
+        from backwave_django.admin.display import charts, history  # noqa: PLC0415
 
-        views = monitor.type_views(clock=clock)
+        span = history.chosen_span(request)
+        views = monitor.type_views(clock=clock, span=span)
         rows = [
-            (view, self.row_url(view.name), _figures(view.day), attempts_chart(view.hours))
+            (
+                view,
+                self.row_url(view.name),
+                history.figures(view.history.total),
+                charts.attempts_chart(view.history),
+            )
             for view in views[:MAX_SHOWN]
         ]
-        return {"rows": rows, "left_out": len(views) - len(rows)}
+        return {"rows": rows, "left_out": len(views) - len(rows), **history.span_context(span)}
 
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.TypeView | None:
-        """Return a type that ran in the last day or that this process knows."""
-        return monitor.type_view(key, clock=clock)
+        """Return a type that ran in the last week or that this process knows."""
+        from backwave_django.admin.display import history  # noqa: PLC0415
+
+        return monitor.type_view(key, clock=clock, span=history.chosen_span(request))
 
     def about(self, target: monitor.TypeView, *, clock: datetime) -> About:
         """Return the summary of the type's docstring, and its queue."""
@@ -99,19 +85,15 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
     def details(
         self, request: HttpRequest, target: monitor.TypeView, *, clock: datetime
     ) -> dict[str, Any]:
-        """Return the last day of a type, hour by hour."""
-        from backwave_django.admin.display.charts import clock_time, hours_chart  # noqa: PLC0415
+        """Return the description of a type, and its charts."""
+        from backwave_django.admin.display import history  # noqa: PLC0415
 
         query = urlencode({"type": target.name})
         jobs = f"{self.url('changelist', model='job')}?{query}"
         return {
             "title": target.name,
             "description": _description(target),
-            "day": _figures(target.day),
-            "chart": hours_chart(target.hours),
-            "hours": [
-                (clock_time(hour.at), _figures(hour)) for hour in target.hours if hour.number
-            ],
+            **history.context(target.history),
             "buttons": self.buttons(request, target, JobType(pk=target.name)),
             "jobs_url": jobs if has_perm(request, "view_job") else "",
             "back": self.url("changelist"),

@@ -15,8 +15,8 @@ from msgspec import Struct
 
 from backwave_django import monitor
 from backwave_django.admin.base.permissions import APP, has_perm, sees_sensitive
-from backwave_django.admin.display import cells
-from backwave_django.admin.display.charts import activity_chart, hours_chart, runs_chart
+from backwave_django.admin.display import cells, history
+from backwave_django.admin.display.charts import runs_chart
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor import Alert, Overview
 from backwave_django.monitor.database import statement_timeout
@@ -55,6 +55,8 @@ class AlertRow(Struct, frozen=True):
     remedy: str
     bad: bool
     links: tuple[Link, ...]
+    #: What stays the same while the numbers change, so that a live page can tell a new alert.
+    key: str = ""
 
 
 class Tile(Struct, frozen=True):
@@ -76,7 +78,9 @@ def panel(request: HttpRequest) -> dict[str, Any]:
     try:
         with statement_timeout():
             found = monitor.overview(
-                clock=monitor.database_clock(), sensitive=sees_sensitive(request)
+                clock=monitor.database_clock(),
+                span=history.chosen_span(request, default="1h"),
+                sensitive=sees_sensitive(request),
             )
     except StatementTimeout:
         return {"sees": sees, "timed_out": True}
@@ -115,8 +119,7 @@ class _Panel:
             "alerts": rows[:MAX_ALERTS],
             "more_alerts": rows[MAX_ALERTS:],
             "tiles": list(self._tiles()),
-            "chart": activity_chart(found.activity, marks),
-            "day": hours_chart(found.day),
+            **history.context(found.activity, marks),
             "failures": [
                 (row, f"{causes}#failure-{row.key}", cells.instant(row.last_at, now=clock))
                 for row in found.failures
@@ -170,6 +173,7 @@ class _Panel:
             remedy="" if has_button else alert.remedy,
             bad=alert.severe or alert.code in _ENDED,
             links=links,
+            key=f"{alert.code} {alert.about}",
         )
 
     def _links(self, alert: Alert) -> Iterator[Link]:
@@ -215,7 +219,7 @@ class _Panel:
     def _tiles(self) -> Iterator[Tile]:
         found = self._found
         slots = sum(view.pump.pool_size for view in found.pumps)
-        hour = found.activity.since.isoformat()
+        since = found.activity.total.at.isoformat()
         dead = found.counts[JobState.DEAD_LETTERED]
         yield Tile(
             _("Running"),
@@ -233,9 +237,9 @@ class _Panel:
         )
         yield Tile(
             _("Succeeded"),
-            found.activity.succeeded,
-            _("in the last hour"),
-            self._jobs(state="succeeded", since=hour),
+            f"{found.activity.total.succeeded:,}",
+            found.activity.span.label,
+            self._jobs(state="succeeded", since=since),
         )
         yield Tile(
             _("Dead-lettered"), dead, _("in all"), self._jobs(state="dead_lettered"), bad=bool(dead)

@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Any, Final
 from django import forms
 from django.contrib.admin import widgets
 from django.http import HttpRequest
+from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import About, ActingAdmin, Action, ActionForm, ActionMessage
-from backwave_django.admin.base.pages import OnePageAdmin, RowlessAdmin
+from backwave_django.admin.base.pages import OnePageAdmin
 from backwave_django.admin.base.permissions import has_perm
 from backwave_django.admin.display import cells
 from backwave_django.admin.limits import SET_FOR_QUEUE
@@ -153,8 +154,8 @@ ACTIONS: Final[tuple[Action[QueueView], ...]] = (
 )
 
 
-class QueueAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
-    """One page with every queue."""
+class QueueAdmin(OnePageAdmin, ActingAdmin):
+    """One page with every queue, and a page of charts for each."""
 
     row_actions = ACTIONS
     kind = "queue"
@@ -164,11 +165,12 @@ class QueueAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         from backwave_django.admin.display.charts import attempts_chart  # noqa: PLC0415
 
         views = monitor.worst_first(monitor.queue_views(clock=clock))
-        hour = monitor.last_hour_of_queues(clock=clock)
+        hour = monitor.histories(monitor.SPANS["1h"], clock=clock, by="queue")
         rows = [
             (
                 view,
-                attempts_chart(hour[view.name]) if view.name in hour else None,
+                attempts_chart(hour[view.name]),
+                self.url("change", view.name),
                 _notes(view),
                 cells.instant(view.counts.oldest_due, now=clock),
                 self.buttons(request, view, Queue(pk=view.name)),
@@ -177,11 +179,37 @@ class QueueAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         ]
         waiting = monitor.waiting_shares([view.name for view in views], now=clock)
         shares = [(each, cells.instant(each.due_at, now=clock)) for each in waiting]
-        return {"queues": rows, "shares": shares, "sees_jobs": has_perm(request, "view_job")}
+        return {
+            "queues": rows,
+            "shares": shares,
+            "is_full": any(view.is_full for view in views),
+            "sees_jobs": has_perm(request, "view_job"),
+        }
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> monitor.QueueView:
         """Return a queue. Every name is valid, even before the queue's first job."""
         return monitor.queue_view(key, clock=clock)
+
+    def row_url(self, key: object) -> str:
+        """Return the URL of the list, because actions on a queue end there."""
+        return self.url("changelist")
+
+    def details(
+        self, request: HttpRequest, target: monitor.QueueView, *, clock: datetime
+    ) -> dict[str, Any]:
+        """Return the state of a queue, and its charts."""
+        from backwave_django.admin.display import history  # noqa: PLC0415
+
+        found = monitor.history(history.chosen_span(request), clock=clock, queue=target.name)
+        jobs = f"{self.url('changelist', model='job')}?{urlencode({'queue': target.name})}"
+        return {
+            "title": target.name,
+            "description": self.about(target, clock=clock).facts,
+            **history.context(found),
+            "buttons": self.buttons(request, target, Queue(pk=target.name)),
+            "jobs_url": jobs if has_perm(request, "view_job") else "",
+            "back": self.url("changelist"),
+        }
 
     def about(self, target: monitor.QueueView, *, clock: datetime) -> About:
         """Return the job counts of the queue, and notes on its pause, window and limits."""

@@ -152,13 +152,14 @@ class Message(Struct, frozen=True, kw_only=True):
             return cls(headers={}, body=(args, kwargs, {}))
         try:
             envelope = kombu_json.loads(stored[MESSAGE])
-            if "masks" in envelope:
-                headers = envelope["headers"]
-                headers.update({key: _Mask(headers[key]) for key in envelope["masks"]})
+            headers, masks = envelope["headers"], envelope.get("masks", ())
+            for key in ("argsrepr", "kwargsrepr"):
+                if headers.get(key) is not None:  # A requeue stores the message again.
+                    headers[key] = (_Mask if key in masks else _Shown)(headers[key])
             if "embed" in envelope:
                 envelope["body"] = f"{json.dumps([args, kwargs])[:-1]}, {envelope.pop('embed')}]"
             return cls(**{name: envelope[name] for name in cls.__struct_fields__})
-        except (ValueError, TypeError, KeyError) as error:
+        except (ValueError, TypeError, KeyError, AttributeError) as error:
             raise UndecodablePayload(f"not a message of Celery: {error!r}") from error
 
     def delivered(self, accept: Sequence[str] | None, **headers: object) -> Any:

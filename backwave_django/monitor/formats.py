@@ -114,10 +114,17 @@ def format_instant(at: datetime, *, now: datetime) -> str:
     """
     today = local(at).date() == local(now).date()
     absolute = date_format(local(at), "TIME_FORMAT" if today else "DATETIME_FORMAT")
-    words = {"time": absolute, "distance": format_duration(abs(at - now))}
+    words = {"time": absolute, "distance": format_distance(abs(at - now))}
     if at > now:
         return _("in %(distance)s (%(time)s)") % words
     return _("%(distance)s ago (%(time)s)") % words
+
+
+def format_distance(length: timedelta) -> str:
+    """Return how far away an instant is: without seconds from a minute on, and so on."""
+    seconds = length.total_seconds()
+    unit = next((unit for unit in (DAY, HOUR) if seconds >= 3 * unit), MINUTE)
+    return format_duration(timedelta(seconds=seconds // unit * unit) or length)
 
 
 def format_duration(length: timedelta) -> str:

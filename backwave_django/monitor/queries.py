@@ -103,10 +103,17 @@ from backwave_django.monitor.schedules import (
     schedule_view,
     schedule_views,
 )
-from backwave_django.monitor.stats.attempts import Runs, attempts_since, last_hour_of_queues
+from backwave_django.monitor.stats.attempts import (
+    SPANS,
+    History,
+    Runs,
+    Span,
+    attempts_since,
+    histories,
+    history,
+)
 from backwave_django.monitor.stats.counts import CAP, Capped, LaneCounts, job_counts, lane_counts
 from backwave_django.monitor.stats.job_types import TypeView, type_view, type_views
-from backwave_django.monitor.stats.last_hour import LastHour, Minute
 from backwave_django.monitor.stats.shares import WaitingShare, waiting_shares
 from backwave_django.monitor.workflows import (
     Gate,

@@ -118,6 +118,12 @@ class QueueView(NamedTuple):
         return bool(self.paused or self.opens_at or self.cap.number == 0 or self.next_token)
 
     @property
+    def is_full(self) -> bool:
+        """Whether the queue has pumps, and all of their slots were taken at the last heartbeat."""
+        free = any(view.pump.executing < view.pump.pool_size for view in self.pumps)
+        return bool(self.pumps) and not free
+
+    @property
     def unserved(self) -> bool:
         """Whether jobs could start now, but no pump serves the queue."""
         return bool(self.counts.due) and not self.pumps and not self.is_held

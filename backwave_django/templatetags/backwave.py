@@ -25,6 +25,8 @@ def backwave_overview(context: RequestContext) -> dict[str, Any]:
 @register.simple_tag
 def backwave_styles() -> str:
     """Link the style sheets of Backwave's pages."""
-    names = ("unfold", "admin") if apps.is_installed("unfold") else ("admin",)
+    names = (
+        ("themes", "admin") if any(map(apps.is_installed, ("unfold", "jazzmin"))) else ("admin",)
+    )
     urls = ([static(f"backwave/{name}.css")] for name in names)
     return format_html_join("", '<link rel="stylesheet" href="{}">', urls)

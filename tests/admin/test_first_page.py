@@ -13,6 +13,7 @@ from django.utils import timezone
 from backwave_django.models import FailureGroup, Job
 from tests.admin.conftest import VIEW, text_of
 from tests.support.factories import (
+    AttemptCountFactory,
     FailureGroupFactory,
     JobFactory,
     LeaseFactory,
@@ -47,10 +48,10 @@ def pump(**values):
 
 def test_page_says_in_one_line_that_all_is_well(person):
     pump()
-    JobFactory.create_batch(3, state="succeeded", terminal_at=timezone.now())
+    AttemptCountFactory.create(number=3)
     text = text_of(person(*EVERYTHING).get(PAGE))
     assert "Nothing needs your attention." in text
-    assert "3 jobs succeeded and 0 failed." in text
+    assert "Last hour: 3 succeeded, 0 failed." in text
 
 
 def test_page_shows_dead_letters_retries_and_lost_pumps_with_what_to_do(person):

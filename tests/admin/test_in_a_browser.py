@@ -32,6 +32,7 @@ pytestmark = pytest.mark.ci
 PAGE = reverse("admin:app_list", args=["backwave"])
 #: Somebody comes back to the tab, which refreshes it without a wait.
 REFRESH = "void document.dispatchEvent(new Event('visibilitychange'))"
+STATUS = "document.querySelector('.bw-live').innerText"
 #: Tables that people would have to scroll sideways.
 TOO_WIDE = """[...document.querySelectorAll(".bw-scroll:has(.bw-cards), .bw-results")]
   .filter(each => each.scrollWidth > each.clientWidth).length"""
@@ -132,6 +133,45 @@ def test_refresh_moves_the_progress_and_keeps_the_focus(page, live_server):
     page.run(f"document.activeElement.blur(); {REFRESH}")
     page.wait_for("document.querySelector('#bw-title').innerText.includes('succeeded')")
     assert page.complaints == []
+
+
+def test_list_is_dense_and_live_but_moves_no_row_under_a_selection(page, live_server):
+    JobFactory.create_batch(20, queue="webhooks")
+    page.show(1366)
+    page.open(live_server.url + pages.url("job_changelist"))
+    rows = "document.querySelectorAll('#result_list tbody tr')"
+    assert page.run(f"{rows}[14].getBoundingClientRect().bottom") <= 850
+    for count in (21, 22):  # The second time, the rows are not those that the page began with.
+        page.run("document.querySelector('#action-toggle').click()")
+        assert f"{count - 1} of {count - 1} selected" in page.run("document.body.innerText")
+        JobFactory.create()
+        page.run(REFRESH)
+        page.wait_for(f"document.querySelector('#bw-tabs').innerText.includes('{count}')")
+        assert page.run(f"{rows}.length") == count - 1
+        assert "Paused while you select" in page.run(STATUS)
+        page.run("document.querySelector('#action-toggle').click()")
+        page.wait_for(f"{rows}.length === {count}")
+    assert page.barriers() == []
+    page.open(f"{live_server.url}{pages.url('job_changelist')}?q=shop")
+    assert "Updates are off" in page.run(STATUS)
+    assert page.complaints == []
+
+
+def test_page_announces_an_alert_under_the_pointer_and_says_why_it_stops(page, live_server):
+    page.show(1280)
+    page.open(live_server.url + PAGE)
+    page.call("Input.dispatchMouseEvent", type="mouseMoved", x=700, y=200)
+    failed(wire_name="mail.news")
+    page.run(REFRESH)
+    page.wait_for("document.querySelector('.bw-overview').innerText.includes('mail.news')")
+    assert "mail.news" in page.run("document.querySelector('[role=alert]').textContent")
+    page.call("Network.setBlockedURLs", urls=["*"])
+    page.run(REFRESH)
+    page.wait_for(f"{STATUS}.includes('unreachable')")
+    page.call("Network.setBlockedURLs", urls=[])
+    page.call("Network.clearBrowserCookies")
+    page.run(REFRESH)
+    page.wait_for(f"{STATUS}.includes('logged out')")
 
 
 @pytest.mark.timeout(600)

@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 def test_every_page_keeps_to_its_number_of_queries(admin_client):
     Incident(dead=12)
     numbers = {name: len(times.queries_of(e)) for name, e in times.requests(admin_client).items()}
-    assert numbers.pop(pages.FIRST) <= 30
+    assert max(numbers.pop(pages.FIRST + span) for span in ("", ", 24h", ", 7d")) <= 30
     most = 12 + (connection.vendor == "mysql")  # It follows dependents in steps.
     assert {name: number for name, number in numbers.items() if number > most} == {}
 
@@ -56,9 +56,9 @@ def test_list_says_that_a_job_is_being_retried_and_what_it_raised(admin_client):
     assert ">SMTPException<" in text
 
 
-def test_quiet_first_page_shows_the_day(admin_client):
+def test_first_page_can_show_the_day(admin_client):
     f.AttemptCountFactory.create(number=1_234, period=f.current_period() - 300 * f.MINUTE)
-    assert "1,234 runs" in text_of(admin_client.get(pages.lists()[pages.FIRST]))
+    assert "1,234 succeeded" in text_of(admin_client.get(pages.lists()[pages.FIRST] + "?span=24h"))
 
 
 def test_last_lines_of_a_running_job_are_sensitive(person):

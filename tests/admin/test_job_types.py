@@ -115,18 +115,18 @@ def test_hours_are_in_the_users_time_zone(settings):
             each for each in monitor.type_views(clock=NOON) if each.name == "tests.admin.export"
         )
     assert view is not None
-    for hours in (view.hours, listed.hours):
+    for hours in (view.history.periods, listed.history.periods):
         assert [hours[place].number for place in (0, 1, 23)] == [6, 1, 8]
         assert hours[0].at == NOON - timedelta(minutes=30)
-    assert (view.day.number, view.day.failed) == (listed.day.number, listed.day.failed) == (15, 2)
-    assert view.day.ran(0.5) == listed.day.ran(0.5)
+    for total in (view.history.total, listed.history.total):
+        assert (total.number, total.failed, total.ran(0.5)) == (15, 2, timedelta(seconds=6.5))
 
 
 def test_page_of_a_type_says_what_it_does_and_leads_to_its_jobs(person):
     count(1_234)
     count(5, kind="timed_out")
     text = text_of(person(VIEW, "view_job").get(url("change")))
-    for words in ("Write an order into a file.", "1,239", "?type=tests.admin.export", "Hour"):
+    for words in ("Write an order into a file.", "1,239", "?type=tests.admin.export", "Durations"):
         assert words in text
     assert "More that nobody" not in text
     assert "Run one job now" not in text, "no permission, no control"

@@ -186,10 +186,12 @@ def test_without_csrf_token_nothing_happens(django_user_model):
     assert not Queue.objects.exists()
 
 
-def test_address_of_one_queue_leads_to_the_page_of_all(person):
-    QueueFactory.create(name="mail")
-    response = person().get(reverse("admin:backwave_queue_change", args=["mail"]))
-    assert response["Location"] == LIST
+def test_each_queue_links_to_its_charts(person):
+    JobFactory.create(queue="mail")
+    page = reverse("admin:backwave_queue_change", args=["mail"])
+    assert page in text_of(person().get(LIST))
+    assert "1 due, 0 running" in text_of(person().get(page))
+    assert person("view_job").get(page).status_code == 403
 
 
 def test_rows_are_neither_added_nor_deleted(admin_client):
@@ -203,3 +205,12 @@ def test_rows_are_neither_added_nor_deleted(admin_client):
 def test_pause_form_loads_the_styles_of_its_date_and_time_pickers(admin_client):
     url = reverse("admin:backwave_queue_pause", args=["default"])
     assert "admin/css/widgets.css" in text_of(admin_client.get(url))
+
+
+@pytest.mark.parametrize("executing", [1, 2])
+def test_page_says_when_all_slots_are_taken(person, executing):
+    PumpFactory.create(pool_size=2, executing=executing, seen_at=timezone.now())
+    text = text_of(person().get(LIST))
+    assert {words in text for words in ("all slots taken", "Shut down pump", "timeout=")} == {
+        executing == 2
+    }

@@ -62,8 +62,12 @@ class Incident:
         self._schedule("exchange rates", "rates.fetch", "0 */4 * * *", state="dead_lettered")
         self._pause("mail", "the provider is down")
         self._order()
-        failed = {"kind": "failed", "number": 3 * dead}
-        f.AttemptCountFactory.create(wire_name="mail.send_campaign", queue="mail", **failed)
+        failed = {"kind": "failed", "number": dead // 2, "wait_step": 7, "run_step": 7}
+        for age in range(1, 7):
+            at = f.current_period() - age * 5 * MINUTE
+            f.AttemptCountFactory.create(
+                wire_name="mail.send_campaign", queue="mail", period=at, **failed
+            )
         f.LimitFactory.create(key="tenant:*", rate="100/minute")
 
     def add_extremes(self) -> None:

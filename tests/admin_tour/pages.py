@@ -43,6 +43,8 @@ def details() -> dict[str, str]:
         "running job": url("job_change", models.Lease.objects.latest("pk").job_id),
         "step of a workflow": url("job_change", _failed("dead_lettered", "feed.parse").pk),
         "job type": url("jobtype_change", _failed("dead_lettered").wire_name),
+        "queue": url("queue_change", "mail"),
+        "week of a queue": url("queue_change", "mail") + "?span=7d",
         "schedule": url("schedule_change", keys["schedule"]),
         "workflow": url("workflow_change", keys["workflow"]),
         "log entry": url("operatoraction_change", models.OperatorAction.objects.latest("pk").pk),
@@ -63,13 +65,16 @@ def questions() -> dict[str, str]:
 
 
 def searches() -> dict[str, str]:
-    """Return lists of jobs. Many match nothing, because such a search has most to read."""
+    """Return long spans, and lists of jobs. Many match nothing, which takes longest."""
     queries = (
         "state=scheduled",
         "state=scheduled&timing=due",
         "state=scheduled&timing=delayed",
         "state=scheduled&timing=retrying",
+        "state=scheduled&o=due",
+        "state=scheduled&timing=retrying&o=-due",
         "state=succeeded",
+        "state=succeeded&o=ended",
         "state=dead_lettered",
         "state=dead_lettered&error=KeyError",
         "state=succeeded&type=mail.none",
@@ -91,6 +96,13 @@ def searches() -> dict[str, str]:
     jobs, failed = url("job_changelist"), _failed("dead_lettered", "mail.send_campaign")
     return {
         **{f"jobs `{query}`": f"{jobs}?{query}" for query in queries},
+        **{
+            f"{name}, {span}": f"{page}?span={span}"
+            for name, page in lists().items()
+            for span in ("24h", "7d")
+            if name in {FIRST, "job types"}
+        },
+        "week of a job type": url("jobtype_change", "shop.charge") + "?span=7d",
         "jobs of a workflow": f"{jobs}?workflow={_keys()['workflow']}",
         "jobs of a failure": f"{jobs}?type={failed.wire_name}&fingerprint={failed.fingerprint}",
     }

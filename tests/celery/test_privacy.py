@@ -6,6 +6,7 @@ import pytest
 from celery import signals
 from django.urls import reverse
 
+from backwave_django.celery_broker.messages import Message
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.celery.mill import work
@@ -96,3 +97,20 @@ def test_active_hides_the_arguments_if_it_is_asked_to(app, transactional_db, tmp
         finally:
             gate.touch()
     assert answers == ["***", [str(gate)]]
+
+
+@pytest.mark.parametrize("how", [{"serializer": "pickle"}, {"compression": "gzip"}], ids=str)
+@pytest.mark.parametrize(("name", "expected"), [("y", ["spelt"]), ("password", [])])
+def test_undecoded_arguments_show_their_text_without_secrets(
+    harness, admin_client, how, name, expected
+):
+    app = work.add.app
+    app.send_task(work.add.name, ["barley"], {name: "spelt"}, **how)
+    assert shown(admin_client, "not decoded", "barley", "spelt") == ["not decoded", *expected]
+
+
+@pytest.mark.parametrize("options", [{}, {"argsrepr": "***"}], ids=str)
+def test_a_message_that_is_stored_again_hides_what_it_hid(harness, admin_client, options):
+    work.echo.apply_async(["barley"], **options)
+    Job.objects.update(payload=Message.from_payload(Job.objects.get().payload).to_payload(["x"]))
+    assert shown(admin_client, "barley") == ([] if options else ["barley"])

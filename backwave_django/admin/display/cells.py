@@ -14,7 +14,7 @@ from django.utils.translation import gettext as _
 from backwave_django import monitor
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
-from backwave_django.monitor.formats import format_duration
+from backwave_django.monitor.formats import format_distance, format_duration
 
 if TYPE_CHECKING:
     from backwave_django.monitor import PumpView
@@ -80,7 +80,7 @@ def instant(at: datetime | None, *, now: datetime | None = None) -> SafeString |
     if at is None:
         return NOTHING
     present = now or timezone.now()
-    distance = format_duration(abs(at - present))
+    distance = format_distance(abs(at - present))
     text = _("in %(span)s") if at > present else _("%(span)s ago")
     return format_html(
         '<time datetime="{}" title="{}">{}</time>',

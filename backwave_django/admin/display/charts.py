@@ -6,7 +6,7 @@ Coordinates are strings, because templates would localize numbers.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -17,9 +17,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from backwave_django import monitor
+from backwave_django.admin.display import cells
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILURES
-from backwave_django.monitor import LastHour, Minute, Run, Runs, ScheduleView
+from backwave_django.monitor import History, Run, Runs, ScheduleView
 from backwave_django.monitor.health.overview import Mark
 
 #: A bar and the gap after it.
@@ -28,8 +29,8 @@ GAP: Final = 2
 HEIGHT: Final = 100
 #: The minimum height of a bar, so that every number above zero is visible.
 LEAST: Final = 3
-#: The height of a number on a scale.
-LEVEL_GAP: Final = 12
+#: One side of the zero line is at most this many times higher, so that the labels keep apart.
+MAX_RATIO: Final = 6
 #: The maximum number of names in a title.
 MAX_NAMED: Final = 10
 
@@ -69,71 +70,70 @@ def clock_time(at: datetime) -> str:
     return date_format(monitor.local(at), "TIME_FORMAT")
 
 
-def activity_chart(activity: LastHour, marks: Sequence[Mark]) -> Chart | None:
-    """Return the chart of the last hour: successes above the line, failures below it.
+def time_in(history: History, at: datetime) -> str:
+    """Return a time of day, with its day if the history is longer than one."""
+    if history.span.steps * history.span.step <= timedelta(days=1):
+        return clock_time(at)
+    return f"{date_format(monitor.local(at), 'D j')}, {clock_time(at)}"
 
-    Returns ``None`` if no job has ended in that hour.
-    """
-    minutes = activity.minutes
-    above = max(minute.succeeded for minute in minutes)
-    below = max(minute.failed for minute in minutes)
-    if not above + below:
-        return None
-    scale = (HEIGHT - 2 * LEAST) / (above + below)
+
+def activity_chart(history: History, marks: Sequence[Mark]) -> Chart:
+    """Return the chart of attempts: successes above the zero line, failures below it."""
+    above = max(runs.succeeded for runs in history.periods)
+    below = max(runs.failed for runs in history.periods)
+    above, below = (
+        most and max(most, max(above, below) // MAX_RATIO + 1) for most in (above, below)
+    )
+    scale = (HEIGHT - 2 * LEAST) / (above + below or 1)
     line = HEIGHT - LEAST - below * scale if below else HEIGHT
-    words = {"succeeded": activity.succeeded, "failed": activity.failed, "most": f"{above:,}"}
-    label = _("%(succeeded)s jobs succeeded and %(failed)s failed in the last hour.") % words
-    bars = [
-        *_marks(marks, activity.since),
-        *(
-            each
-            for place, minute in enumerate(minutes)
-            for each in _ended(place, minute, line, scale)
-        ),
-    ]
+    bars = []
+    for place, runs in enumerate(reversed(history.periods)):
+        title = f"{time_in(history, runs.at)}: {_format_ends(runs)}"
+        for kind, number in (("good", runs.succeeded), ("bad", runs.failed)):
+            if number:
+                height = max(number * scale, LEAST)
+                y = line - height if kind == "good" else line
+                bars.append(bar((place * STEP, y), (STEP - 1, height), kind, title))
+    notes = tuple(f"{time_in(history, mark.at)} {mark.text}" for mark in marks)
+    for mark, note in zip(marks, notes, strict=True):
+        x = (mark.at - history.total.at) / history.span.step * STEP
+        bars.append(bar((x, 0), (history.span.steps / 50, HEIGHT), "mark", note))
+    levels = {line - above * scale: f"{above:,}", line + below * scale: f"{below:,}", line: "0"}
+    return replace(_over_time(history, _format_ends(history.total), bars, levels), notes=notes)
+
+
+def lengths_chart(history: History, length: Callable[[Runs, float], timedelta | None]) -> Chart:
+    """Return the chart of waits or durations: each period's median in front of its p95."""
+
+    def describe(runs: Runs) -> str:
+        return f"p50 {cells.duration(length(runs, 0.5))}, p95 {cells.duration(length(runs, 0.95))}"
+
+    longest = max(length(runs, 0.95) or timedelta.resolution for runs in history.periods)
+    bars = []
+    for place, runs in enumerate(reversed(history.periods)):
+        title = f"{time_in(history, runs.at)}: {describe(runs)}"
+        for kind, share in (("tail", 0.95), ("plan", 0.5)):
+            if found := length(runs, share):
+                height = max(HEIGHT * found / longest, 1)
+                bars.append(bar((place * STEP, HEIGHT - height), (STEP - 1, height), kind, title))
+    levels = {0.0: cells.duration(longest), HEIGHT: "0"}
+    return _over_time(history, describe(history.total), bars, levels)
+
+
+def _over_time(history: History, label: str, bars: list[Bar], levels: dict[float, str]) -> Chart:
     return Chart(
-        width=f"{len(minutes) * STEP}",
+        width=f"{history.span.steps * STEP}",
         height=f"{HEIGHT}",
         label=label,
         bars=tuple(bars),
-        ticks=tuple(clock_time(minute.at) for minute in minutes[:: len(minutes) // 4]),
-        notes=tuple(f"{clock_time(mark.at)} {mark.text}" for mark in marks),
-        levels=_levels((line - above * scale, above), (line + below * scale, below), (line, 0)),
+        ticks=tuple(time_in(history, e.at) for e in history.periods[:: -history.span.steps // 4]),
+        levels=tuple((f"{y:g}%", text) for y, text in levels.items()),
     )
 
 
-def _levels(*wanted: tuple[float, int]) -> tuple[tuple[str, str], ...]:
-    """Return the lines of a scale, except for those that an earlier one would overlap."""
-    kept: list[tuple[float, int]] = []
-    for y, number in wanted:
-        if all(abs(y - other) >= LEVEL_GAP for other, _number in kept):
-            kept.append((y, number))
-    return tuple((f"{y:g}%", f"{number:,}") for y, number in kept)
-
-
-def _ended(place: int, minute: Minute, line: float, scale: float) -> Iterator[Bar]:
-    x, width = place * STEP, STEP - GAP
-    if not minute.known:
-        title = _("Not counted: too many jobs have ended since then.")
-        yield bar((x, 0), (STEP, HEIGHT), "unknown", title)
-        return
-    words = {
-        "time": clock_time(minute.at),
-        "succeeded": f"{minute.succeeded:,}",
-        "failed": f"{minute.failed:,}",
-    }
-    title = _("%(time)s: %(succeeded)s succeeded, %(failed)s failed") % words
-    if minute.succeeded:
-        height = max(minute.succeeded * scale, LEAST)
-        yield bar((x, line - height), (width, height), "good", title)
-    if minute.failed:
-        yield bar((x, line), (width, max(minute.failed * scale, LEAST)), "bad", title)
-
-
-def _marks(marks: Iterable[Mark], since: datetime) -> Iterator[Bar]:
-    for mark in marks:
-        x = (mark.at - since).total_seconds() / 60 * STEP
-        yield bar((x, 0), (1, HEIGHT), "mark", f"{clock_time(mark.at)} {mark.text}")
+def _format_ends(runs: Runs) -> str:
+    words = {"succeeded": f"{runs.succeeded:,}", "failed": f"{runs.failed:,}"}
+    return _("%(succeeded)s succeeded, %(failed)s failed") % words
 
 
 #: Failures are taller than successes, so that colour is not the only cue.
@@ -165,37 +165,24 @@ _LINE: Final = 24
 _MIN_FAILED_HEIGHT: Final = 1.5
 
 
-def attempts_chart(periods: Sequence[Runs], *, zoom: int = 1) -> Chart | None:
-    """Return how many attempts ended in each period, failures at the bottom; ``None`` without any.
-
-    The newest period comes first in ``periods``, and last in the picture. ``zoom`` is how many
-    times higher than a line the page draws it.
-    """
+def attempts_chart(history: History) -> Chart | None:
+    """Return how many attempts ended in each period, failures at the bottom; ``None`` for none."""
+    periods = history.periods
     maximum = max(runs.number for runs in periods)
     if not maximum:
         return None
     bars = []
     for place, runs in enumerate(reversed(periods)):
-        whole = max(_LINE * runs.number / maximum, LEAST / zoom) if runs.number else 0
+        whole = max(_LINE * runs.number / maximum, LEAST) if runs.number else 0
         share = runs.failed / runs.number if runs.number else 0
-        failed = min(max(whole * share, _MIN_FAILED_HEIGHT / zoom), whole) if share else 0
-        title = f"{clock_time(runs.at)}: {_format_runs(runs.number, runs.failed)}"
+        failed = min(max(whole * share, _MIN_FAILED_HEIGHT), whole) if share else 0
+        title = f"{time_in(history, runs.at)}: {_format_runs(runs.number, runs.failed)}"
         if whole > failed:
             bars.append(bar((place * 6, _LINE - whole), (5, whole - failed), "good", title))
         if failed:
             bars.append(bar((place * 6, _LINE - failed), (5, failed), "bad", title))
-    label = _format_runs(*map(sum, zip(*((e.number, e.failed) for e in periods), strict=True)))
+    label = _format_runs(history.total.number, history.total.failed)
     return Chart(f"{len(periods) * 6}", f"{_LINE}", label, tuple(bars))
-
-
-def hours_chart(hours: Sequence[Runs]) -> Chart | None:
-    """Return ``attempts_chart`` of a day, with the time of every sixth hour below it."""
-    chart = attempts_chart(hours, zoom=5) if hours else None
-    return chart and replace(
-        chart,
-        ticks=tuple(clock_time(runs.at) for runs in hours[::-6]),
-        levels=_levels((0, max(runs.number for runs in hours)), (HEIGHT, 0)),
-    )
 
 
 def _format_runs(number: int, failed: int) -> str:

@@ -11,14 +11,14 @@ from collections.abc import Callable
 from datetime import date, time, timedelta
 from decimal import Decimal
 from io import StringIO
-from typing import Final
+from typing import Any, Final
 from uuid import UUID
 
 from django.utils.translation import gettext as _
 from django.views.debug import SafeExceptionReporterFilter
 
 from backwave_django.core.errors import UndecodablePayload
-from backwave_django.jobs.payload.codec import BESIDE_CALL, decode
+from backwave_django.jobs.payload.codec import BESIDE_CALL, MESSAGE, decode
 from backwave_django.jobs.payload.encryption import NoKey, decrypt
 from backwave_django.jobs.payload.extended_types import MASK
 
@@ -41,7 +41,7 @@ def is_secret(name: object) -> bool:
 
 def shape_of(text: str | None) -> str:
     """Return the keys, types and sizes of an encoded value, and none of its values."""
-    return _render(text, _shape)
+    return _render(text, _shape, shows_values=False)
 
 
 def values_of(text: str | None) -> str:
@@ -74,8 +74,25 @@ def preview_of(payload: str | None) -> str:
         f"{name}={json.dumps(value, ensure_ascii=False, default=_kind)}"
         for name, value in named.items()
     ]
-    line = ", ".join(["…", *parts] if call.get("args") else parts)
+    line = _note_on_undecoded(call) or ", ".join(["…", *parts] if call.get("args") else parts)
     return line if len(line) <= PREVIEW_CHARS else f"{line[: PREVIEW_CHARS - 1]}…"
+
+
+def _note_on_undecoded(call: Any, *, shows_values: bool = True) -> str:
+    """Return what is known of a Celery task's pickled or compressed arguments; otherwise ``""``.
+
+    Celery's own text for the keyword arguments is left out if it may name a secret.
+    """
+    try:
+        message = json.loads(call[MESSAGE])
+        if call["args"] or call["kwargs"] or "body" not in message or "masks" in message:
+            return ""
+        named = str(message["headers"].get("kwargsrepr") or "{}")
+    except (LookupError, TypeError, ValueError, AttributeError):  # This is not a task of Celery.
+        return ""
+    if not shows_values or named == "{}" or is_secret(named):
+        return _("not decoded")
+    return _("not decoded, kwargsrepr: %(text)s") % {"text": named}
 
 
 def _kind(value: object) -> str:
@@ -89,13 +106,17 @@ def size_of(text: str | None) -> int:
     return len((text or "").encode())
 
 
-def _render(text: str | None, view: Callable[[object], object]) -> str:
+def _render(
+    text: str | None, view: Callable[[object], object], *, shows_values: bool = True
+) -> str:
     if text is None:
         return ""
     try:
         value = decode(text)
     except UndecodablePayload as error:
         return _("This value cannot be decoded: %(problem)s") % {"problem": error.problem}
+    if note := _note_on_undecoded(value, shows_values=shows_values):
+        return note[:MAX_CHARS]
     # Indentation multiplies the size of a deep value, so only what is shown gets written.
     shown = StringIO()
     for piece in _ENCODER.iterencode(view(_plain(value))):

@@ -71,7 +71,7 @@ class JobAdmin(ActingAdmin):
     list_display = (
         "short_id",
         "wire_name",
-        "queue",
+        "queue_name",
         "state_badge",
         "attempt",
         "due",
@@ -87,7 +87,7 @@ class JobAdmin(ActingAdmin):
         return super().get_queryset(request).only(*LISTED)
 
     def get_list_display(self, request: HttpRequest) -> list[Any]:
-        """Put the arguments below the type, for users who may see them."""
+        """Put the arguments beside the type, for users who may see them."""
         replacements: dict[Any, str] = {"wire_name": "call"} if sees_sensitive(request) else {}
         return [replacements.get(column, column) for column in super().get_list_display(request)]
 
@@ -235,7 +235,14 @@ class JobAdmin(ActingAdmin):
     def call(self, job: Job) -> SafeString:
         """Return the job's type, and the start of its arguments."""
         preview = getattr(job, "preview", "")
-        return format_html('{}<div class="bw-note">{}</div>', job.wire_name, preview)
+        return format_html(
+            '<div>{0} <span class="bw-note" title="{1}">{1}</span></div>', job.wire_name, preview
+        )
+
+    @admin.display(description=gettext_lazy("queue"))
+    def queue_name(self, job: Job) -> SafeString:
+        """Return the queue in a box, which keeps a narrow column from breaking its name."""
+        return format_html("<div>{}</div>", job.queue)
 
     @admin.display(description=gettext_lazy("state"))
     def state_badge(self, job: Job) -> SafeString:

@@ -5,14 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Final
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final
 
-from django.db.models import QuerySet
+from django.contrib.admin.views.main import ORDER_VAR
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from msgspec import Struct
+from msgspec.structs import replace
 
 from backwave_django import monitor
 from backwave_django.admin.base.changelist import KeysetChangeList
@@ -41,6 +44,8 @@ _TIMINGS: Final = {
     "delayed": gettext_lazy("delayed"),
     "retrying": gettext_lazy("retrying"),
 }
+#: States that have a tab even without jobs.
+_USUAL: Final = frozenset({JobState.LEASED, JobState.SUCCEEDED, JobState.DEAD_LETTERED})
 #: Conditions that users type, each with its label and an example.
 _TYPED: Final = (
     ("error", gettext_lazy("Error"), "TimeoutError"),
@@ -92,12 +97,55 @@ class JobChangeList(KeysetChangeList):
         """The state that was asked for; none for all."""
         return self.wanted.state
 
+    @cached_property
+    def _counts(self) -> Mapping[JobState, monitor.Capped]:
+        return monitor.job_counts()
+
+    @property
+    def _sortable(self) -> str:
+        """The column by which this tab can be sorted, because its index finds the jobs."""
+        if self.state is JobState.SCHEDULED:
+            return "due"
+        return "ended" if self.state in TERMINAL else "short_id"
+
+    @property
+    def order(self) -> str:
+        """The column that the user sorts by, with a minus for descending; otherwise ``""``."""
+        asked: str = self.params.get(ORDER_VAR, "")
+        return asked if asked.removeprefix("-") == self._sortable else ""
+
+    @property
+    def _is_by_due_time(self) -> bool:
+        """Whether all scheduled jobs get sorted. Indexes order them only within each priority."""
+        return self.order.endswith("due") and not self._counts[JobState.SCHEDULED].more
+
     def segments(self) -> Sequence[Segment]:
-        """Scheduled jobs in claim order, ended ones by when they ended, others newest first."""
-        return selection.segments_of(self.state)
+        """Return the order of the state's index in the chosen direction, or that of due times."""
+        found = selection.segments_of(self.state)
+        if self._is_by_due_time:
+            # SQLite uses an index for each side of an OR only if the side names its first column.
+            plain, keyed = (each.condition & Q(queue__gte="") for each in found)
+            found = [Segment(columns=("due_at", "id"), condition=plain | keyed)]
+        if not self.order:
+            return found
+        descending = self.order.startswith("-")
+        return [replace(each, descending=descending) for each in found[:: -1 if descending else 1]]
+
+    @property
+    def headers(self) -> list[Any]:
+        """Return the column headers. One of them has a link that sorts by it."""
+        found, column = super().headers, self._sortable
+        order = self.order or ("" if column == "due" else f"-{column}")
+        link = self.get_query_string({ORDER_VAR: f"-{column}" if order == column else column})
+        direction = {column: "ascending", f"-{column}": "descending"}.get(order)
+        found[self.list_display.index(column)].update(link=link, direction=direction)
+        return found
 
     def get_results(self, request: HttpRequest) -> None:
         """Read one page, the errors of its failing jobs, and the arguments if they are shown."""
+        if self.state is not None:  # The other column of times is empty in this tab.
+            empty = {"due", "ended"} - {self._sortable}
+            self.list_display = [each for each in self.list_display if each not in empty]
         super().get_results(request)
         errors, now = monitor.errors_of(self.page.rows), self.wanted.now
         waiting = monitor.label_waits(self.page.rows, clock=now)
@@ -131,8 +179,7 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def tabs(self) -> list[Tab]:
-        """A tab for all jobs, one for each timing of scheduled jobs, and one for each state."""
-        counts = monitor.job_counts()
+        """The tabs of all jobs, timings and states. Rare states have one if they have jobs."""
         timings: Mapping[str, monitor.Capped] = {}
         with suppress(StatementTimeout), statement_timeout():
             timings = timing_counts(now=self.wanted.now)
@@ -142,7 +189,15 @@ class JobChangeList(KeysetChangeList):
                 self._tab(label, timings.get(timing), JobState.SCHEDULED.value, timing)
                 for timing, label in _TIMINGS.items()
             ),
-            *(self._tab(label, counts[JobState(state)], state) for state, label in STATE_CHOICES),
+            *(
+                self._tab(label, number, state)
+                for state, label in STATE_CHOICES
+                for number in [self._counts[JobState(state)]]
+                # The three timings together stand for the scheduled jobs.
+                if (state == self.state and not self.timing)
+                or state in _USUAL
+                or (number and state != JobState.SCHEDULED)
+            ),
         ]
 
     @property
@@ -181,12 +236,12 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def order_note(self) -> str:
-        """Return in which order the list is."""
-        if self.state is JobState.SCHEDULED:
-            return _("Next to run first.")
-        if self.state in TERMINAL:
-            return _("Last ended first.")
-        return _("Newest first.")
+        """Return what the column headers do not say about the order."""
+        if self.state is None:
+            return _("To sort by due time or end, choose a state.")
+        if self.state is JobState.SCHEDULED and not self._is_by_due_time:
+            return _("Sorted by queue, then by priority, then by due time.")
+        return ""
 
     def _tab(
         self,

@@ -18,10 +18,8 @@ from backwave_django.monitor.health.alerts import alerts, read_alert_inputs
 from backwave_django.monitor.pumps import PumpView, hide_problems
 from backwave_django.monitor.queues import QueueView, worst_first
 from backwave_django.monitor.schedules import ScheduleView
-from backwave_django.monitor.stats.attempts import Runs
+from backwave_django.monitor.stats.attempts import HOUR, History, Span, history
 from backwave_django.monitor.stats.counts import Capped, job_counts
-from backwave_django.monitor.stats.job_types import last_day
-from backwave_django.monitor.stats.last_hour import LastHour, activity
 
 #: Rows of each list.
 MOST: Final = 5
@@ -44,9 +42,7 @@ class Overview(NamedTuple):
     clock: datetime
     alerts: tuple[Alert, ...]
     counts: Mapping[JobState, Capped]
-    activity: LastHour
-    #: The last 24 hours, newest first. They are read only if there is no alert.
-    day: Sequence[Runs]
+    activity: History
     marks: Sequence[Mark]
     due: Capped
     oldest_due: datetime | None
@@ -58,7 +54,7 @@ class Overview(NamedTuple):
     actions: Sequence[OperatorAction]
 
 
-def overview(*, clock: datetime, sensitive: bool = True) -> Overview:
+def overview(*, clock: datetime, span: Span = HOUR, sensitive: bool = True) -> Overview:
     """Return the state of the whole system at ``clock``, the database's time.
 
     Without ``sensitive``, the alerts do not quote the errors of pumps.
@@ -71,7 +67,7 @@ def overview(*, clock: datetime, sensitive: bool = True) -> Overview:
     oldest = (view.counts.oldest_due for view in seen.queues)
     log = OperatorAction.objects.using(alias).filter(part_of__isnull=True)
     actions = list(log.order_by("-id")[:MAX_ACTIONS])
-    ended = activity(clock=clock)
+    ended = history(span, clock=clock)
     due = [view.counts.due for view in seen.queues]
     problems = alerts(clock=clock, seen=seen)
     return Overview(
@@ -79,8 +75,7 @@ def overview(*, clock: datetime, sensitive: bool = True) -> Overview:
         alerts=problems,
         counts=job_counts(),
         activity=ended,
-        day=() if problems else last_day(clock=clock),
-        marks=sorted(_marks(actions, seen.pumps, since=ended.since)),
+        marks=sorted(_marks(actions, seen.pumps, since=ended.total.at))[-MOST:],
         due=Capped(sum(each.number for each in due), more=any(each.more for each in due)),
         oldest_due=min(filter(None, oldest), default=None),
         failures=sorted(seen.failing, key=lambda row: row.is_acknowledged)[:MOST],

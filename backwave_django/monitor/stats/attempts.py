@@ -1,22 +1,25 @@
-"""How attempts ended lately, from the counts that pumps store."""
+"""How attempts ended lately, from the counts that pumps store.
+
+The counts outlive the jobs, so a requeue or a deletion does not change them.
+"""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from django.db.models import Sum
+from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, PERIOD, percentile
 from backwave_django.models import AttemptCount
+from backwave_django.monitor.formats import local
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 
-#: The last hour has a place for each period that pumps count in.
-PERIODS: Final = timedelta(hours=1) // PERIOD
 #: A larger count of one period is damaged, and could make a sum overflow.
 MAX_COUNTED: Final = 10**12
 
@@ -33,20 +36,22 @@ def attempts_since(at: datetime) -> Mapping[str, int]:
 class Runs:
     """The attempts that ended in a period that began ``at``.
 
-    ``waits`` and ``runs`` have a count for each step of ``core.lifecycle.attempt_counts``. They are
-    empty if only the numbers of attempts were read.
+    ``waits`` and ``runs`` have a count for each step of ``core.lifecycle.attempt_counts``.
     """
 
     def __init__(self, at: datetime) -> None:
         self.at = at
-        self.number = self.failed = 0
+        self.number = self.succeeded = self.failed = 0
         self.waits: Counter[int] = Counter()
         self.runs: Counter[int] = Counter()
 
-    def add(self, number: int, *, failed: int) -> None:
-        """Count more attempts, of which some failed."""
-        self.number += number
-        self.failed += failed
+    def add(self, part: _Part) -> None:
+        """Count more attempts."""
+        self.number += part.number
+        self.succeeded += part.succeeded
+        self.failed += part.failed
+        self.waits[part.wait_step] += part.number
+        self.runs[part.run_step] += part.number
 
     def waited(self, share: float) -> timedelta | None:
         """Return how long this share of them waited at most, from when their jobs were due."""
@@ -62,36 +67,100 @@ def _length(steps: Counter[int], share: float) -> timedelta | None:
     return None if seconds is None else timedelta(seconds=seconds)
 
 
-class _Part(NamedTuple):
-    """The attempts of one queue and period."""
+class Span(NamedTuple):
+    """A time up to now, divided into periods. ``key`` names it in URLs."""
 
-    queue: str
-    at: datetime
+    key: str
+    label: object
+    step: timedelta
+    steps: int
+
+
+HOUR: Final = Span("1h", gettext_lazy("Last hour"), PERIOD, 12)
+DAY: Final = Span("24h", gettext_lazy("Last 24 hours"), timedelta(hours=1), 24)
+WEEK: Final = Span("7d", gettext_lazy("Last 7 days"), timedelta(hours=3), 56)
+SPANS: Final = {span.key: span for span in (HOUR, DAY, WEEK)}
+
+
+class History(NamedTuple):
+    """The attempts of a span: in all, and in each period by the user's clock, newest first."""
+
+    span: Span
+    total: Runs
+    periods: tuple[Runs, ...]
+
+    @classmethod
+    def empty(cls, span: Span, clock: datetime) -> History:
+        """Return a history without attempts."""
+        last = clock - (local(clock).replace(tzinfo=ALL_TIME.tzinfo) - ALL_TIME) % span.step
+        periods = tuple(Runs(last - age * span.step) for age in range(span.steps))
+        return cls(span, Runs(periods[-1].at), periods)
+
+
+class _Part(NamedTuple):
+    """Attempts of one period, or of all if ``age`` is -1. A step of -1 was not read."""
+
+    name: str
+    age: int
+    wait_step: int
+    run_step: int
     number: int
+    succeeded: int
     failed: int
 
 
-_OF_QUEUES: Final = Statement(
+_SUMS: Final = ", ".join(f"CAST(sum({name}) AS {{bigint}}) AS {name}" for name in _Part._fields[4:])
+
+
+def _grouped(name: str, steps: str) -> Statement[_Part]:
+    text = f"""
+WITH part AS (
+  SELECT {name} AS name, {{steps_since:c.period}} AS age, c.wait_step, c.run_step,
+    sum(c.number) AS number,
+    sum(CASE WHEN c.kind = 'succeeded' THEN c.number ELSE 0 END) AS succeeded,
+    sum(CASE WHEN c.kind IN {{failing}} THEN c.number ELSE 0 END) AS failed
+  FROM {{attempt_count}} c{{index:backwave_attempt_count_key}}
+  WHERE c.period >= %(since)s AND c.period <= %(now)s AND c.kind NOT IN {{bodiless}}
+    AND c.number BETWEEN 0 AND %(most)s
+    AND %(queue)s IN ('', c.queue) AND %(type)s IN ('', c.wire_name)
+  GROUP BY 1, 2, 3, 4)
+SELECT name, age, {steps}, {_SUMS} FROM part GROUP BY 1, 2, 3, 4
+UNION ALL
+SELECT name, -1, wait_step, run_step, {_SUMS} FROM part GROUP BY 1, 3, 4
+"""  # noqa: S608 - constants
+    return Statement(text, _Part)
+
+
+# Lists show no durations by period, so the database sums up most of their rows.
+_NO_STEPS: Final = "-1 AS wait_step, -1 AS run_step"
+_BY: Final = {name: _grouped(f"c.{name}", _NO_STEPS) for name in ("queue", "wire_name")}
+_TOGETHER: Final = _grouped("''", "wait_step, run_step")
+
+
+def history(span: Span, *, clock: datetime, queue: str = "", wire_name: str = "") -> History:
+    """Return the attempts of one queue, of one job type, or all of them."""
+    return _read(_TOGETHER, span, clock, {"queue": queue, "type": wire_name})[""]
+
+
+def histories(
+    span: Span, *, clock: datetime, by: Literal["queue", "wire_name"]
+) -> Mapping[str, History]:
+    """Return the attempts of each queue or job type. Only their totals have waits and durations.
+
+    Any other name has an empty history.
     """
-SELECT c.queue, c.period AS at, CAST(sum(c.number) AS {bigint}) AS number,
-  CAST(sum(CASE WHEN c.kind IN {failing} THEN c.number ELSE 0 END) AS {bigint}) AS failed
-FROM {attempt_count} c{index:backwave_attempt_count_key}
-WHERE c.period >= %(since)s AND c.kind NOT IN {bodiless}
-  AND c.number BETWEEN 0 AND %(most)s
-GROUP BY c.queue, c.period
-""",
-    _Part,
-)
+    return _read(_BY[by], span, clock, {"queue": "", "type": ""})
 
 
-def last_hour_of_queues(*, clock: datetime) -> Mapping[str, Sequence[Runs]]:
-    """Return the attempts of each queue in the last hour, five minutes at a time, newest first."""
-    last = clock - (clock - ALL_TIME) % PERIOD
-    since = last - (PERIODS - 1) * PERIOD
-    found: defaultdict[str, list[Runs]] = defaultdict(
-        lambda: [Runs(last - age * PERIOD) for age in range(PERIODS)]
-    )
-    for part in default_store().executor.fetch(_OF_QUEUES, {"since": since, "most": MAX_COUNTED}):
-        age = max((last - part.at) // PERIOD, 0)  # a pump's clock may be ahead
-        found[part.queue][age].add(part.number, failed=part.failed)
+def _read(
+    statement: Statement[_Part], span: Span, clock: datetime, only: Mapping[str, str]
+) -> Mapping[str, History]:
+    found: defaultdict[str, History] = defaultdict(lambda: History.empty(span, clock))
+    since = History.empty(span, clock).total.at
+    # Just before the end, because the period that begins there is another one.
+    now = since + span.steps * span.step - timedelta(seconds=1)
+    given = {"since": since, "now": now, "step": span.step.seconds, "most": MAX_COUNTED, **only}
+    for part in default_store().executor.fetch(statement, given):
+        each = found[part.name]
+        (each.total if part.age < 0 else each.periods[part.age]).add(part)
     return found

@@ -14,6 +14,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor.jobs.graph import GraphNode, WorkflowGraph
 from tests.admin.conftest import VIEW, text_of
 from tests.support.factories import (
+    AttemptCountFactory,
     DependencyFactory,
     JobFactory,
     LeaseFactory,
@@ -123,10 +124,28 @@ def test_job_shows_how_long_it_waited_and_ran(person):
 
 
 @pytest.mark.django_db
-def test_main_chart_has_a_scale_for_successes_and_for_failures(admin_client):
-    now = timezone.now()
-    JobFactory.create_batch(3, state="succeeded", terminal_at=now)
-    JobFactory.create(state="dead_lettered", terminal_at=now)
-    page = text_of(admin_client.get(reverse("admin:app_list", args=["backwave"])))
-    found = re.findall(r'<text x="-6" y="([\d.]+)%">(\d+)<', page)
-    assert found == [("3", "3"), ("97", "1"), ("73.5", "0")]
+@pytest.mark.parametrize(
+    ("good", "bad", "labels"),
+    [(3, 1, ["3", "1", "0"]), (600, 1, ["600", "101", "0"]), (0, 9, ["0", "9"])],
+)
+def test_main_chart_needs_no_jobs_and_labels_its_zero_line(admin_client, good, bad, labels):
+    AttemptCountFactory.create(number=good)
+    AttemptCountFactory.create(number=bad, kind="failed")
+    response = admin_client.get(reverse("admin:app_list", args=["backwave"]))
+    assert f"{good} succeeded, {bad} failed" in text_of(response)
+    assert re.findall(r'<text x="-6" y="[\d.]+%">(\d+)<', response.text)[: len(labels)] == labels
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(("model", "key"), [("queue", "a_b"), ("jobtype", "a_b")])
+def test_queue_and_type_have_charts_of_three_spans(admin_client, model, key):
+    for number, hours in ((1, 0), (2, 5), (4, 150), (8, 170)):
+        at = timezone.now() - timedelta(hours=hours) - 5 * MINUTE
+        AttemptCountFactory.create(queue=key, wire_name=key, number=number, period=at)
+    AttemptCountFactory.create(number=16)
+    page = reverse(f"admin:backwave_{model}_change", args=[key])
+    for span, number in (("1h", 1), ("24h", 3), ("7d", 7), ("never", 3)):
+        text = text_of(admin_client.get(page, {"span": span}))
+        assert f'aria-label="{number} succeeded, 0 failed"' in text
+        assert "p50 200 ms, p95 290 ms" in text
+        assert "p50 6.5 s, p95 9." in text

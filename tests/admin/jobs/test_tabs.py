@@ -5,8 +5,10 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from backwave_django.models import Job
+from backwave_django.monitor.stats import counts
 from tests.admin.conftest import VIEW, text_of
-from tests.admin.jobs.test_changelist import LIST, shown
+from tests.admin.jobs.test_changelist import LIST, shown, walk
 from tests.support.factories import T0, JobFactory
 
 pytestmark = pytest.mark.django_db
@@ -40,3 +42,31 @@ def test_arguments_are_previewed_for_those_who_may_see_them_and_without_secrets(
     assert "…, to=&quot;&lt;b&gt;maria&quot;, api_key=" in page
     assert "hunter2" not in page
     assert "x" * 20 not in page
+
+
+def test_rare_states_have_a_tab_only_with_jobs(person):
+    JobFactory.create(state="cancelled")
+    labels = [tab.label for tab in person().get(LIST).context["cl"].tabs]
+    assert labels[4:] == ["running", "succeeded", "dead-lettered", "cancelled"]
+
+
+@pytest.mark.parametrize(("state", "column"), [("scheduled", "due"), ("cancelled", "ended")])
+def test_jobs_are_sorted_in_both_directions_across_pages(person, state, column):
+    jobs = [
+        JobFactory.build(state=state, queue=f"q{n % 3}", limit_key=n % 2 or None, priority=-(n % 5))
+        for n in range(55)
+    ]
+    for number, job in enumerate(reversed(jobs)):
+        setattr(job, "due_at" if column == "due" else "terminal_at", T0 + timedelta(number))
+    latest_first, client = [job.pk for job in Job.objects.bulk_create(jobs)], person()
+    for order, expected in ((column, latest_first[::-1]), (f"-{column}", latest_first)):
+        assert walk(client, "older", f"?state={state}&o={order}") == [expected[:50], expected[50:]]
+    assert 'aria-sort="ascending"' in text_of(client.get(f"{LIST}?state={state}&o={column}"))
+
+
+def test_too_many_scheduled_jobs_stay_in_the_order_of_their_index(person, monkeypatch):
+    monkeypatch.setattr(counts, "CAP", 1)
+    jobs = [JobFactory.create(queue=name, due_at=T0 - timedelta(ord(name))).pk for name in "ab"]
+    response = person().get(f"{LIST}?state=scheduled&o=-due")
+    assert shown(response) == jobs[::-1]
+    assert "Sorted by queue, then by priority" in text_of(response)

@@ -64,7 +64,7 @@ class MySQL(Database):
         "json": Word("%(?)s"),
         "text": Word("?"),
         "bytewise": Word("?"),
-        "minute": Word("LEFT(?, 16)"),
+        "steps_since": Word("TIMESTAMPDIFF(SECOND, ?, %(now)s) DIV %(step)s"),
         "name": Word("`?`"),
         "index": Word(" FORCE INDEX (?)"),
         # With IN, both servers scan a small table despite the hint, and wait for all its rows.

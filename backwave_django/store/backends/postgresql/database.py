@@ -55,7 +55,7 @@ class PostgreSQL(Database):
         "json": Word("%(?)s::jsonb"),
         "text": Word("?::text"),
         "bytewise": Word('? COLLATE "C"'),
-        "minute": Word("date_trunc('minute', ?)"),
+        "steps_since": Word("floor(date_part('epoch', %(now)s::timestamptz - ?) / %(step)s)::int"),
         # A stored retry policy, or NULL if it is none: a cast that fails would end the claim.
         "policy": Word("substring(? FROM '^([0-9]{1,5}(;[0-9.e+-]+){4})')"),
     }

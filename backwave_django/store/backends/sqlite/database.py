@@ -56,7 +56,7 @@ class SQLite(Database):
         "json": Word("%(?)s"),
         "text": Word("?"),
         "bytewise": Word("?"),
-        "minute": Word("substr(?, 1, 16)"),  # "2027-03-01 14:30"
+        "steps_since": Word("CAST((julianday(%(now)s) - julianday(?)) * 86400 / %(step)s AS INT)"),
     }
     has_one_writer = True
     take_write_lock = Statement("DELETE FROM {settle} WHERE 0")
