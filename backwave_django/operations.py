@@ -482,14 +482,14 @@ def _on_workflow(act: Callable[..., WorkflowAnswer], flow: UUID, **by: Any) -> W
 def redact_conditions(chosen: Mapping[str, str], *, action: str) -> dict[str, str]:
     """Return the conditions as the operator log keeps them, without personal data.
 
-    The log outlasts the erasure of a customer's jobs, so it never has a business object or the
-    value of a tag. For a deletion, it keeps nothing that may reveal whose jobs they were.
+    The log outlasts the erasure of a customer's jobs, so it never has a business object, a search
+    text or a tag's value. For a deletion, it keeps nothing that may reveal whose jobs they were.
     """
     return {name: _redact(name, text, action=action) for name, text in chosen.items()}
 
 
 def _redact(name: str, text: str, *, action: str) -> str:
-    if name == "about":
+    if name in {"about", "search"}:
         return "..."
     if name == "tag":
         return text.partition("=")[0]

@@ -52,11 +52,11 @@ def begin(
 ) -> tuple[tuple[ActionAnswer, ...], int]:
     """Requeue the first of up to 10,000 jobs; return their answers, and how many jobs follow.
 
-    No job follows if none of the first could be requeued.
+    The first have the commonest message. No job follows if none of them could be requeued.
     """
     # Jobs that will be left out get their answer now, and take no place among the first.
     repeats = set() if repeat_succeeded else operations.find_repeats(job_ids)
-    others = [job_id for job_id in job_ids if job_id not in repeats]
+    others = monitor.commonest_first([job_id for job_id in job_ids if job_id not in repeats])
     first, rest = [*others[: monitor.TRIAL], *repeats], others[monitor.TRIAL :]
     options: dict[str, Any] = {
         "chosen": operations.redact_conditions(chosen, action="requeue"),

@@ -43,6 +43,15 @@ class FailureBar(Struct, frozen=True):
     height: int
 
 
+class MessageRow(Struct, frozen=True):
+    """One message of a failure as the page shows it."""
+
+    number: str
+    text: str
+    jobs_url: str
+    job_actions: Sequence[Action[Any]]
+
+
 class FailureListRow(Struct, frozen=True):
     """One failure as the page shows it."""
 
@@ -57,6 +66,9 @@ class FailureListRow(Struct, frozen=True):
     rest: Job | None
     sample_url: str
     sample: str
+    messages: Sequence[MessageRow]
+    #: The jobs that have other messages, or whose messages were not read.
+    others: monitor.Capped
     job_actions: Sequence[Action[Any]]
     buttons: Sequence[Button]
 
@@ -100,10 +112,11 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         found = monitor.failure_groups(now=clock)
         rows = sorted(found, key=lambda row: row.is_acknowledged)[:MAX_SHOWN]
         trials = monitor.failure_trials(rows)
-        samples = monitor.failure_samples(rows) if rows and sees_sensitive(request) else {}
+        messages = monitor.failure_messages(rows) if rows and sees_sensitive(request) else {}
+        samples = monitor.failure_samples(messages)
         errors: dict[str, list[FailureListRow]] = {}
         for row in rows:
-            extras = samples.get(row.key), trials.get(row.key)
+            extras = messages.get(row.key, ()), samples.get(row.key), trials.get(row.key)
             errors.setdefault(row.error, []).append(
                 self._to_row(request, row, *extras, clock=clock)
             )
@@ -133,6 +146,7 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         self,
         request: HttpRequest,
         row: monitor.FailureRow,
+        messages: Sequence[monitor.FailureMessage],
         sample: monitor.Sample | None,
         trial: monitor.Trial | None,
         *,
@@ -140,14 +154,31 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     ) -> FailureListRow:
         query = urlencode({"type": row.wire_name, "fingerprint": row.fingerprint})
         name = FailureGroup(pk=row.key, wire_name=row.wire_name, error_class=row.error)
+        url, shown = (
+            f"{self.url('changelist', model='job')}?{query}",
+            messages[: monitor.MAX_MESSAGES],
+        )
+        others = max(row.total.number - sum(each.number for each in shown), 0)
         return FailureListRow(
+            messages=[
+                MessageRow(
+                    number=f"{each.number:,}",
+                    text=_cut(each.text) or _("No message"),
+                    jobs_url=f"{url}&message={each.code}",
+                    job_actions=_job_actions(request, each)
+                    if row.total.number > each.number
+                    else (),
+                )
+                for each in shown
+            ],
+            others=monitor.Capped(others, row.total.more),
             row=row,
             first_seen=cells.instant(row.first_at, now=clock),
             last_seen=cells.instant(row.last_at, now=clock),
             back=cells.instant(row.back_at, now=clock),
             acknowledged=cells.instant(row.acknowledged_at, now=clock),
             bars=_bars(row.hours),
-            jobs_url=f"{self.url('changelist', model='job')}?{query}",
+            jobs_url=url,
             trial="" if trial is None else _trial_text(trial, clock=clock),
             rest=None if trial is None else trial.rest,
             sample_url="" if sample is None else self.url("change", sample.job_id, model="job"),
@@ -188,8 +219,10 @@ def _cut(text: str) -> str:
     return text if len(text) <= _MAX_CHARS else f"{text[:_MAX_CHARS]}…"
 
 
-def _job_actions(request: HttpRequest, row: monitor.FailureRow) -> list[Action[Any]]:
-    """Return the user's permitted actions on all jobs of a failure, if they apply to any job."""
+def _job_actions(
+    request: HttpRequest, row: monitor.FailureRow | monitor.FailureMessage
+) -> list[Action[Any]]:
+    """Return the user's permitted actions on all jobs of a failure or message, if any apply."""
     wanted = {"requeue": row.dead, "cancel": row.retrying}
     return [
         action

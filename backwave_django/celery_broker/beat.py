@@ -19,6 +19,7 @@ from backwave_django.core.errors import InvalidOption, UsageError
 from backwave_django.core.signals import GiveUp
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.ids import task_id_of
 from backwave_django.jobs.runtime.context import current
 from backwave_django.jobs.schedules import describe_schedule, schedules
 from backwave_django.store import celery_results as tables
@@ -64,6 +65,8 @@ def publish_entry(name: str) -> None:
     fields = entries_of(app)[name]
     # Beat adds a header to the options.
     options = {key: copy.copy(each) for key, each in (fields.get("options") or {}).items()}
+    # By this ID, the page Schedules finds the task's job.
+    options.setdefault("task_id", task_id_of(ctx.job_id))
     # Beat sends on time, but this job may have waited for a free slot.
     waited = max((ports.get_ports().now() - ctx.leased.created_at).total_seconds(), 0)
     expires = options.get("expires", getattr(app.tasks.get(fields["task"]), "expires", None))

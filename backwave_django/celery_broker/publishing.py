@@ -24,10 +24,12 @@ from backwave_django.celery_broker.steps import current_step, exists, insert_job
 from backwave_django.core.bounds import MAX_PRIORITY
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.job import NewJob
+from backwave_django.core.lifecycle.workflows import BEAT_TYPE
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.enqueue import BoundOptions, warn_of_other_transactions
+from backwave_django.jobs.runtime.context import current
 from backwave_django.logs import warn_once
 
 
@@ -118,7 +120,9 @@ def _new_job(
     args, kwargs = (), {}
     if any(limit.by for limit in job_type.limits):
         args, kwargs, _embed = message.delivered([str(message.content_type)]).payload
-    job = bound.new_job(args, kwargs)
+    job, ctx = bound.new_job(args, kwargs), current()
+    if ctx is not None and ctx.leased.wire_name == BEAT_TYPE:
+        job = replace(job, schedule=ctx.leased.schedule)
     due_at, deadline = (_on_our_clock(message.instant(each, app)) for each in ("eta", "expires"))
     # Not as options, which refuse a deadline before the due time. Celery revokes such a task.
     return replace(job, due_at=due_at, deadline=deadline) if due_at or deadline else job

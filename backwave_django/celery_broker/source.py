@@ -27,6 +27,7 @@ from backwave_django.core.bounds import MAX_PRIORITY
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.observers import OutcomeEvent
 from backwave_django.core.lifecycle.states import REQUEUEABLE
+from backwave_django.core.lifecycle.workflows import BEAT_TYPE
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import Notice, Prefork, registry
@@ -119,7 +120,7 @@ class Tasks:
             except (UsageError, ValueError, KeyError) as error:  # Celery's, for a bad rate limit
                 self.refused.append((name, str(error)))
         if beat.entries_of(app):
-            publisher = _own_job_type(beat.publish_entry, "backwave.celery_beat")
+            publisher = _own_job_type(beat.publish_entry, BEAT_TYPE)
             registry.add(publisher)
             self.refused += beat.declare_schedules(app, publisher)
 

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Final
-from uuid import UUID
+from uuid import UUID, uuid5
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.texts import trim
@@ -86,6 +86,11 @@ def read_id(value: object, *, option: str) -> UUID:
     if found is None:
         raise InvalidOption(option, value, "use all 36 characters, as in the admin or a log line")
     return found
+
+
+def task_id_of(publisher: UUID) -> str:
+    """Return the ID of the Celery task that a job publishes for ``beat_schedule``."""
+    return str(uuid5(publisher, "task"))
 
 
 def first_id_at(at: datetime) -> UUID:

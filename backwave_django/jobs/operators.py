@@ -29,8 +29,9 @@ def find_jobs(**conditions: object) -> list[JobHandle]:
     """Return the jobs that meet all conditions now.
 
     The conditions are those of ``backwave_requeue``: ``state``, ``type``, ``queue``, ``error``,
-    ``about``, ``tag``, ``since`` and so on. Each takes a text. ``type`` also takes a job type or
-    task, ``about`` a model instance, and ``since`` and ``until`` a ``datetime`` or ``timedelta``.
+    ``about``, ``tag``, ``search``, ``since`` and so on. Each takes a text. ``type`` also takes a
+    job type or task, ``about`` a model instance, ``search`` a number, and ``since`` and ``until`` a
+    ``datetime`` or ``timedelta``.
     A time without an offset is in UTC. In a tenant, only its own jobs are found.
 
     Raises ``InvalidOption`` without a condition, and for an unknown or empty one.
@@ -49,6 +50,8 @@ def find_jobs(**conditions: object) -> list[JobHandle]:
 def _as_text(name: str, value: object) -> str:
     if name == "type" and isinstance(found := as_job(value), JobType):
         return found.wire_name
+    if name == "search" and type(value) is int:
+        return str(value)
     if name == "about" and isinstance(value, Model):
         return about_text(value)
     if name in {"since", "until"} and isinstance(value, timedelta):

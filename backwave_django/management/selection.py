@@ -25,6 +25,8 @@ _HELP: Final = {
     "queue": "The queue of the jobs.",
     "error": "The exception that the last attempt raised: SMTPServerDisconnected",
     "fingerprint": "How the last attempt failed, as backwave_failures prints it.",
+    "message": "The code of the last attempt's message, as backwave_failures prints it.",
+    "search": "A text in the arguments or the last error, in any case. Secrets never match.",
     "about": "What the jobs are about: shop.order:42",
     "tag": "A tag and its value: tenant=acme",
     "schedule": "The schedule that enqueued the jobs.",

@@ -14,11 +14,12 @@ from uuid import UUID
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
-from backwave_django.models import Dependency, FailureGroup, Job, OperatorAction
+from backwave_django.core.lifecycle.workflows import FAILURES, TRIAL_TYPE
+from backwave_django.models import Dependency, FailureGroup, Job, OperatorAction, Outcome
 from backwave_django.models.choices import FAILING_STATES
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.labels import kind_label
+from backwave_django.monitor.messages import MAX_READ, code_of, fold
 from backwave_django.monitor.stats.counts import CAP, Capped
 from backwave_django.store import default_store
 from backwave_django.store.sql.executor import Executor
@@ -27,14 +28,14 @@ from backwave_django.store.sql.steps import for_each
 
 #: The maximum number of groups that are read, most recent first.
 MAX_GROUPS: Final = 200
+#: The maximum number of messages that are shown of one failure.
+MAX_MESSAGES: Final = 5
 #: How far back ``FailureRow.hours`` goes.
 HOURS: Final = 24
 #: Jobs that users requeue first, to see whether the rest would succeed.
 TRIAL: Final = 10
 #: The maximum number of recent actions on many jobs that are searched for a trial.
 _MAX_ACTIONS: Final = 50
-#: The number of characters that are read from the end of a traceback.
-_TAIL: Final = 4_000
 _NONE: Final = Capped(0, more=False)
 
 
@@ -76,12 +77,39 @@ class FailureRow(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """The last failure of a group, with the end of its traceback. Its texts are sensitive."""
+    """One failed attempt, with its traceback. Its texts are sensitive."""
 
-    failure: int
+    id: int
     job_id: UUID
     message: str | None
     traceback: str | None
+
+
+class FailureMessage(NamedTuple):
+    """The jobs of a failure whose messages say the same. ``text`` is sensitive.
+
+    ``code`` selects these jobs, and ``last`` is the ID of their last attempt.
+    """
+
+    code: str
+    text: str
+    dead: int
+    retrying: int
+    last: int
+
+    @property
+    def number(self) -> int:
+        """How many jobs there are."""
+        return self.dead + self.retrying
+
+
+class _Said(NamedTuple):
+    """The last message of one job."""
+
+    failure: int
+    state: JobState
+    outcome: int
+    message: str | None
 
 
 class Trial(NamedTuple):
@@ -165,21 +193,31 @@ GROUP BY f.id, {{hours_since:n.failed_at}}
 """,  # noqa: S608 - constants
     stepwise=_parts_in_steps,
 )
-SAMPLES: Final = Statement(
+_LAST_JOBS: Final = f"""
+SELECT j.id FROM {_JOBS} WHERE {_SAME_FAILURE} ORDER BY j.failed_at DESC LIMIT %(most)s"""  # noqa: S608 - constants
+_SAID: Final = f"l.state, o.id AS outcome, substr(o.message, 1, {MAX_READ}) AS message"
+_LAST_ATTEMPT: Final = """JOIN {outcome} o ON o.id = (
+  SELECT p.id FROM {outcome} p WHERE p.job_id = l.id AND p.run <= l.run AND p.kind IN {failing}
+  ORDER BY p.run DESC LIMIT 1)"""
+_LAST_RUNS: Final = _LAST_JOBS.replace("j.id", "j.id, j.run, j.state")
+MESSAGES: Final = Statement(
     f"""
-SELECT f.id AS failure, o.job_id, o.message,
-  CASE WHEN {{length}}(o.traceback) > {_TAIL}
-    THEN substr(o.traceback, {{length}}(o.traceback) - {_TAIL - 1})
-    ELSE o.traceback END AS traceback
-FROM {{failure}} f
-JOIN {{job}} l ON l.id = (
-  SELECT j.id FROM {_JOBS} WHERE {_SAME_FAILURE} ORDER BY j.failed_at DESC LIMIT 1)
-JOIN {{outcome}} o ON o.id = (
-  SELECT p.id FROM {{outcome}} p WHERE p.job_id = l.id AND p.run <= l.run AND p.kind IN {{failing}}
-  ORDER BY p.run DESC LIMIT 1)
-WHERE f.id {{any:failures}}
+SELECT f.id AS failure, {_SAID} FROM {{failure}} f CROSS JOIN LATERAL ({_LAST_RUNS}) l
+{_LAST_ATTEMPT} WHERE f.id {{any:failures}}
 """,  # noqa: S608 - constants
-    Sample,
+    _Said,
+    without_lateral=f"""
+SELECT f.id AS failure, {_SAID} FROM {{failure}} f CROSS JOIN {{job}} l ON l.id IN ({_LAST_JOBS})
+{_LAST_ATTEMPT} WHERE f.id {{any:failures}}
+""",  # noqa: S608 - constants
+    stepwise=for_each(
+        "groups",
+        f"SELECT %(id)s AS failure, {_SAID} FROM ({_LAST_RUNS}) l {_LAST_ATTEMPT}".replace(  # noqa: S608 - constants
+            "f.wire_name", "%(wire_name)s"
+        ).replace("f.fingerprint", "%(print)s"),
+        _Said,
+        fields=("id", "wire_name", "print"),
+    ),
 )
 
 
@@ -213,10 +251,35 @@ def errors_of(jobs: Sequence[Job]) -> dict[UUID, str]:
     return {job.pk: errors.get((job.wire_name, job.fingerprint or ""), "") for job in failing}
 
 
-def failure_samples(rows: Sequence[FailureRow]) -> dict[str, Sample]:
-    """Return the last failure of each row, by its key, in one statement. Sensitive."""
-    found = default_store().executor.fetch(SAMPLES, {"failures": [int(row.key) for row in rows]})
-    return {str(sample.failure): sample for sample in found}
+def failure_messages(rows: Sequence[FailureRow]) -> dict[str, list[FailureMessage]]:
+    """Return the messages of each row by its key, the commonest first, in one statement.
+
+    This reads up to ``CAP`` jobs in all, so of a large failure only the newest ones.
+    """
+    most = CAP
+    while sum(min(row.total.number, most) for row in rows) > CAP:
+        most = most * 3 // 4
+    groups = [(int(row.key), row.wire_name, row.fingerprint) for row in rows]
+    given = {"groups": groups, "failures": [int(row.key) for row in rows], "most": most}
+    alike: dict[tuple[str, str], list[_Said]] = defaultdict(list)
+    for said in default_store().executor.fetch(MESSAGES, given):
+        alike[str(said.failure), fold(said.message)].append(said)
+    found: dict[str, list[FailureMessage]] = {row.key: [] for row in rows}
+    for (key, folded), jobs in sorted(alike.items(), key=lambda each: (-len(each[1]), each[0])):
+        texts = {said.message for said in jobs}
+        text = " ".join((texts.pop() or "").split()) if len(texts) == 1 else folded
+        dead = sum(said.state in FAILURES for said in jobs)
+        last = max(said.outcome for said in jobs)
+        found[key].append(FailureMessage(code_of(folded), text, dead, len(jobs) - dead, last))
+    return found
+
+
+def failure_samples(messages: Mapping[str, Sequence[FailureMessage]]) -> dict[str, Sample]:
+    """Return for each failure the last attempt with its commonest message. Sensitive."""
+    keys = {each[0].last: key for key, each in messages.items() if each}
+    attempts = Outcome.objects.using(get_config().database).filter(pk__in=keys)
+    found = attempts.values_list("pk", "job_id", "message", "traceback")
+    return {keys[row[0]]: Sample(*row) for row in found}
 
 
 def failure_trials(rows: Sequence[FailureRow]) -> dict[str, Trial]:

@@ -7,9 +7,10 @@ the cursor's place in the index, so that the hundredth page costs what the first
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial, reduce
 from operator import or_
+from time import monotonic  # noqa: TID251 - A search has a time limit.
 from typing import Any, Final, NamedTuple
 
 from django.core import signing
@@ -19,6 +20,7 @@ from django.db.models.lookups import GreaterThan, GreaterThanOrEqual, LessThan, 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.store import load_database
 
 _SALT: Final = "backwave.cursor"
@@ -82,8 +84,8 @@ class Page(NamedTuple):
     rows: list[Any]
     newer: str | None
     older: str | None
-    #: Whether a search stopped before it had filled the page. ``older`` continues it.
-    stopped: bool = False
+    #: Where a search stopped before it had filled the page. ``older`` continues it.
+    stopped: Cursor | None = None
 
 
 def read_page(
@@ -104,7 +106,7 @@ def read_page(
     return _page(found[:size], segments, newer=after is not None, older=len(found) > size)
 
 
-def search_page(
+def search_page(  # noqa: C901 - Both directions share the inner function.
     rows: QuerySet[Any],
     segments: Sequence[Segment],
     *,
@@ -113,22 +115,67 @@ def search_page(
     after: Cursor | None = None,
     before: Cursor | None = None,
     size: int,
+    accepts: Callable[[Any], bool] | None = None,
+    seconds: float = 0,
 ) -> Page:
-    """``read_page`` for rows that no index finds: stop after ``reach`` rows of ``among``."""
+    """``read_page`` for rows that no index finds: stop after ``reach`` rows of ``among``.
+
+    With ``accepts``, the page has only the rows that it accepts, and the search lasts ``seconds``.
+    """
+    until = monotonic() + seconds
+    search = partial(scan, rows, segments, among=among, reach=reach)
+    step = MAX_BATCH if accepts else size + 1
+
+    def find(start: Cursor | None, *, backwards: bool) -> tuple[list[Any], Cursor | None]:
+        found: list[tuple[int, Any]] = []
+        for place, row in search(start, backwards=backwards, size=step):
+            if row is not None and (accepts is None or accepts(row)):
+                found.append((place.segment, row))
+            if len(found) > size:
+                break
+            if (row is None or accepts) and monotonic() >= until:
+                return found, place
+        return found, None
+
     if before is not None:
-        parts, end = _within(among, segments, before, backwards=True, reach=reach)
-        found = _walk(rows, parts, None, backwards=True, maximum=size + 1)
+        found, end = find(before, backwards=True)
         if len(found) > size:
-            return _page(found[size - 1 :: -1], parts, newer=True, older=True)
+            return _page(found[size - 1 :: -1], segments, newer=True, older=True)
         if end is not None:  # the search stopped before it reached the first page
-            page = _page(found[::-1], parts, newer=True, older=True)
+            page = _page(found[::-1], segments, newer=True, older=True)
             return page._replace(newer=end.encode(), older=page.older or end.encode())
-    parts, end = _within(among, segments, after, backwards=False, reach=reach)
-    found = _walk(rows, parts, None, backwards=False, maximum=size + 1)
-    page = _page(found[:size], parts, newer=after is not None, older=len(found) > size)
-    if page.older is None and end is not None:
-        return page._replace(older=end.encode(), stopped=True)
-    return page
+    found, end = find(after, backwards=False)
+    page = _page(found[:size], segments, newer=after is not None, older=len(found) > size)
+    return page if end is None else page._replace(older=end.encode(), stopped=end)
+
+
+def scan(
+    rows: QuerySet[Any],
+    segments: Sequence[Segment],
+    start: Cursor | None,
+    *,
+    backwards: bool,
+    among: QuerySet[Any],
+    reach: int,
+    size: int,
+) -> Iterator[tuple[Cursor, Any]]:
+    """Yield the rows past ``start`` with their places, and read ``size`` of them at a time.
+
+    No statement passes more than ``reach`` rows of ``among``. After each such stretch but the last,
+    this yields its end with ``None``, so that the caller can stop there.
+    """
+    while True:
+        parts, end = _within(among, segments, start, backwards=backwards, reach=reach)
+        place = None
+        while found := _walk(rows, parts, place, backwards=backwards, maximum=size):
+            for number, row in found:
+                place = Cursor(number, tuple(getattr(row, name) for name in parts[number].columns))
+                yield place, row
+            if len(found) < size:
+                break
+        if end is None:
+            return
+        yield (start := end), None
 
 
 def _within(

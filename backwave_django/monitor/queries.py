@@ -7,12 +7,15 @@
 from backwave_django.jobs.ports import Alert, Reason
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.failures import (
+    MAX_MESSAGES,
     TRIAL,
+    FailureMessage,
     FailureRow,
     Sample,
     Trial,
     errors_of,
     failure_groups,
+    failure_messages,
     failure_samples,
     failure_trials,
     worst_failures,
@@ -76,6 +79,7 @@ from backwave_django.monitor.limits import (
     read_limit_key,
     set_by,
 )
+from backwave_django.monitor.messages import commonest_first
 from backwave_django.monitor.pumps import (
     GroupHealth,
     PumpLiveness,

@@ -18,7 +18,7 @@ from django.utils.translation import gettext_lazy
 from backwave_django.conf import get_config
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
-from backwave_django.core.lifecycle.workflows import FAILURES
+from backwave_django.core.lifecycle.workflows import BEAT_TYPE, FAILURES
 from backwave_django.core.schedules.rules import Rule, Timetable
 from backwave_django.core.schedules.schedule import (
     ScheduleRow,
@@ -26,8 +26,9 @@ from backwave_django.core.schedules.schedule import (
     describe_clock_problem,
 )
 from backwave_django.core.schedules.transitions import differences
+from backwave_django.jobs.ids import task_id_of
 from backwave_django.jobs.schedules import follow_job_type, schedules
-from backwave_django.models import Schedule
+from backwave_django.models import Job, Schedule
 from backwave_django.monitor.labels import state_label
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
@@ -87,6 +88,23 @@ def last_runs(schedules: Sequence[str]) -> Mapping[str, tuple[Run, ...]]:
     for run in sorted(runs, key=lambda run: run.scheduled_for, reverse=True):
         found[run.schedule].append(run)
     return {name: tuple(runs) for name, runs in found.items()}
+
+
+def _with_tasks(runs: Mapping[str, Sequence[Run]]) -> dict[str, tuple[Run, ...]]:
+    """Return runs of ``beat_schedule`` with the jobs of their tasks in place of the publishers."""
+    ids = {run.id: task_id_of(run.id) for each in runs.values() for run in each}
+    jobs = Job.objects.using(get_config().database).filter(about__in=ids.values())
+    rows = jobs.values_list("about", "wire_name", "pk", "state", "terminal_at").order_by("pk")
+    # A retry may be a new job, which replaces the earlier one here. Observers are not tasks.
+    tasks = {
+        about: {"id": job_id, "state": JobState(state), "terminal_at": at}
+        for about, wire_name, job_id, state, at in rows
+        if wire_name.startswith("celery:")
+    }
+    return {
+        name: tuple(run._replace(**tasks.get(ids[run.id], {})) for run in each)
+        for name, each in runs.items()
+    }
 
 
 def is_failing(runs: Sequence[Run]) -> bool:
@@ -277,7 +295,10 @@ def _rows() -> QuerySet[Schedule]:
 
 def _views(rows: Iterable[Schedule], *, clock: datetime) -> list[ScheduleView]:
     found = list(rows)
-    runs = last_runs([row.pk for row in found]) if found else {}
+    runs = dict(last_runs([row.pk for row in found])) if found else {}
+    runs |= _with_tasks(
+        {row.pk: runs.get(row.pk, ()) for row in found if row.wire_name == BEAT_TYPE}
+    )
     declared = _declared_specs()
     return [_view(row, runs=runs.get(row.pk, ()), declared=declared, clock=clock) for row in found]
 

@@ -22,7 +22,7 @@ _MYSQL = {**WITHOUT_SYNC, "innodb-buffer-pool-size": "1G"}
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.admin_tour", description=__doc__)
-    parser.add_argument("task", choices=("pictures", "times"))
+    parser.add_argument("task", choices=("pictures", "times", "searches"))
     parser.add_argument("--database", choices=TITLES, default="sqlite")
     parser.add_argument("--jobs", type=int, default=200_000, help="Default: 200,000.")
     parser.add_argument("--explain", action="store_true", help="Print the slowest plan of a page.")
@@ -55,6 +55,9 @@ def _run(options: argparse.Namespace, home: Path) -> Iterator[str]:
         yield f"The pictures are in {options.folder}."
         return
     times.fill(options.jobs)
+    if options.task == "searches":
+        yield from times.searches(client)
+        return
     yield from times.table(client, explain=options.explain)
     yield ""
     with visits.visit(client, home) as (page, site):

@@ -4,6 +4,7 @@ import re
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import product
 from statistics import median
 from typing import Any
 
@@ -60,6 +61,22 @@ def table(client: Client, *, explain: bool) -> Iterator[str]:
         if explain:
             reads = [query for query in queries if not query["sql"].startswith("SET ")]
             yield from _plan(max(reads, key=lambda query: float(query["time"]))["sql"])
+
+
+def searches(client: Client) -> Iterator[str]:
+    """Yield the slowest of three times of each search for a text, and how far the search got."""
+    yield "| Search | Slowest in ms | Jobs found | Note |\n| --- | ---: | ---: | --- |"
+    terms = ("INV-7-3", "42", "503", "SMTPServerDisconnected", "Иван", "args", "shop")
+    for state, term in product(("", "succeeded", "dead_lettered"), terms):
+        query = {"state": state, "q": term}
+        request = partial(client.get, pages.url("job_changelist"), query)
+        seconds = max(_timed(request) for _ in range(2))
+        began, listed = time.perf_counter(), request().context_data["cl"]  # type: ignore[attr-defined]
+        seconds = max(seconds, time.perf_counter() - began)
+        note = "timed out" if listed.timed_out else listed.page.stopped and listed.stopped_note
+        yield f"| `{term}` {state} | {seconds * 1000:.0f} | {listed.result_count} | {note or ''} |"
+    failures = partial(client.get, pages.lists()["failures"])
+    yield f"| page Failures | {max(_timed(failures) for _ in range(3)) * 1000:.0f} | | |"
 
 
 def _timed(request: Callable[[], Any]) -> float:

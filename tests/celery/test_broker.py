@@ -22,7 +22,7 @@ from kombu.common import Broadcast
 from kombu.exceptions import ContentDisallowed
 
 import backwave_django as backwave
-from backwave_django import operations
+from backwave_django import monitor, operations
 from backwave_django.celery_broker import source
 from backwave_django.celery_broker.beat import entries_of, refuse_second_beat
 from backwave_django.celery_broker.messages import wire_name_of
@@ -344,6 +344,21 @@ def test_beat_schedule_runs_when_both_days_match(db):
     assert [(text, headers["shift"]) for text, headers in NOTES] == [("unlucky", "early")]
     job = Job.objects.get(wire_name="celery:mill.note")
     assert job.due_at == datetime(2026, 11, 13, 5, 30, tzinfo=UTC)
+
+
+def test_schedule_of_an_entry_shows_the_end_of_its_task(conf, db):
+    with Harness(now=datetime(2026, 11, 13, tzinfo=UTC), raises=False) as harness:
+        registry.load()
+        schedules._declared = [each for each in schedules._declared if "13" in (each.name or "")]
+        (name,) = (each.name for each in schedules._declared)
+        entry = {**conf.beat_schedule[name], "task": "mill.add", "args": [1, "a"], "kwargs": {}}
+        conf.beat_schedule = {name: entry}
+        sync_schedules(default_store(), now=harness.now)
+        harness.advance(hours=6)
+        view = monitor.schedule_view(name, clock=harness.now)
+    task = Job.objects.get(wire_name="celery:mill.add", schedule=name)
+    assert [(run.id, run.state) for run in view.runs] == [(task.pk, "dead_lettered")]
+    assert view.standing == "failing"
 
 
 @pytest.mark.parametrize("options", [{"expires": 30}, {"expires": 50, "countdown": 40}], ids=str)

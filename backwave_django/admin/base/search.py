@@ -7,17 +7,22 @@ from __future__ import annotations
 
 from functools import reduce
 from operator import or_
+from secrets import token_hex
 from typing import Final
 from uuid import UUID
 
 from django.apps import apps
 from django.db.models import Q, QuerySet
+from django.http import HttpRequest
+from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
+from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.checkpoints import WaitKind
 from backwave_django.core.texts import is_storable, trim
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.about import read_about
+from backwave_django.jobs.ids import as_id
 from backwave_django.models import Checkpoint, Job
 
 #: A shorter prefix of an id matches too many jobs to be useful.
@@ -26,6 +31,29 @@ _ID_DIGITS: Final = 32
 #: More names than this make a drop-down useless; the search box still finds them.
 MAX_CHOICES: Final = 500
 _MOST_LISTED: Final = 500
+_KEPT: Final = "backwave-search-"
+_MOST_KEPT: Final = 10
+
+
+def keep_term(request: HttpRequest, term: str) -> str:
+    """Keep a search term in the session, and return what stands for it in URLs.
+
+    The term may be an argument of a job, and servers write URLs to their logs.
+    """
+    key = _KEPT + token_hex(4)
+    request.session[_KEPT] = [*request.session.get(_KEPT, ()), (key, term)][-_MOST_KEPT:]
+    return key
+
+
+def term_of(request: HttpRequest) -> str:
+    """Return the search term of a URL. Raises ``InvalidOption`` if the session lacks it."""
+    text = request.GET.get("q", "")
+    if not text.startswith(_KEPT):
+        return text
+    kept: dict[str, str] = dict(request.session.get(_KEPT, ()))
+    if text not in kept:
+        raise InvalidOption("q", text, _("this search is old or somebody else's: type it again"))
+    return kept[text]
 
 
 def start_of_id(term: str) -> str:
@@ -62,6 +90,8 @@ def search(term: str) -> Q:
     names = {name for name, _version in registry.known()}
     found = {name for name in names if all(word.strip("*") in name.lower() for word in words)}
     exact = [Q(wire_name=name) for name in sorted(found | {trim(term)})]
+    if as_id(term):  # The job of a Celery task is about the task's ID.
+        by_name |= Q(about=trim(term))
     return reduce(or_, exact[:MAX_CHOICES]) | by_name
 
 

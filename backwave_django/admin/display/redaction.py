@@ -6,7 +6,6 @@ Nothing in here is HTML: templates escape what these functions return.
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -15,12 +14,11 @@ from typing import Any, Final
 from uuid import UUID
 
 from django.utils.translation import gettext as _
-from django.views.debug import SafeExceptionReporterFilter
 
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.jobs.payload.codec import BESIDE_CALL, MESSAGE, decode
 from backwave_django.jobs.payload.encryption import NoKey, decrypt
-from backwave_django.jobs.payload.extended_types import MASK
+from backwave_django.monitor.masks import mask_secrets
 
 #: How much of a value one page shows.
 MAX_CHARS: Final = 16_000
@@ -29,14 +27,6 @@ PREVIEW_CHARS: Final = 80
 MAX_ITEMS: Final = 50
 
 _ENCODER: Final = json.JSONEncoder(indent=2, ensure_ascii=False, default=str)
-_SECRET: Final = re.compile(
-    SafeExceptionReporterFilter.hidden_settings.pattern + "|COOKIE|CREDENTIAL|PRIVATE", re.I
-)
-
-
-def is_secret(name: object) -> bool:
-    """Return whether a value under this name is likely to be a secret."""
-    return isinstance(name, str) and _SECRET.search(name) is not None
 
 
 def shape_of(text: str | None) -> str:
@@ -46,7 +36,7 @@ def shape_of(text: str | None) -> str:
 
 def values_of(text: str | None) -> str:
     """Return an encoded value for display, with secrets masked and cut to ``MAX_CHARS``."""
-    return _render(text, _mask_secrets)
+    return _render(text, mask_secrets)
 
 
 def replies_of(text: str | None) -> str:
@@ -66,9 +56,7 @@ def preview_of(payload: str | None) -> str:
         call = None if payload is None else decode(payload)
     except UndecodablePayload:
         call = None
-    if not (
-        isinstance(call, dict) and isinstance(named := _mask_secrets(call.get("kwargs")), dict)
-    ):
+    if not (isinstance(call, dict) and isinstance(named := mask_secrets(call.get("kwargs")), dict)):
         return "…"
     parts = [
         f"{name}={json.dumps(value, ensure_ascii=False, default=_kind)}"
@@ -131,14 +119,6 @@ def _plain(value: object) -> object:
     if isinstance(value, dict) and value.keys() - BESIDE_CALL == {"args", "kwargs"}:
         args, kwargs = value["args"], value["kwargs"]
         return {"args": args, "kwargs": kwargs} if args else kwargs
-    return value
-
-
-def _mask_secrets(value: object) -> object:
-    if isinstance(value, dict):
-        return {key: MASK if is_secret(key) else _mask_secrets(item) for key, item in value.items()}
-    if isinstance(value, list | tuple):
-        return [_mask_secrets(item) for item in value]
     return value
 
 

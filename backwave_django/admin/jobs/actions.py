@@ -100,6 +100,7 @@ class RequeueForm(ActionForm):
         assert isinstance(field, forms.ChoiceField)
         few = _("%(count)d first, continue if they succeed") % {"count": monitor.TRIAL}
         field.choices = [("", _("all that match")), (str(monitor.TRIAL), few)]
+        field.help_text = _("The first jobs are those with the commonest error message.")
         if target.selection is None or target.total <= monitor.TRIAL:
             del self.fields["number"]
         if target.selection is None and not monitor.have_saved(job.pk for job in target.jobs):

@@ -21,7 +21,7 @@ from django.utils.translation import gettext_lazy
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import About, ActingAdmin, newest_entry, unchanged
 from backwave_django.admin.base.permissions import has_perm, sees_sensitive
-from backwave_django.admin.base.search import condition_in, search
+from backwave_django.admin.base.search import condition_in, keep_term, search, term_of
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS
 from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH, JobSelection
@@ -100,8 +100,8 @@ class JobAdmin(ActingAdmin):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Job], search_term: str
     ) -> tuple[QuerySet[Job], bool]:
-        """Search by the beginning of an id, by type, by unique key, or by the name of a wait."""
-        return (queryset.filter(search(search_term)) if search_term.strip() else queryset), False
+        """Leave the search to the list, which also reads the other conditions."""
+        return queryset, False
 
     def get_actions(self, request: HttpRequest, action_location: Any = None) -> dict[str, Any]:
         """Return the actions that the user may take on selected jobs, in Django's format.
@@ -117,21 +117,28 @@ class JobAdmin(ActingAdmin):
         self, request: HttpRequest, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
         """Show the list; a POST is an action on chosen jobs."""
-        if request.method == "POST":
+        is_typed = "q" in request.POST
+        if request.method == "POST" and not is_typed:
             return self._act_on_selection(request)
-        job_id = as_id(request.GET.get("q", ""))
         if not self.has_view_permission(request):
             raise PermissionDenied
+        query = (request.POST if is_typed else request.GET).copy()
+        query.pop("csrfmiddlewaretoken", None)
+        term = query.get("q", "").replace("\0", "")
+        job_id = as_id(term)
         if job_id is not None and self.get_queryset(request).filter(pk=job_id).exists():
             return HttpResponseRedirect(self.row_url(job_id))
-        if (name := condition_in(request.GET.get("q", ""))) and not request.GET.get(name):
-            query = request.GET.copy()
-            query[name] = request.GET.get("q", "")
+        name = condition_in(term)
+        # To those who search arguments, ``a=b`` is an argument as well as a tag.
+        if name and not query.get(name) and not (name == "tag" and sees_sensitive(request)):
+            query[name] = term
             del query["q"]
-            return HttpResponseRedirect(f"{request.path}?{query.urlencode()}")
-        return super().changelist_view(
-            request, {"horizon": _retention_note(), **(extra_context or {})}
-        )
+        elif not is_typed:
+            context = {"horizon": _retention_note(), **(extra_context or {})}
+            return super().changelist_view(request, context)
+        elif term.strip():
+            query["q"] = keep_term(request, term)
+        return HttpResponseRedirect(f"{request.path}?{query.urlencode()}")
 
     def _act_on_selection(self, request: HttpRequest) -> HttpResponse:
         """Confirm or run the posted action, if it is known and allowed."""
@@ -182,12 +189,12 @@ class JobAdmin(ActingAdmin):
         wanted = job_filter(request, now=as_of)
         by = dict(wanted.texts)
         rows = self.get_queryset(request)
-        if term := request.GET.get("q", "").strip():
+        if wanted.named is None and (term := term_of(request).strip()):
             rows, by[SEARCH] = rows.filter(search(term)), term
         states = operations.target_states(name, wanted.state)
         found = monitor.Selection(wanted, states=states, jobs=rows)
         with statement_timeout():
-            kinds, jobs = found.survey(count=MAX_AT_ONCE + 1, samples=MAX_LISTED)
+            kinds, jobs = found.survey(count=MAX_AT_ONCE + 1, samples=MAX_LISTED, is_timed=True)
         hidden = [(EVERYTHING, "1"), (AS_OF, as_of.isoformat())]
         back = request.get_full_path()
         if FROM_FAILURES in request.POST and has_perm(request, "view_failuregroup"):

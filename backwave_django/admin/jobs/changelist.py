@@ -19,17 +19,21 @@ from msgspec.structs import replace
 
 from backwave_django import monitor
 from backwave_django.admin.base.changelist import KeysetChangeList
-from backwave_django.admin.base.search import MAX_CHOICES, start_of_id
+from backwave_django.admin.base.permissions import sees_sensitive
+from backwave_django.admin.base.search import MAX_CHOICES, search, start_of_id, term_of
 from backwave_django.admin.display import cells
 from backwave_django.admin.display.redaction import preview_of
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import TERMINAL, JobState
+from backwave_django.core.texts import trim
+from backwave_django.jobs.ids import instant_of
 from backwave_django.models import Job
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.jobs import selection
 from backwave_django.monitor.jobs.details import short_payloads
-from backwave_django.monitor.pagination import Cursor, Page, Segment, search_page
+from backwave_django.monitor.jobs.search import Sieve
+from backwave_django.monitor.pagination import Cursor, Page, Segment, read_page, search_page
 from backwave_django.monitor.stats.counts import timing_counts
 from backwave_django.store.sql.time_limits import StatementTimeout
 
@@ -58,6 +62,7 @@ _TYPED: Final = (
     ("workflow", gettext_lazy("Workflow ID"), ""),
     ("limit_key", gettext_lazy("Limit key"), ""),
     ("fingerprint", gettext_lazy("Fingerprint"), ""),
+    ("message", gettext_lazy("Message code"), ""),
 )
 
 
@@ -77,6 +82,9 @@ class JobChangeList(KeysetChangeList):
     wanted: monitor.JobConditions
     #: The error in a condition. The list is then empty, because it must not show other jobs.
     problem = ""
+    #: The text of the search box, and whether the user may search arguments and errors with it.
+    term = ""
+    finds_texts = False
 
     def get_queryset(
         self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
@@ -84,12 +92,16 @@ class JobChangeList(KeysetChangeList):
         """Return the jobs that the conditions name."""
         rows: QuerySet[Job] = super().get_queryset(request, exclude_parameters)
         now = monitor.database_clock()
+        self.finds_texts = sees_sensitive(request)
         try:
+            self.term = term_of(request) or request.GET.get(selection.SEARCH, "")
             self.wanted = job_filter(request, now=now)
         except InvalidOption as error:
             self.problem = f"{error.option}={error.value}: {error.hint}"
             self.wanted = monitor.JobConditions({}, now)
             return rows.none()
+        if self.term.strip() and selection.SEARCH not in self.wanted.texts:
+            rows = rows.filter(search(self.term))
         return rows.filter(self.wanted.narrow_to(self.state))
 
     @property
@@ -159,8 +171,10 @@ class JobChangeList(KeysetChangeList):
 
     def read(self, **place: Cursor | None) -> Page:
         """Scan a bounded number of jobs if no index finds those that match."""
-        searched = self.wanted.searched(by_name=bool(self.query.strip()))
-        if searched is None or self.problem or start_of_id(self.query):
+        searched = self.wanted.searched(by_name=bool(self.term.strip()))
+        if searched is not None and (sieve := self.wanted.sieve()):
+            return self._sift(sieve, searched, place)
+        if searched is None or self.problem or start_of_id(self.term):
             return super().read(**place)
         return search_page(
             self.queryset.filter(searched),
@@ -171,11 +185,34 @@ class JobChangeList(KeysetChangeList):
             **place,
         )
 
+    def _sift(self, sieve: Sieve, searched: Q, place: Mapping[str, Cursor | None]) -> Page:
+        """Look for a text or a message within the time limit."""
+        page = search_page(
+            sieve.candidates(self.queryset.filter(searched)),
+            self.segments(),
+            among=self.root_queryset.filter(searched),
+            reach=selection.SEARCH_STEP,
+            size=self.page_size,
+            accepts=sieve.accepts,
+            seconds=selection.SEARCH_SECONDS,
+            **place,
+        )
+        # Indexes find the jobs of a unique key or a type however old they are.
+        if page.stopped and self.wanted.named and {*self.wanted.texts} <= {"search", "state"}:
+            rows, room = self.queryset.filter(search(self.term)), self.page_size - len(page.rows)
+            page.rows.extend(read_page(rows, self.segments(), after=page.stopped, size=room).rows)
+        return page
+
     @property
     def stopped_note(self) -> str:
-        """Return why the page may not have all jobs that match."""
-        text = _("The search stopped after %(count)s jobs. More jobs may match.")
-        return text % {"count": f"{selection.REACH:,}"}
+        """Return how far the search got, because the page may not have all jobs that match."""
+        if not (self.page.stopped and self.wanted.sieve()):
+            text = _("The search stopped after %(count)s jobs. More jobs may match.")
+            return text % {"count": f"{selection.REACH:,}"}
+        values = self.page.stopped.values
+        at = next((each for each in values if isinstance(each, datetime)), None)
+        text = _("The search got as far as the jobs of %(time)s. More jobs may match.")
+        return text % {"time": cells.exact(at or instant_of(values[-1]))}
 
     @property
     def tabs(self) -> list[Tab]:
@@ -264,4 +301,16 @@ def job_filter(request: HttpRequest, *, now: datetime) -> monitor.JobConditions:
         for text in filter(None, request.GET.getlist(name)):
             if texts.setdefault(name, text) != text:
                 raise InvalidOption(name, text, _("use each condition once"))
-    return monitor.JobConditions(texts, now, timezone.get_current_timezone())
+    term, named = trim(term_of(request)), None
+    if not sees_sensitive(request):
+        for name in texts.keys() & {selection.SEARCH, selection.MESSAGE}:
+            raise InvalidOption(name, "...", _("your account lacks “Can view sensitive job data”"))
+    elif term:
+        if texts.setdefault(selection.SEARCH, term) != term:
+            raise InvalidOption(selection.SEARCH, "...", _("use each condition once"))
+        named = search(term_of(request))
+        with suppress(InvalidOption):  # Most terms are not tags.
+            named |= monitor.JobConditions({"tag": term} if "=" in term else {}, now).narrow_to(
+                None
+            )
+    return monitor.JobConditions(texts, now, timezone.get_current_timezone(), named)

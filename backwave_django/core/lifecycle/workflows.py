@@ -19,6 +19,8 @@ from backwave_django.core.lifecycle.states import TERMINAL, Cause, JobState
 
 #: The job type that requeues the rest of a trial. If a failure cancels it, no requeue revives it.
 TRIAL_TYPE: Final = "backwave.requeue_rest"
+#: The job type that publishes the task of an entry in Celery's ``beat_schedule``.
+BEAT_TYPE: Final = "backwave.celery_beat"
 
 
 class NewWorkflow(Struct, frozen=True, kw_only=True):

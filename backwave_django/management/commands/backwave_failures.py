@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from backwave_django import monitor
+from backwave_django.conf import get_config
 from backwave_django.management.base import DatabaseCommand
 
 
@@ -15,7 +16,8 @@ class Command(DatabaseCommand):
 
     help = (
         "Show how jobs fail: how many of each type, since when, and with which error. To requeue "
-        "all jobs of a line, pass its fingerprint to backwave_requeue --fingerprint."
+        "all jobs of a line, pass its fingerprint to backwave_requeue --fingerprint. For the jobs "
+        "of one message, add --message with its code."
     )
 
     def handle(self, *args: Any, **options: Any) -> None:
@@ -26,12 +28,22 @@ class Command(DatabaseCommand):
             self.stdout.write("nothing fails")
             return
         self.stdout.write(f"{'failed':>8}{'retried':>9}  {'last seen':<18}{'fingerprint':<18}type")
+        messages = monitor.failure_messages(rows)
         for row in rows:
             ago = f"{monitor.format_duration(clock - row.last_at)} ago"
             counts = f"{row.dead!s:>8}{row.retrying!s:>9}"
             self.stdout.write(f"{counts}  {ago:<18}{row.fingerprint:<18}{row.wire_name}")
-            for note in _notes(row, clock):
+            for note in (*_notes(row, clock), *_messages(row, messages[row.key])):
                 self.stdout.write(f"{'':19}{note}")
+
+
+def _messages(row: monitor.FailureRow, messages: list[monitor.FailureMessage]) -> Iterator[str]:
+    shown = messages[: monitor.MAX_MESSAGES]
+    for each in shown:
+        text = each.text if get_config().expose_sensitive else ""
+        yield f"{each.number:,} with --message {each.code}: {text}"
+    if shown and (rest := row.total.number - sum(each.number for each in shown)) > 0:
+        yield f"{monitor.Capped(rest, row.total.more)} with other messages, or not read"
 
 
 def _notes(row: monitor.FailureRow, clock: datetime) -> Iterator[str]:

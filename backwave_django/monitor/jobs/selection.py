@@ -11,6 +11,10 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
+from itertools import islice
+from math import inf
+from operator import attrgetter
+from time import monotonic  # noqa: TID251 - A search has a time limit.
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -32,10 +36,11 @@ from backwave_django.jobs.runtime.carried import tenant_tags
 from backwave_django.jobs.tags import CARRIED
 from backwave_django.models import Dependency, FormerPump, Job, Lease, Outcome, Pump
 from backwave_django.models.choices import FAILING_STATES, STATE_CHOICES, TERMINAL_STATES
-from backwave_django.monitor.database import connection, statement_timeout
+from backwave_django.monitor.database import TIMEOUT_SECONDS, connection, statement_timeout
 from backwave_django.monitor.formats import read_instant, read_time
+from backwave_django.monitor.jobs.search import Sieve
 from backwave_django.monitor.limits import has_key
-from backwave_django.monitor.pagination import Segment, walk
+from backwave_django.monitor.pagination import Segment, scan, walk
 from backwave_django.store import load_database
 from backwave_django.store.sql.time_limits import StatementTimeout
 
@@ -59,6 +64,9 @@ _READ: Final = (*_CLAIM_KEYED, "terminal_at", "wire_name", "state")
 _PID_DIGITS: Final = 10
 #: Jobs that one page of a list looks through for conditions that no index serves.
 REACH: Final = 20_000
+#: A list looks for a text or a message for so many seconds, in statements over so many jobs.
+SEARCH_SECONDS: Final = 1.8
+SEARCH_STEP: Final = 5_000
 #: How far the clock that made an ID may be ahead of the database's.
 _SKEW: Final = timedelta(minutes=1)
 #: Conditions with an index of their own.
@@ -166,6 +174,8 @@ STATE: Final = "state"
 TIMING: Final = "timing"
 SINCE: Final = "since"
 UNTIL: Final = "until"
+SEARCH: Final = "search"
+MESSAGE: Final = "message"
 _READERS: Final[dict[str, Callable[[str], Q]]] = {
     "type": _type,
     "queue": lambda text: Q(queue=text),
@@ -179,7 +189,7 @@ _READERS: Final[dict[str, Callable[[str], Q]]] = {
     "limit_key": has_key,
 }
 #: The names of all conditions, as URL parameters and as options of commands.
-CONDITIONS: Final = (STATE, *_READERS, TIMING, SINCE, UNTIL)
+CONDITIONS: Final = (STATE, *_READERS, TIMING, SINCE, UNTIL, SEARCH, MESSAGE)
 
 
 #: The clean form of a condition, if it is more than the text without the blanks around it.
@@ -188,6 +198,7 @@ _CLEANERS: Final[dict[str, Callable[[str], str]]] = {
     "queue": lambda text: same_word(text, get_config().queues | registry.queues()) or text,
     "fingerprint": str.lower,
     TIMING: str.lower,
+    MESSAGE: str.lower,
     "about": read_about,
     "tag": lambda text: "".join(map(trim, text.partition("="))),
 }
@@ -239,6 +250,8 @@ class JobConditions:
     texts: Mapping[str, str]
     now: datetime
     zone: tzinfo = UTC
+    #: The jobs that ``search`` finds even though they lack its text.
+    named: Q | None = None
 
     def __post_init__(self) -> None:
         for name in self.texts.keys() - set(CONDITIONS):
@@ -250,6 +263,12 @@ class JobConditions:
                 texts[name] = at.isoformat()
         object.__setattr__(self, "texts", texts)
         self.narrow_to(self.state)  # reads each condition once
+        self.sieve()
+
+    def sieve(self) -> Sieve | None:
+        """Return the conditions that ``narrow_to`` leaves out, if there are any."""
+        text, message = self.texts.get(SEARCH, ""), self.texts.get(MESSAGE, "")
+        return Sieve(text=text, message=message, named=self.named) if text or message else None
 
     @property
     def state(self) -> JobState | None:
@@ -260,7 +279,7 @@ class JobConditions:
         return JobState.SCHEDULED if TIMING in self.texts else None
 
     def narrow_to(self, state: JobState | None) -> Q:
-        """Return the conditions on jobs in a state, or in any."""
+        """Return the conditions that SQL decides, on jobs in a state or in any. See ``sieve``."""
         condition = Q() if state is None else Q(state=state.value)
         for name, read in _READERS.items():
             if text := self.texts.get(name):
@@ -282,7 +301,7 @@ class JobConditions:
         """
         state = self.state
         if _INDEXED & {*self.texts} or state in {JobState.LEASED, JobState.AWAITING}:
-            return None
+            return self.narrow_to(state) if self.sieve() else None
         whole_type = set() if self.texts.get("type", "").endswith("*") else {"type"}
         served = whole_type if state is None else {STATE, "queue", SINCE, UNTIL}
         if state is JobState.SCHEDULED:
@@ -339,6 +358,7 @@ class Selection:
             jobs = of_tenant(Job.objects.using(get_config().database).only(*_READ))
         chosen = states if wanted.state is None else {wanted.state} & set(states)
         known = Q(created_at__lte=wanted.now) & ~Q(terminal_at__gt=wanted.now)
+        self._sieve = wanted.sieve()
         self._parts = [
             (jobs.filter(wanted.narrow_to(state), known), segment)
             for state in JobState
@@ -346,22 +366,33 @@ class Selection:
             for segment in segments_of(state)
         ]
 
-    def survey(self, *, count: int, samples: int) -> tuple[Counter[Kind], list[Job]]:
+    def survey(
+        self, *, count: int, samples: int, is_timed: bool = False
+    ) -> tuple[Counter[Kind], list[Job]]:
         """Return how many jobs of each kind there are, and some by name.
 
-        They are counted up to ``count`` in all, in a constant number of statements.
+        They are counted up to ``count`` in all, in a constant number of statements. A search for a
+        text takes more. If it ``is_timed`` and does not end in time, it raises
+        ``StatementTimeout``.
         """
         kinds: Counter[Kind] = Counter()
         jobs: list[Job] = []
         is_parent = _has(Dependency.objects.filter(parent_id=OuterRef("pk")))
         flags = {"is_parent": is_parent, "has_key": Q(unique_key__isnull=False)}
+        until = monotonic() + TIMEOUT_SECONDS if is_timed else inf
         for rows, segment in self._parts:
             left = count - kinds.total()
             if left <= 0:
                 break
-            order = segment.order(backwards=segment.descending)
-            part = rows.filter(segment.condition).annotate(**flags).order_by(*order)[:left]
-            for job_id, *values in part.values_list("pk", *Kind._fields):
+            found: Iterable[Sequence[Any]]
+            if self._sieve is None:
+                order = segment.order(backwards=segment.descending)
+                part = rows.filter(segment.condition).annotate(**flags).order_by(*order)[:left]
+                found = part.values_list("pk", *Kind._fields)
+            else:
+                sifted = islice(self._sifted(rows, segment, until=until, **flags), left)
+                found = map(attrgetter("pk", *Kind._fields), sifted)
+            for job_id, *values in found:
                 kind = Kind(*values)
                 kinds[kind] += 1
                 if len(jobs) < samples:
@@ -376,8 +407,22 @@ class Selection:
         The jobs of a step may be changed before the next step is read.
         """
         for part in self._parts:
-            for step in walk(*part, size=bounds.MAX_BATCH):
+            steps = [self._sifted(*part)] if self._sieve else walk(*part, size=bounds.MAX_BATCH)
+            for step in steps:
                 yield from (job.pk for job in step)
+
+    def _sifted(
+        self, rows: QuerySet[Job], segment: Segment, *, until: float = inf, **flags: Q
+    ) -> Iterator[Job]:
+        """Yield the jobs that the sieve accepts. Raises ``StatementTimeout`` after ``until``."""
+        assert self._sieve is not None
+        candidates = self._sieve.candidates(rows).annotate(**flags)
+        how: Any = {"among": rows, "reach": SEARCH_STEP, "size": bounds.MAX_BATCH}
+        for _place, job in scan(candidates, [segment], None, backwards=segment.descending, **how):
+            if monotonic() > until:
+                raise StatementTimeout(TIMEOUT_SECONDS)
+            if job is not None and self._sieve.accepts(job):
+                yield job
 
 
 def of_tenant(jobs: QuerySet[Job]) -> QuerySet[Job]:

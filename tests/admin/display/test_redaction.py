@@ -2,7 +2,9 @@
 
 import pytest
 
-from backwave_django.admin.display.redaction import MASK, is_secret, shape_of, size_of, values_of
+from backwave_django.admin.display.redaction import shape_of, size_of, values_of
+from backwave_django.jobs.payload.extended_types import MASK
+from backwave_django.monitor.masks import is_secret
 
 
 @pytest.mark.parametrize(

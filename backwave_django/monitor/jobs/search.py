@@ -1,0 +1,117 @@
+"""The conditions that SQL cannot decide: a text in the arguments or the error, and a message.
+
+The database finds the jobs that may match, and Python decides with the secrets masked. A job with a
+masked argument is read whatever the text is, so that the time of a search reveals no secret either.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, Final
+from unicodedata import normalize
+
+from django.db.models import Q, QuerySet, Subquery, TextField, Value
+from django.db.models.functions import Concat, Left
+from django.db.models.lookups import IsNull
+
+from backwave_django.core.errors import InvalidOption, UndecodablePayload
+from backwave_django.core.texts import is_storable
+from backwave_django.jobs.ids import as_id
+from backwave_django.jobs.payload.codec import decode_call
+from backwave_django.jobs.payload.extended_types import MASK
+from backwave_django.models import Job
+from backwave_django.monitor.masks import SECRET_NAMES, mask_secrets
+from backwave_django.monitor.messages import code_of, failed_attempts, fold, last_error
+
+MAX_CHARS: Final = 500
+#: The database does not search a longer payload, because one statement would take too long.
+_SHORT: Final = 4_000
+_MASKED: Final = rf'(?i)({SECRET_NAMES})[^"\\]*":'
+#: Between a name and its value. The list writes ``a="b"``, and JSON ``"a": "b"``.
+_IS: Final = r"""(?:\\?["'])?\s?[=:]\s?(?:\\?["'])?"""
+
+
+class Sieve:
+    """Jobs that have ``text`` or are ``named``, and whose message has the code ``message``.
+
+    Raises ``InvalidOption`` for a text or a code that no job can have.
+    """
+
+    def __init__(self, *, text: str, message: str, named: Q | None) -> None:
+        if len(text) > MAX_CHARS or not is_storable(text):
+            raise InvalidOption("search", "...", f"use a text of up to {MAX_CHARS} characters")
+        if message and not re.fullmatch("[0-9a-f]{12}", message):
+            raise InvalidOption("message", message, "use a code that backwave_failures prints")
+        self._message, self._named = message, named
+        # Celery stores a UUID without hyphens.
+        forms = {normalize("NFC", text), normalize("NFD", text), getattr(as_id(text), "hex", text)}
+        self._forms = sorted({text, *forms} - {""})
+        escaped = (json.dumps(form, ensure_ascii=False)[1:-1] for form in self._forms)
+        self._pattern = re.compile("|".join(map(_pattern, {*self._forms, *escaped})), re.I)
+
+    def candidates(self, jobs: QuerySet[Job]) -> QuerySet[Job]:
+        """Return the jobs that may match, with the values that ``accepts`` reads."""
+        jobs = jobs.annotate(said=last_error("message"))
+        if self._message:
+            jobs = jobs.filter(fingerprint__isnull=False)
+        if not self._forms:
+            return jobs
+        whole = Concat("error_class", Value(": "), "message", output_field=TextField())
+        errors = failed_attempts().alias(whole=whole).filter(self._may_have("whole"))
+        has_error = IsNull(Subquery(errors.values("pk")[:1]), rhs=False)
+        jobs = jobs.annotate(
+            raised=last_error("error_class"),
+            start=Left("payload", _SHORT + 1),
+            is_named=self._named or Value(value=False),
+        )
+        is_long = ~Q(start=Left("payload", _SHORT))
+        in_payload = is_long | Q(start__regex=_MASKED) | self._may_have("start")
+        in_error = Q(fingerprint__isnull=False) & Q(has_error)
+        return jobs.filter(in_payload | in_error | (self._named or Q()))
+
+    def accepts(self, job: Any) -> bool:
+        """Return whether one of the candidates matches."""
+        if self._message and code_of(fold(job.said)) != self._message:
+            return False
+        if not self._forms or job.is_named:
+            return True
+        error = ": ".join(filter(None, (job.raised, job.said)))
+        return bool(self._pattern.search(error) or self._pattern.search(_arguments(job)))
+
+    def _may_have(self, column: str) -> Q:
+        """Match texts with the longest words of a form, which JSON stores as they are."""
+        either = Q()
+        for form in self._forms:
+            words = sorted(re.split(r"""[\s"'\\=:,\x00-\x1f]+""", form), key=len)[-3:]
+            either |= Q(*((f"{column}__regex", _in_any_case(word[:50])) for word in words))
+        return either
+
+
+def _in_any_case(word: str) -> str:
+    """Return a pattern for every database. Some know the cases only of ASCII letters."""
+    return "(?i)" + "".join(
+        re.escape(char) if char.isascii() else f"({char}|{char.lower()}|{char.upper()})"
+        for char in word
+    )
+
+
+def _pattern(text: str) -> str:
+    """Return the pattern of a text, in which the kind of blanks does not matter."""
+    if text.isdecimal():  # Without this, the status 503 would find order 15034.
+        return rf"(?<!\d)0*{text}(?!\d)"
+    parts = (r"(?:\s|\\[nrt])+".join(map(re.escape, part.split())) for part in re.split(_IS, text))
+    return _IS.join(parts) + (r"(?!\d)" if re.search(r"=\s?\d+$", text) else "")
+
+
+def _arguments(job: Any) -> str:
+    """Return the arguments that the job's page shows, as JSON without the masks."""
+    payload = job.start
+    if len(payload) > _SHORT:
+        rows = Job.objects.using(job._state.db).filter(pk=job.pk)  # noqa: SLF001 - documented
+        payload = rows.values_list("payload", flat=True).first()
+    try:
+        shown = [mask_secrets(part) for part in decode_call(payload) if part]
+    except UndecodablePayload:
+        return ""
+    return json.dumps(shown, ensure_ascii=False, default=str)[1:-1].replace(MASK, "")

@@ -1,0 +1,27 @@
+"""The arguments that pages mask and searches skip, because their names suggest a secret."""
+
+import re
+from typing import Final
+
+from django.views.debug import SafeExceptionReporterFilter
+
+from backwave_django.jobs.payload.extended_types import MASK
+
+SECRET_NAMES: Final = (
+    SafeExceptionReporterFilter.hidden_settings.pattern + "|COOKIE|CREDENTIAL|PRIVATE"
+)
+_SECRET: Final = re.compile(SECRET_NAMES, re.I)
+
+
+def is_secret(name: object) -> bool:
+    """Return whether a value under this name is likely to be a secret."""
+    return isinstance(name, str) and _SECRET.search(name) is not None
+
+
+def mask_secrets(value: object) -> object:
+    """Return a value with the mask in place of each secret in it."""
+    if isinstance(value, dict):
+        return {key: MASK if is_secret(key) else mask_secrets(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [mask_secrets(item) for item in value]
+    return value

@@ -1,0 +1,118 @@
+"""Finding jobs by their messages, and by a text in their arguments or errors."""
+
+from uuid import UUID
+
+import pytest
+from django.utils import timezone
+
+from backwave_django import monitor
+from backwave_django.jobs.payload.codec import encode_call
+from backwave_django.jobs.payload.extended_types import Secret
+from backwave_django.models import Job, OperatorAction
+from backwave_django.monitor.jobs import selection
+from backwave_django.monitor.messages import fold
+from tests.admin.conftest import text_of, told
+from tests.admin_tour.pages import url
+from tests.support.factories import FailureGroupFactory, JobFactory, OutcomeFactory
+
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+
+LIST, FAILURES = url("job_changelist"), url("failuregroup_changelist")
+KEY = UUID("6f1c2b9e-1d7a-4c55-9a3b-0e8d7c6b5a41")
+
+
+def fail(message):
+    failed = {"fingerprint": "ab12", "failed_at": timezone.now(), "run": 1}
+    job = JobFactory.create(state="dead_lettered", **failed)
+    OutcomeFactory.create(job=job, error_class="requests.HTTPError", message=message)
+    return job
+
+
+def requeue(client, address, **values):
+    sent = {"action": "requeue", "everything": "1", "seen": 0, **values}
+    return told(client.post(address, sent, follow=True))
+
+
+def found(client, term):
+    return client.post(LIST, {"q": term}, follow=True).context["cl"].result_list
+
+
+@pytest.fixture
+def outage():
+    FailureGroupFactory.create(fingerprint="ab12")
+    lost = [fail(f"404 Not Found for url: https://a.example/{n}") for n in range(3)]
+    return lost, [fail(f"503 Unavailable for url: https://b{n}.example/") for n in range(12)]
+
+
+@pytest.mark.parametrize(
+    ("form", "values", "kinds"),
+    [
+        ("order {} not found", (7, 404, 15034, "INV-7-3", KEY), 1),
+        ("cannot reach {}", ("10.0.0.1:443", "a@b.example", "http://x/y?z", "0x7f3a"), 1),
+        ("timed out at {}", ("2027-03-01T14:30:00+01:00", "14:30", "503.2"), 1),
+        ("the provider said {}", (404, 429, 503), 3),
+        ("[Errno {}] failed", (104, 111), 2),
+        ("SQLSTATE {}", (40001, "40P01", 23505), 3),
+        ("({}, 'refused')", (1205, 1213), 2),
+    ],
+)
+def test_messages_differ_by_codes_and_not_by_ids(form, values, kinds):
+    assert len({fold(form.format(value)) for value in values}) == kinds
+
+
+def test_jobs_of_one_message_are_listed_and_requeued(admin_client, outage):
+    text_of(page := admin_client.get(FAILURES))
+    common, rare = page.context["errors"][0].failures[0].messages
+    assert (common.number, common.text, rare.number) == ("12", "503 Unavailable for url: …", "3")
+    assert admin_client.get(rare.jobs_url).context["cl"].result_list == outage[0][::-1]
+    assert requeue(admin_client, common.jobs_url) == ["Requeued 12 jobs."]
+    assert set(Job.objects.filter(state="dead_lettered")) == set(outage[0])
+
+
+def test_trial_begins_with_the_commonest_message(admin_client, outage):
+    requeue(admin_client, f"{LIST}?fingerprint=ab12", number="10")
+    assert set(Job.objects.filter(state="scheduled")) == set(outage[1][:10])
+
+
+def test_search_finds_what_pages_show_and_no_secret(admin_client):
+    call = {"order": "INV-7-3", "to": "Müller Иван", "note": '5% a_b "x" C:\\d', "n": 4711}
+    call |= {"uuid": KEY.hex, "api_key": "hunter2", "card": Secret("cipher")}
+    job = JobFactory.create(payload=encode_call((), call, message="envelope"))
+    long = JobFactory.create(payload=encode_call(["x" * 5_000 + "needle"], {}))
+    plain = JobFactory.create(payload=encode_call(["Ärger 50 axb", 147110], {}))
+    failed = fail("503 Unavailable")
+    terms = (" inv-7-3\n", 'order="INV-7-3"', "MÜLLER иван", "5%", "a_b", '"x" C:\\d', "4711", KEY)
+    expected = {str(term): [job] for term in terms} | {"NEEDLE": [long], "äRGER": [plain]}
+    expected |= {"503": [failed], "httperror: 503": [failed]}
+    expected |= {term: [] for term in ("hunter2", "cipher", "envelope", "kwargs")}
+    assert {term: found(admin_client, term) for term in expected} == expected
+    assert monitor.find_jobs({"search": "müller"}, now=timezone.now()) == [job.pk]
+    assert monitor.find_jobs({"search": "****"}, now=timezone.now()) == []
+
+
+def test_search_needs_the_permission_to_see_arguments(person):
+    fail("503 Unavailable")
+    client = person()
+    assert found(client, "Unavailable") == []
+    assert "account lacks" in client.get(LIST, {"search": "503"}).context["cl"].problem
+
+
+def test_term_is_neither_in_urls_nor_in_the_operator_log(admin_client, outage):
+    address = admin_client.post(LIST, {"q": "Not Found"})["Location"]
+    assert "Found" not in address
+    assert requeue(admin_client, address) == ["Requeued 3 jobs."]
+    assert OperatorAction.objects.get(target_kind="jobs").before == {"search": "..."}
+    assert "type it again" in requeue(admin_client, f"{address}0")[-1]
+
+
+def test_search_out_of_time_continues_and_no_action_uses_it(admin_client, outage, monkeypatch):
+    monkeypatch.setattr(selection, "SEARCH_SECONDS", 0)
+    monkeypatch.setattr(selection, "SEARCH_STEP", 4)
+    link, seen = "?q=Found", []
+    assert "The search got as far as" in text_of(admin_client.get(LIST + link))
+    while link:
+        listed = admin_client.get(LIST + link).context["cl"]
+        seen, link = seen + listed.result_list, listed.older_link
+    assert seen == outage[0][::-1]
+    monkeypatch.setattr(selection, "TIMEOUT_SECONDS", -1)
+    assert "Nothing was changed" in requeue(admin_client, f"{LIST}?q=Found")[0]
