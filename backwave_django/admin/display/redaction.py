@@ -10,15 +10,15 @@ from collections.abc import Callable
 from datetime import date, time, timedelta
 from decimal import Decimal
 from io import StringIO
-from typing import Any, Final
+from typing import Final
 from uuid import UUID
 
 from django.utils.translation import gettext as _
 
 from backwave_django.core.errors import UndecodablePayload
-from backwave_django.jobs.payload.codec import BESIDE_CALL, MESSAGE, decode
+from backwave_django.jobs.payload.codec import BESIDE_CALL, decode
 from backwave_django.jobs.payload.encryption import NoKey, decrypt
-from backwave_django.monitor.masks import mask_secrets
+from backwave_django.monitor.masks import kwargsrepr_of, mask_secrets
 
 #: How much of a value one page shows.
 MAX_CHARS: Final = 16_000
@@ -66,19 +66,12 @@ def preview_of(payload: str | None) -> str:
     return line if len(line) <= PREVIEW_CHARS else f"{line[: PREVIEW_CHARS - 1]}…"
 
 
-def _note_on_undecoded(call: Any, *, shows_values: bool = True) -> str:
-    """Return what is known of a Celery task's pickled or compressed arguments; otherwise ``""``.
-
-    Celery's own text for the keyword arguments is left out if it may name a secret.
-    """
-    try:
-        message = json.loads(call[MESSAGE])
-        if call["args"] or call["kwargs"] or "body" not in message or "masks" in message:
-            return ""
-        named = str(message["headers"].get("kwargsrepr") or "{}")
-    except (LookupError, TypeError, ValueError, AttributeError):  # This is not a task of Celery.
+def _note_on_undecoded(call: object, *, shows_values: bool = True) -> str:
+    """Return what is known of a Celery task's pickled or compressed arguments; otherwise ``""``."""
+    named = kwargsrepr_of(call)
+    if named is None:
         return ""
-    if not shows_values or named == "{}" or is_secret(named):
+    if not (shows_values and named):
         return _("not decoded")
     return _("not decoded, kwargsrepr: %(text)s") % {"text": named}
 

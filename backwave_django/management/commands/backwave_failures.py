@@ -40,8 +40,8 @@ class Command(DatabaseCommand):
 def _messages(row: monitor.FailureRow, messages: list[monitor.FailureMessage]) -> Iterator[str]:
     shown = messages[: monitor.MAX_MESSAGES]
     for each in shown:
-        text = each.text if get_config().expose_sensitive else ""
-        yield f"{each.number:,} with --message {each.code}: {text}"
+        text = f": {each.text}" if each.text and get_config().expose_sensitive else ""
+        yield f"{each.number:,} with --message {each.code}{text}"
     if shown and (rest := row.total.number - sum(each.number for each in shown)) > 0:
         yield f"{monitor.Capped(rest, row.total.more)} with other messages, or not read"
 

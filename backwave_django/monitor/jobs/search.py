@@ -18,16 +18,17 @@ from django.db.models.lookups import IsNull
 from backwave_django.core.errors import InvalidOption, UndecodablePayload
 from backwave_django.core.texts import is_storable
 from backwave_django.jobs.ids import as_id
-from backwave_django.jobs.payload.codec import decode_call
+from backwave_django.jobs.payload.codec import decode, decode_call
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.models import Job
-from backwave_django.monitor.masks import SECRET_NAMES, mask_secrets
+from backwave_django.monitor.masks import SECRET_NAMES, kwargsrepr_of, mask_secrets
 from backwave_django.monitor.messages import code_of, failed_attempts, fold, last_error
 
 MAX_CHARS: Final = 500
 #: The database does not search a longer payload, because one statement would take too long.
 _SHORT: Final = 4_000
-_MASKED: Final = rf'(?i)({SECRET_NAMES})[^"\\]*":'
+#: A masked argument, or the undecoded body of a Celery message.
+_MASKED: Final = rf'(?i)({SECRET_NAMES})[^"\\]*":|\\"body\\"'
 #: Between a name and its value. The list writes ``a="b"``, and JSON ``"a": "b"``.
 _IS: Final = r"""(?:\\?["'])?\s?[=:]\s?(?:\\?["'])?"""
 
@@ -114,4 +115,6 @@ def _arguments(job: Any) -> str:
         shown = [mask_secrets(part) for part in decode_call(payload) if part]
     except UndecodablePayload:
         return ""
+    if not shown:
+        return kwargsrepr_of(decode(payload)) or ""
     return json.dumps(shown, ensure_ascii=False, default=str)[1:-1].replace(MASK, "")

@@ -1,5 +1,6 @@
 """Finding jobs by their messages, and by a text in their arguments or errors."""
 
+import json
 from uuid import UUID
 
 import pytest
@@ -81,9 +82,11 @@ def test_search_finds_what_pages_show_and_no_secret(admin_client):
     long = JobFactory.create(payload=encode_call(["x" * 5_000 + "needle"], {}))
     plain = JobFactory.create(payload=encode_call(["Ärger 50 axb", 147110], {}))
     failed = fail("503 Unavailable")
+    envelope = json.dumps({"headers": {"kwargsrepr": "{'to': 'Zoë'}"}, "body": "gAQ="})
+    pickled = JobFactory.create(payload=encode_call((), {}, message=envelope))
     terms = (" inv-7-3\n", 'order="INV-7-3"', "MÜLLER иван", "5%", "a_b", '"x" C:\\d', "4711", KEY)
     expected = {str(term): [job] for term in terms} | {"NEEDLE": [long], "äRGER": [plain]}
-    expected |= {"503": [failed], "httperror: 503": [failed]}
+    expected |= {"503": [failed], "httperror: 503": [failed], "ZOË": [pickled]}
     expected |= {term: [] for term in ("hunter2", "cipher", "envelope", "kwargs")}
     assert {term: found(admin_client, term) for term in expected} == expected
     assert monitor.find_jobs({"search": "müller"}, now=timezone.now()) == [job.pk]
