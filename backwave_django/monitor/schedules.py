@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import StrEnum
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
 from django.db.models import QuerySet
@@ -96,7 +96,7 @@ def _with_tasks(runs: Mapping[str, Sequence[Run]]) -> dict[str, tuple[Run, ...]]
     jobs = Job.objects.using(get_config().database).filter(about__in=ids.values())
     rows = jobs.values_list("about", "wire_name", "pk", "state", "terminal_at").order_by("pk")
     # A retry may be a new job, which replaces the earlier one here. Observers are not tasks.
-    tasks = {
+    tasks: dict[str | None, dict[str, Any]] = {
         about: {"id": job_id, "state": JobState(state), "terminal_at": at}
         for about, wire_name, job_id, state, at in rows
         if wire_name.startswith("celery:")

@@ -182,7 +182,8 @@ class JobChangeList(KeysetChangeList):
             among=self.root_queryset.filter(searched),
             reach=selection.REACH,
             size=self.page_size,
-            **place,
+            after=place.get("after"),
+            before=place.get("before"),
         )
 
     def _sift(self, sieve: Sieve, searched: Q, place: Mapping[str, Cursor | None]) -> Page:

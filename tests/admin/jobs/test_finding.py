@@ -14,6 +14,7 @@ from backwave_django.monitor.jobs import selection
 from backwave_django.monitor.messages import fold
 from tests.admin.conftest import text_of, told
 from tests.admin_tour.pages import url
+from tests.support.browser import browser
 from tests.support.factories import FailureGroupFactory, JobFactory, OutcomeFactory
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
@@ -119,3 +120,23 @@ def test_search_out_of_time_continues_and_no_action_uses_it(admin_client, outage
     assert seen == outage[0][::-1]
     monkeypatch.setattr(selection, "TIMEOUT_SECONDS", -1)
     assert "Nothing was changed" in requeue(admin_client, f"{LIST}?q=Found")[0]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_operator_follows_a_message_and_searches(
+    live_server, admin_client, need_program, tmp_path, outage
+):
+    with browser(need_program("chromium"), tmp_path) as page:
+        page.log_in(admin_client.cookies, live_server.url)
+        page.show(1280)
+        page.open(live_server.url + FAILURES)
+        page.picture(tmp_path / "failures.png", tall=700)
+        page.follow(".bw-messages a")
+        assert page.run("document.querySelectorAll('#result_list tbody tr').length") == 12
+        page.open(live_server.url + LIST)
+        page.run("document.querySelector('[role=search] [name=q]').value = 'not found'")
+        page.follow(".bw-filters button")
+        page.picture(tmp_path / "search.png", tall=700)
+        assert page.run("document.querySelectorAll('#result_list tbody tr').length") == 3
+        assert "found" not in page.run("location.href")
+        assert page.complaints == []
