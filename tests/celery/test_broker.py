@@ -508,19 +508,17 @@ def test_the_mill_passes_the_checks(db):
             "E071",
             "plain interval",
         ),
-        (
-            {
-                "beat_schedule": {
-                    "x": {"task": "t", "schedule": crontab(), "options": {"queue": "q"}}
-                }
-            },
-            "W044",
-            "'q'",
-        ),
     ],
 )
 @pytest.mark.django_db
 def test_a_check_names_what_cannot_be_had(app, conf, changes, code, words):
     conf.update(changes)
     assert words in problems()[code]
+
+
+def test_a_check_names_the_unserved_queue_of_a_beat_entry(db, app, conf, settings):
+    conf.beat_schedule = {"x": {"task": "t", "schedule": crontab(), "options": {"queue": "q"}}}
+    queues = {each.queue for each in registry.all()}  # Those of other tests' job types too.
+    settings.BACKWAVE = {"GROUPS": {"default": {"QUEUES": sorted(queues)}}}
+    assert "'q'" in problems()["W044"]
     app.amqp.queues.pop("q", None)

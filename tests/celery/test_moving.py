@@ -6,7 +6,6 @@ import sys
 from contextlib import closing
 
 import pytest
-import redis
 
 from tests.celery.test_site import Site
 from tests.docs.pages import Guide
@@ -101,6 +100,8 @@ def finish(site, queues, expected):
 
 @pytest.mark.long
 def test_the_move_leaves_no_task_in_redis(site, broker):
+    import redis  # noqa: PLC0415 - only the extra dev installs it
+
     new = (site.place / "site_settings.py").read_text()
     (site.place / "settings_old.py").write_text(new + OLD % broker.url)
     with (site.place / "accounts/tasks.py").open("a") as file:
