@@ -121,11 +121,11 @@ def _routing_errors(config: conf.Config) -> Iterator[checks.CheckMessage]:
     names = {alias: each["NAME"] for alias, each in connections.settings.items()}
     allowed = [alias for alias in names if _allows_tables(alias)]
     if allowed and all(names[alias] != names[config.database] for alias in allowed):
-        yield checks.Error(
+        yield checks.Warning(
             f'A router puts the tables of Backwave into DATABASES["{allowed[0]}"], but jobs are '
             f'stored in DATABASES["{config.database}"].',
             hint=f'Set BACKWAVE["DATABASE"] = "{allowed[0]}".',
-            id="backwave.E076",
+            id="backwave.W076",
         )
 
 

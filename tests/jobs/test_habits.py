@@ -149,7 +149,7 @@ def test_routed_app_needs_its_setting(settings, monkeypatch, is_other):
     jobs = connections.settings["default"] | ({"NAME": "jobs"} if is_other else {})
     monkeypatch.setitem(connections.settings, "jobs", jobs)
     settings.DATABASE_ROUTERS = [JobsRouter()]
-    hints = [each.hint for each in check_databases() if each.id == "backwave.E076"]
+    hints = [each.hint for each in check_databases() if each.id == "backwave.W076"]
     del connections["jobs"]
     assert hints == ['Set BACKWAVE["DATABASE"] = "jobs".'] * is_other
 
