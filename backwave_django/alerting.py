@@ -21,7 +21,6 @@ from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core import mail
 from django.core.mail.backends.smtp import EmailBackend as SMTPBackend
-from django.db import Error as DatabaseError
 from django.db import connections
 from django.utils.module_loading import import_string
 from django.utils.translation import gettext as _
@@ -30,13 +29,13 @@ from django.utils.translation import ngettext
 from backwave_django import monitor
 from backwave_django.conf import get_config
 from backwave_django.conf.config import ADMINS
-from backwave_django.core.errors import ConfigurationError, StoreError
+from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.texts import printable
 from backwave_django.jobs import ports
 from backwave_django.logs import SafeLogger
-from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.database import NO_ANSWER, read_in_time, statement_timeout
+from backwave_django.monitor.health.findings import new_alert
 from backwave_django.store import notices
-from backwave_django.store.sql.time_limits import StatementTimeout
 
 logger = SafeLogger("backwave")
 
@@ -44,7 +43,6 @@ logger = SafeLogger("backwave")
 LOOK_SECONDS: Final = 60.0
 #: How late a check is before a web process takes over.
 WEB_AFTER: Final = timedelta(minutes=3)
-_NO_DATABASE: Final = (DatabaseError, StoreError, StatementTimeout)
 
 
 def check(*, late: timedelta = timedelta(0)) -> None:
@@ -97,9 +95,7 @@ def _mail_admins(alerts: list[ports.Alert]) -> None:
 def _database_alert(error: Exception) -> ports.Alert:
     text = _("Pumps on %(host)s cannot use the database: %(error)s")
     words = {"host": gethostname(), "error": " ".join(str(error).split())}
-    return ports.Alert(
-        "database", text % words, _("Check the database. Pumps retry automatically.")
-    )
+    return new_alert("database", text % words, _("Check the database. Pumps retry automatically."))
 
 
 class _Outage:
@@ -112,8 +108,9 @@ class _Outage:
     def check(self) -> None:
         """Make a check, and report the second one in a row that the database fails."""
         try:
+            read_in_time(bool)  # Without this, a silent server would hold up the check forever.
             check()
-        except _NO_DATABASE as error:
+        except NO_ANSWER as error:
             self._checks += 1
             if self._checks > 1 and not self._is_reported:
                 _deliver([_database_alert(error)])

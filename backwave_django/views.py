@@ -7,22 +7,19 @@ from typing import Final
 
 from django.contrib.auth.decorators import login_not_required
 from django.db import connections, transaction
-from django.db.utils import Error as DatabaseError
 from django.http import HttpRequest, HttpResponse
 from django.utils.crypto import constant_time_compare
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
 from backwave_django import monitor
-from backwave_django.core.errors import ConfigurationError, StoreError
+from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.texts import trim
-from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.database import NO_ANSWER, read_in_time
 from backwave_django.monitor.health.metrics import metrics_text
 from backwave_django.monitor.health.openmetrics import CONTENT_TYPE
-from backwave_django.store.sql.time_limits import StatementTimeout
 
 _PLAIN: Final = "text/plain; charset=utf-8"
-_NO_ANSWER: Final = (DatabaseError, StoreError, StatementTimeout)
 
 
 def _without_transactions(
@@ -48,9 +45,8 @@ def health(request: HttpRequest) -> HttpResponse:  # noqa: ARG001 - a view has o
     >>> urlpatterns = [path("jobs/health", views.health)]
     """
     try:
-        with statement_timeout():
-            found = monitor.alerts(clock=monitor.database_clock())
-    except _NO_ANSWER:
+        found = read_in_time(lambda clock: monitor.alerts(clock=clock))
+    except NO_ANSWER:
         return HttpResponse("database\n", status=503, content_type=_PLAIN)
     severe = sorted({alert.code for alert in found if alert.severe})
     text = "\n".join(severe or ["ok"])
@@ -86,7 +82,7 @@ def metrics(*, token: str | None) -> Callable[[HttpRequest], HttpResponse]:
             return HttpResponse("wrong token\n", status=401, headers=headers, content_type=_PLAIN)
         try:
             return HttpResponse(metrics_text(), content_type=CONTENT_TYPE)
-        except _NO_ANSWER:
+        except NO_ANSWER:
             return HttpResponse("no answer from the database\n", status=503, content_type=_PLAIN)
 
     return view if token is None else login_not_required(view)

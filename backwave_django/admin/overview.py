@@ -20,16 +20,13 @@ from backwave_django.admin.display.charts import runs_chart
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor import Alert, Overview
 from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.health.findings import FINDINGS, Severity
 from backwave_django.monitor.remedies import group_for
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The number of alerts that are visible without a click.
 MAX_ALERTS: Final = 5
-#: Alerts about jobs that wait for a requeue.
-_ENDED: Final = frozenset({"failing", "quarantined"})
-#: Alerts that name the types of jobs.
-_NAME_JOBS: Final = frozenset({"hung", "starved", "backlog", "skipped", "dying", "unroutable"})
-#: The permission to see an alert, by the kind of its subject.
+#: The permission to see each part of the page.
 _VIEW: Final = {
     "jobs": "view_job",
     "queue": "view_queue",
@@ -81,10 +78,15 @@ def panel(request: HttpRequest) -> dict[str, Any]:
                 clock=monitor.database_clock(),
                 span=history.chosen_span(request, default="1h"),
                 sensitive=sees_sensitive(request),
+                names_jobs=sees["jobs"],
             )
     except StatementTimeout:
         return {"sees": sees, "timed_out": True}
     return {"sees": sees, **_Panel(request, found, sees).context()}
+
+
+def _has_ended_jobs(alert: Alert) -> bool:
+    return FINDINGS[alert.code].severity is Severity.HARMS
 
 
 def _hidden_alerts_row(alerts: Sequence[Alert]) -> AlertRow:
@@ -154,11 +156,8 @@ class _Panel:
         }
 
     def _may_see(self, alert: Alert) -> bool:
-        if alert.code == "unreadable":  # names a queue or a limit key
-            return self._sees["queue"] and has_perm(self._request, "view_limit")
-        if alert.code in _NAME_JOBS and not self._sees["jobs"]:
-            return False
-        return alert.about is None or self._sees[alert.about[0]]
+        audience = FINDINGS[alert.code].audience
+        return all(has_perm(self._request, f"view_{model}") for model in audience)
 
     def _alert(self, alert: Alert) -> AlertRow:
         headline, stop, text = alert.text.partition(". ")
@@ -171,7 +170,7 @@ class _Panel:
             headline=headline + stop.rstrip(),
             text=text,
             remedy="" if has_button else alert.remedy,
-            bad=alert.severe or alert.code in _ENDED,
+            bad=alert.severe or _has_ended_jobs(alert),
             links=links,
             key=f"{alert.code} {alert.about}",
         )
@@ -181,7 +180,7 @@ class _Panel:
         kind, key = alert.about or ("", "")
         if kind == "jobs":
             jobs = f"{self._url('job', 'changelist')}?{key}"
-            if alert.code in _ENDED and has_perm(self._request, "requeue_job"):
+            if _has_ended_jobs(alert) and has_perm(self._request, "requeue_job"):
                 yield Link(_("Requeue jobs…"), jobs, action="requeue")
             yield Link(_("Show jobs"), jobs)
         elif kind == "queue":
@@ -245,7 +244,7 @@ class _Panel:
             _("Dead-lettered"), dead, _("in all"), self._jobs(state="dead_lettered"), bad=bool(dead)
         )
         pumps = self._url("pump", "changelist") if self._sees["pump"] else ""
-        lacking = bool(found.due) and not found.pumps
+        lacking = bool(found.due) and not found.pumps and any(each.severe for each in found.alerts)
         yield Tile(_("Pumps"), len(found.pumps), _("running"), pumps, bad=lacking)
 
     def _jobs(self, **conditions: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from datetime import timedelta
 from fractions import Fraction
 from typing import Any, Final
 
@@ -35,6 +36,13 @@ class CeleryJob(JobType[..., Any]):
     def decode(self, payload: str, version: int) -> Call:  # noqa: ARG002 - messages have none
         """Return the message. Celery itself reports arguments that do not fit."""
         return Call((Message.from_payload(payload),), {})
+
+    def _time_limit(self, payload: Callable[[], str]) -> timedelta | None:
+        """Return the hard time limit, or otherwise the soft one of the message or its task."""
+        if self.timeout is not None:
+            return self.timeout
+        _hard, soft = Message.from_payload(payload()).headers.get("timelimit") or (None, None)
+        return timedelta(seconds=soft or self.task.soft_time_limit or 0) or None
 
     def retries(self, kind: type[BaseException]) -> bool:  # noqa: ARG002 - as for any job type
         """Return false, because Celery has already stored the failure and called the errbacks."""

@@ -276,7 +276,10 @@ class Store(Protocol):
         """
 
     def retire(self, *, pump_id: UUID, problem: str, now: datetime) -> None:
-        """Note that the pump stopped (``problem`` empty) or halted. Its leases stay."""
+        """Note that the pump stopped (``problem`` empty) or halted. Its leases stay.
+
+        A pump that has ``DIED`` counts as stopped if it had been told to shut down.
+        """
 
     def heartbeat(self, beat: Beat, *, now: datetime) -> BeatAnswer:
         """Renew the listed leases to ``now + lease_duration`` and exchange status.

@@ -2,17 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, wait
 from contextlib import contextmanager
+from contextvars import copy_context
 from datetime import datetime
-from typing import Final
+from typing import Final, TypeVar
 
+from django.db import Error as DatabaseError
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.conf import get_config
+from backwave_django.core.errors import StoreError
 from backwave_django.store import default_store, load_database
+from backwave_django.store.sql.time_limits import StatementTimeout
 
+T = TypeVar("T")
+
+#: The errors of a database that is down or too slow.
+NO_ANSWER: Final = (DatabaseError, StoreError, StatementTimeout)
 TIMEOUT_SECONDS: Final = 3
 _READ_ONLY: Final = {
     "postgresql": "SELECT pg_is_in_recovery()"
@@ -28,6 +38,44 @@ def statement_timeout() -> Iterator[None]:
     here = connection()
     with load_database(here.alias).time_limit(here, seconds=TIMEOUT_SECONDS):
         yield
+
+
+def read_in_time(read: Callable[[datetime], T]) -> T:
+    """Return ``read(database_clock())``. Raises ``StatementTimeout`` if the server is silent.
+
+    A server cannot cancel statements while it is frozen or cut off, so another thread reads. It
+    must know the clock after ``TIMEOUT_SECONDS``, and have finished three times as long later.
+    """
+    answered = threading.Event()
+    result: Future[T] = Future()
+
+    def limited() -> T:
+        with statement_timeout():
+            clock = database_clock()
+            answered.set()
+            return read(clock)
+
+    def on_own_connection() -> None:
+        own = connection()
+        options = {**load_database(own.alias).timeouts, **own.settings_dict["OPTIONS"]}
+        own.settings_dict = {**own.settings_dict, "OPTIONS": options}
+        try:
+            try:
+                value = limited()
+            finally:
+                connections.close_all()
+            result.set_result(value)
+        except Exception as error:
+            result.set_exception(error)
+        answered.set()
+
+    # Another connection would not see the rows of this transaction, or of a database in memory.
+    if connection().in_atomic_block or connection().vendor == "sqlite":
+        return limited()
+    threading.Thread(target=copy_context().run, args=[on_own_connection], daemon=True).start()
+    if answered.wait(TIMEOUT_SECONDS) and wait([result], 3 * TIMEOUT_SECONDS).done:
+        return result.result()
+    raise StatementTimeout(TIMEOUT_SECONDS)
 
 
 def connection() -> BaseDatabaseWrapper:

@@ -9,7 +9,14 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.durations import stored_duration
-from backwave_django.core.lifecycle.leases import PumpHealth, PumpInfo, can_run, is_running
+from backwave_django.core.lifecycle.leases import (
+    DIED,
+    FINISHING,
+    PumpHealth,
+    PumpInfo,
+    can_run,
+    is_running,
+)
 from backwave_django.core.texts import make_storable, names_in, object_in
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -33,7 +40,10 @@ VALUES (%(id)s, %(group)s, %(node)s, %(hostname)s, %(pid)s, %(boot_id)s, %(pid_n
 )
 _RETIRE: Final = Statement(
     """
-UPDATE {pump} SET health = %(health)s, problem = %(problem)s, stopped_at = %(now)s
+UPDATE {pump} SET
+  health = CASE WHEN %(has_died)s AND (drain_requested OR health = 'stopped'
+    OR health = 'draining' AND problem <> %(finishing)s) THEN 'stopped' ELSE %(health)s END,
+  problem = %(problem)s, stopped_at = %(now)s
 WHERE id = %(id)s
 """
 )
@@ -99,10 +109,8 @@ def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
 def retire(session: Session, *, pump_id: UUID, problem: str, now: datetime) -> None:
     """Note that a pump stopped or halted; see ``Store.retire``."""
     health = PumpHealth.HALTED if problem else PumpHealth.STOPPED
-    session.executor.execute(
-        _RETIRE,
-        {"id": pump_id, "health": health.value, "problem": make_storable(problem), "now": now},
-    )
+    row = {"id": pump_id, "health": health.value, "problem": make_storable(problem), "now": now}
+    session.executor.execute(_RETIRE, {**row, "has_died": problem == DIED, "finishing": FINISHING})
 
 
 def running_pumps(session: Session, *, now: datetime) -> list[RunningPump]:

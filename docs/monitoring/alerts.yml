@@ -30,10 +30,22 @@ groups:
         annotations:
           summary: "Jobs have been due for over an hour, and no pause, window or limit holds them back."
           remedy: "Start more pumps. manage.py backwave_status names the queue."
+      - alert: BackwaveWorkIsLost
+        expr: backwave_alerts{code=~"failing|quarantined|missed"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs have ended without success, or a schedule has skipped a run: {{ $labels.code }}."
+          remedy: "Requeue or acknowledge them on the admin's first page."
+      # increase() cannot see the first value of a counter, so a new counter counts in full.
+      - record: backwave:attempts:increase15m
+        expr: |
+          (backwave_attempts_total unless last_over_time(backwave_attempts_total[1h] offset 15m)
+            and on (job) last_over_time(backwave_healthy[1h] offset 15m))
+          or increase(backwave_attempts_total[15m])
       - alert: BackwaveAttemptsFail
         expr: |
-          sum by (type) (rate(backwave_attempts_total{outcome!~"succeeded|snoozed|cancelled|released"}[15m]))
-            / sum by (type) (rate(backwave_attempts_total[15m])) > 0.5
+          sum by (type) (backwave:attempts:increase15m{outcome!~"succeeded|snoozed|cancelled|released"})
+            / sum by (type) (backwave:attempts:increase15m) > 0.5
         for: 5m
         labels: {severity: warning}
         annotations:

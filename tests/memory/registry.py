@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from backwave_django.core.lifecycle.leases import (
+    DIED,
+    FINISHING,
     BeatAnswer,
     LeaseHealth,
     PumpHealth,
@@ -39,7 +41,10 @@ def retire(tables: Tables, *, pump_id: UUID, problem: str, now: datetime) -> Non
     """Note that the pump is gone; see the contract."""
     pump = tables.pumps.get(pump_id)
     if pump is not None:
-        pump.health = PumpHealth.HALTED if problem else PumpHealth.STOPPED
+        was_draining = pump.health is PumpHealth.DRAINING and pump.problem != FINISHING
+        was_told = pump.drain_requested or was_draining or pump.health is PumpHealth.STOPPED
+        has_stopped = not problem or (problem == DIED and was_told)
+        pump.health = PumpHealth.STOPPED if has_stopped else PumpHealth.HALTED
         pump.problem = problem
         pump.stopped_at = now
 

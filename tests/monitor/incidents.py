@@ -8,6 +8,7 @@ from django.utils import timezone
 
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME
 from backwave_django.core.lifecycle.leases import DIED, FINISHING
+from backwave_django.store import default_store
 from tests.support import factories as f
 
 MINUTE, HOUR = timedelta(minutes=1), timedelta(hours=1)
@@ -61,6 +62,10 @@ class Scene:
         f.ScheduleFactory(name=self.name, queue=self.name, **rule | skips | values)
         return {"schedule": self.name, "scheduled_for": self.now - self.long}
 
+    def late_schedule(self, by):
+        rule = {"cron": "*/10 * * * *", "next_at": self.now - by, "catch_up": "coalesce"}
+        f.ScheduleFactory(name=self.name, queue=self.name, wire_name=self.type, **rule)
+
     def window(self, opens_in):
         begins = self.now + opens_in
         return f"{begins:%H:%M}-{begins + 3 * HOUR:%H:%M} UTC"
@@ -75,8 +80,25 @@ class Fault(Scene):
     def all_slots_hang(self):
         last_sign = self.rng.choice([None, self.now - self.long * 0.9])
         self.fill(self.long, active_at=last_sign)
-        self.due(self.rng.choice([MINUTE, self.long]))
+        self.due()
         return Finding("hung", self.type)
+
+    def urgent_job_waits_behind_hung_ones(self):
+        self.settings["MAX_WAIT"][self.name] = MINUTE
+        self.fill(self.long)
+        self.due(2 * MINUTE)
+        return Finding("hung", self.type)
+
+    def cron_starts_no_more_pumps(self):
+        self.settings["MAX_WAIT"][self.name] = 15 * MINUTE
+        self.die(HOUR, health="stopped", problem="")
+        self.due(16 * MINUTE)
+        return Finding("unserved", self.name)
+
+    def no_pump_starts_for_a_schedule(self):
+        self.settings["MAX_WAIT"][self.name] = 15 * MINUTE
+        self.late_schedule(16 * MINUTE)
+        return Finding("overdue", self.name)
 
     def type_that_is_usually_quick_hangs(self):
         f.AttemptCountFactory(period=ALL_TIME, wire_name=self.type, number=9_000, run_seconds=1e6)
@@ -333,6 +355,39 @@ class Harmless(Scene):
         else:
             self.run(self.pump(pool_size=5, problem=FINISHING), 20 * MINUTE)
         self.due()
+
+    def pumps_start_from_cron_or_scale_to_zero(self):
+        self.settings["MAX_WAIT"][self.name] = 15 * MINUTE
+        if self.rng.random() < 0.5:  # Otherwise, the rows of the last pumps have been purged.
+            self.die(self.rng.uniform(2, 600) * MINUTE, health="stopped", problem="")
+        self.due(self.rng.uniform(0, 14) * MINUTE)
+
+    def schedule_waits_for_a_pump_from_cron(self):
+        self.settings["MAX_WAIT"][self.name] = 15 * MINUTE
+        self.late_schedule(self.rng.uniform(2, 14) * MINUTE)
+
+    def pumps_start_from_cron_each_minute(self):
+        self.die(self.long, health="stopped", problem="")
+        self.due(MINUTE / 6)
+
+    def first_export_takes_long(self):
+        pump, key = self.pump(pool_size=self.rng.choice([1, 5])), {"limit_key": self.name}
+        f.LimitFactory(key=self.name, limit=1)
+        self.run(pump, self.long, key)
+        self.due(self.rng.uniform(1, 50) * MINUTE, **key)
+
+    def slow_jobs_delay_others_less_than_allowed(self):
+        self.settings["MAX_WAIT"][self.name] = 2 * self.long
+        self.fill(self.long)
+        self.due()
+
+    def processes_were_killed_after_an_order_to_stop(self):
+        for number in range(4):
+            told = self.rng.choice([{"health": "draining"}, {"drain_requested": True}])
+            end = self.now - (1 + 5 * number) * MINUTE
+            pump = self.pump(started_at=end - MINUTE, seen_at=end, **told)
+            default_store().retire(pump_id=pump.pk, problem=DIED, now=end)
+        self.pump(started_at=self.now)
 
     def pumps_have_just_started(self):
         self.pumps(started_at=self.now - MINUTE)

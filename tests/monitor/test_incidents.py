@@ -6,6 +6,7 @@ from datetime import timedelta
 from io import StringIO
 
 import pytest
+from django.contrib.auth.models import Permission
 from django.core.management import CommandError, call_command
 from django.db import connection, transaction
 from django.db.models import F
@@ -91,6 +92,22 @@ def test_all_who_are_asked_agree(seed, rf, admin_client):
         assert sum("backwave_" in query["sql"] for query in queries) <= 30
 
 
+@pytest.mark.parametrize("model", ["queue", "pump"])
+def test_people_who_may_see_neither_jobs_nor_schedules_read_no_job_types(
+    model, client, django_user_model
+):
+    user = django_user_model.objects.create(username="sam", is_staff=True)
+    user.user_permissions.add(
+        Permission.objects.get(codename=f"view_{model}", content_type__app_label="backwave")
+    )
+    client.force_login(user)
+    for seed in range(len(FAULTS)):
+        with incident(seed) as (_finding, story):
+            rows = client.get(PAGE).context["alerts"]
+            assert rows, story
+            assert "trouble.work" not in str(rows), story
+
+
 BUGS = {
     "nothing hangs": (Movement, "hung", frozenset()),
     "progress is ignored": (Running, "silent_since", property(lambda job: job.acquired_at)),
@@ -101,6 +118,7 @@ BUGS = {
     "nothing starves": (Movement, "_has_moved", lambda *_, **__: True),
     "a deploy fails": (alerts, "DEPLOY_GAP", timedelta(0)),
     "a halted group passes": (alerts, "_is_down", lambda *_: False),
+    "cron is an outage": (alerts, "_may_wait", lambda *_: False),
     "deaths are forgotten": (pumps, "_DEATHS", 100),
 }
 
@@ -163,6 +181,10 @@ def test_jobs_of_a_real_pump_hang_until_the_remedy_is_followed(remedy):
         until(lambda: Lease.objects.count() == 2)
         assert codes() == []
         Lease.objects.update(acquired_at=F("acquired_at") - timedelta(hours=12))
+        assert codes() == []
+        earlier = timezone.now() - timedelta(hours=3)
+        Job.objects.update(due_at=earlier, created_at=earlier)
+        Pump.objects.update(started_at=earlier)
         assert codes() == ["hung"]
         if remedy == "progress":
             REPORT.set()

@@ -26,6 +26,7 @@ from backwave_django.core.lifecycle.leases import Beat
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Lease, Limit, Pump, Queue, Schedule
 from backwave_django.monitor.health import doctor
+from backwave_django.monitor.health.findings import FINDINGS
 from backwave_django.pumps.identity import this_process
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
@@ -566,7 +567,7 @@ def test_command_applies_the_missing_migration():
 
 
 def test_every_alert_and_every_reason_with_advice_is_followed():
-    kinds = {"Alert": "alert", "_found": "alert", "Reason": "reason"}
+    kinds = {"Alert": "alert", "new_alert": "alert", "_found": "alert", "Reason": "reason"}
     found, computed = set(), set()
     for path in Path(monitor.__file__).parent.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
@@ -577,4 +578,6 @@ def test_every_alert_and_every_reason_with_advice_is_followed():
                 else:
                     computed.add((path.name, ast.unparse(code)))
     assert found == FOLLOWED | NOT_FOLLOWED
-    assert computed == {("doctor.py", "code"), ("doctor.py", "str(message.id)")}
+    assert {f"alert {code}" for code in FINDINGS} - found == {"alert database"}
+    assert {each for each in found if each.startswith("alert ")} <= {f"alert {c}" for c in FINDINGS}
+    assert {name for name, _code in computed} == {"doctor.py", "findings.py"}

@@ -386,6 +386,10 @@ class JobType(Generic[P, R]):
         except NoKey as error:  # Another pump may have the key.
             raise WrongArguments(self.wire_name, str(error)) from None
 
+    def _time_limit(self, payload: Callable[[], str]) -> timedelta | None:  # noqa: ARG002 - for subclasses
+        """Return how long this type lets the job run whose ``payload`` the caller can read."""
+        return self.timeout
+
     def decode(self, payload: str, version: int) -> Call:
         """Return the arguments that were stored under ``version``, as the caller passed them.
 

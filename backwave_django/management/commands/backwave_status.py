@@ -7,6 +7,7 @@ import sys
 from argparse import ArgumentParser
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any
 
 from django.core.management.base import CommandError
@@ -15,7 +16,7 @@ from backwave_django import alerting, monitor
 from backwave_django.conf import get_config
 from backwave_django.management.base import DatabaseCommand, print_alerts
 from backwave_django.management.terminal import Verbatim
-from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.database import read_in_time
 from backwave_django.monitor.limits import hold_text
 from backwave_django.store.sql.time_limits import StatementTimeout
 
@@ -49,11 +50,11 @@ class Command(DatabaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Print the status."""
-        if options["notify"]:
-            _notify()
         try:
-            with statement_timeout():
-                is_healthy = self._write(as_json=options["format"] == "json")
+            if options["notify"]:
+                read_in_time(bool)  # A silent server would hold up the check forever.
+                _notify()
+            is_healthy = read_in_time(partial(self._write, as_json=options["format"] == "json"))
         except StatementTimeout as error:
             raise CommandError(
                 "The database did not answer in time. Check its locks and its load.",
@@ -62,9 +63,8 @@ class Command(DatabaseCommand):
         if not is_healthy:
             sys.exit(NEEDS_ATTENTION)
 
-    def _write(self, *, as_json: bool) -> bool:
+    def _write(self, clock: datetime, *, as_json: bool) -> bool:
         """Print the status, and return whether work is being done."""
-        clock = monitor.database_clock()
         if as_json:
             status = monitor.status(clock=clock)
             self.stdout.write(Verbatim(json.dumps(status, indent=2)))

@@ -18,13 +18,14 @@ from backwave_django.monitor import remedies
 from backwave_django.monitor.database import is_read_only
 from backwave_django.monitor.failures import FailureRow, failure_groups
 from backwave_django.monitor.formats import format_duration, format_instant
+from backwave_django.monitor.health.findings import FINDINGS, new_alert, rank
 from backwave_django.monitor.health.stalls import (
     dying_alerts,
     name_finishing,
     stall_alerts,
     unroutable_alerts,
 )
-from backwave_django.monitor.health.standstill import Movement
+from backwave_django.monitor.health.standstill import Movement, max_wait_of
 from backwave_django.monitor.jobs.explain import paused_text
 from backwave_django.monitor.limits import unreadable
 from backwave_django.monitor.pumps import (
@@ -48,14 +49,10 @@ MAX_FAILURES = 5
 MAX_QUEUES = 3
 #: Schedules with the same problem that have an alert each. The others have one together.
 MAX_SCHEDULES = 10
-#: How long a queue may be without a pump after one has stopped in order.
+#: How long a queue that has had pumps may wait for the next one, unless ``MAX_WAIT`` says.
 DEPLOY_GAP = timedelta(minutes=1)
 #: How long a queue may wait for a pump that is shutting down.
 LONG_SHUTDOWN = timedelta(minutes=5)
-#: The alerts that come first among those of the same severity.
-_ORDER = {"gone": 0, "failing": 1, "quarantined": 1, "retrying": 1}
-#: What a database that refuses writes looks like.
-_UNWRITTEN = frozenset({"late", "gone", "unserved", "lapsed", "overdue"})
 
 
 class AlertInputs(NamedTuple):
@@ -65,6 +62,8 @@ class AlertInputs(NamedTuple):
     pumps: Sequence[PumpView]
     schedules: Sequence[ScheduleView]
     failing: Sequence[FailureRow]
+    #: Whether the reader may see job types. If not, alerts that are about queues leave them out.
+    names_jobs: bool = True
 
 
 def read_alert_inputs(*, clock: datetime) -> AlertInputs:
@@ -86,7 +85,7 @@ def alerts(*, clock: datetime, seen: AlertInputs | None = None) -> tuple[Alert, 
     seen = seen or read_alert_inputs(clock=clock)
     failing = [row for row in seen.failing if not row.is_acknowledged]
     found = [*_work_alerts(seen, clock, sums_up=True), *_failure_alerts(failing, clock)]
-    return tuple(sorted(found, key=lambda alert: (not alert.severe, _ORDER.get(alert.code, 2))))
+    return tuple(sorted(found, key=rank))
 
 
 def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
@@ -98,12 +97,12 @@ def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
     groups = {("pump", str(view.pump.pk)): view.pump.group for view in seen.pumps}
     found: dict[str, Alert] = {}
     for alert in _work_alerts(seen, clock, sums_up=False):
-        if alert.severe or alert.code in {"gone", "halted", "missed"}:
+        if alert.severe or FINDINGS[alert.code].is_reported:
             subject = groups.get(alert.about, alert.about[1]) if alert.about else alert.remedy
             found[f"{alert.code} {subject}"] = alert
     for row in seen.failing:
         for alert in () if row.is_acknowledged else _failure_alerts([row], clock):
-            if alert.code != "retrying":
+            if FINDINGS[alert.code].is_reported:
                 found[f"{alert.code} {row.key} {row.back_at and row.back_at.timestamp()}"] = alert
     return found
 
@@ -121,14 +120,16 @@ def _work_alerts(seen: AlertInputs, clock: datetime, *, sums_up: bool) -> list[A
         *_limit_alerts(),
         *_pump_alerts(seen.pumps, clock),
         *_lease_alerts(clock),
-        *_schedule_alerts(seen.schedules, clock),
+        *_schedule_alerts(seen.schedules, seen.pumps, clock),
     ]
+    found = [name_finishing(each, movement, names_jobs=seen.names_jobs) for each in found]
     # This connection may be read-only on purpose, so it counts only while no pump can write.
     is_written = any(view.pulse is PumpLiveness.LIVE for view in seen.pumps)
-    if not is_written and any(alert.code in _UNWRITTEN for alert in found) and is_read_only():
+    others = [alert for alert in found if not FINDINGS[alert.code].hides_read_only]
+    if not is_written and others != found and is_read_only():
         text = _("The database is read-only. Pumps cannot take jobs or record results.")
         remedy = _("Let it accept writes, or point DATABASES at the primary. Then check the pumps.")
-        return [Alert("read_only", text, remedy), *(a for a in found if a.code not in _UNWRITTEN)]
+        return [new_alert("read_only", text, remedy), *others]
     return found
 
 
@@ -138,8 +139,8 @@ def _queue_alerts(
     unserved: defaultdict[tuple[str | None, bool], list[QueueView]] = defaultdict(list)
     for view in queues:
         if view.unserved:
-            is_deploy = _is_between_pumps(view, pumps, movement)
-            unserved[remedies.group_for(view.name), is_deploy].append(view)
+            is_mild = _is_between_pumps(view, pumps, movement) or _may_wait(view, pumps)
+            unserved[remedies.group_for(view.name), is_mild].append(view)
         elif view.paused and view.counts.due and view.switches is not None:
             text = ngettext(
                 "%(paused)s %(due)s job is due.",
@@ -150,11 +151,18 @@ def _queue_alerts(
             text %= {"paused": paused, "due": view.counts.due}
             remedy = _("Resume the queue when it can work again: %(command)s")
             remedy %= {"command": remedies.command("backwave_resume", view.name)}
-            yield Alert("paused", text, remedy, severe=False, about=("queue", view.name))
-    for (group, is_deploy), views in unserved.items():
+            yield new_alert("paused", text, remedy, ("queue", view.name))
+    for (group, is_mild), views in unserved.items():
         start = _("Start a pump: %(command)s") % {"command": remedies.start_command(group)}
-        for alert in _unserved_alerts(views, start if group else remedies.no_group_remedy()):
-            yield name_finishing(alert, movement)._replace(severe=not is_deploy)
+        remedy = start if group else remedies.no_group_remedy()
+        yield from _unserved_alerts(views, remedy, mild=is_mild)
+
+
+def _may_wait(queue: QueueView, pumps: Sequence[PumpView]) -> bool:
+    """Return whether the jobs of a queue without pumps may wait for cron or an autoscaler."""
+    has_had_pumps = any(queue.name in view.pump.queues for view in pumps)
+    allowed = max_wait_of(queue.name) or (DEPLOY_GAP if has_had_pumps else timedelta(0))
+    return bool(queue.groups) and queue.clock - (queue.counts.oldest_due or queue.clock) < allowed
 
 
 def _is_between_pumps(queue: QueueView, pumps: Sequence[PumpView], movement: Movement) -> bool:
@@ -185,7 +193,7 @@ def _may_still_drain(queue: QueueView, view: PumpView, movement: Movement) -> bo
     return max(starts, default=queue.clock) > since
 
 
-def _unserved_alerts(views: Sequence[QueueView], remedy: str) -> Iterator[Alert]:
+def _unserved_alerts(views: Sequence[QueueView], remedy: str, *, mild: bool) -> Iterator[Alert]:
     """Yield an alert for each queue that one pump would serve, or one for all if they are many."""
     if len(views) > MAX_QUEUES:
         text = _(
@@ -193,7 +201,7 @@ def _unserved_alerts(views: Sequence[QueueView], remedy: str) -> Iterator[Alert]
         )
         named = ", ".join(view.name for view in views[:MAX_QUEUES])
         words = {"count": len(views), "queues": named}
-        yield Alert("unserved", text % words, remedy, about=("queue", ""))
+        yield new_alert("unserved", text % words, remedy, ("queue", ""), mild=mild)
         return
     for view in views:
         text = ngettext(
@@ -202,13 +210,13 @@ def _unserved_alerts(views: Sequence[QueueView], remedy: str) -> Iterator[Alert]
             view.counts.due.number,
         )
         words = {"queue": view.name, "due": view.counts.due}
-        yield Alert("unserved", text % words, remedy, about=("queue", view.name))
+        yield new_alert("unserved", text % words, remedy, ("queue", view.name), mild=mild)
 
 
 def _limit_alerts() -> Iterator[Alert]:
     for text, command in unreadable():
         words = {"command": f"python manage.py {command}"}
-        yield Alert("unreadable", text, _("Set a valid value: %(command)s") % words)
+        yield new_alert("unreadable", text, _("Set a valid value: %(command)s") % words)
 
 
 def _failure_alerts(types: Sequence[FailureRow], clock: datetime) -> Iterator[Alert]:
@@ -232,17 +240,15 @@ def _failure_alerts(types: Sequence[FailureRow], clock: datetime) -> Iterator[Al
             about, command = _requeue(each, "quarantined")
             then = _("Finally, requeue the jobs: %(command)s") % {"command": command}
             remedy = f"{remedies.unknown_type_remedy(each.wire_name)} {then}"
-            yield Alert("quarantined", text % words, remedy, severe=False, about=about)
+            yield new_alert("quarantined", text % words, remedy, about)
         text = " ".join(_failure_sentences(each, dead=dead.number, clock=clock)) % words
         if dead:
             about, command = _requeue(each, "dead-lettered")
             remedy = _("Fix the cause, then requeue the jobs: %(command)s") % {"command": command}
-            yield Alert("failing", text, remedy, severe=False, about=about)
+            yield new_alert("failing", text, remedy, about)
         elif each.retrying:
             remedy = _("Fix the cause. The jobs are retried automatically.")
-            yield Alert(
-                "retrying", text, remedy, severe=False, about=_requeue(each, "scheduled")[0]
-            )
+            yield new_alert("retrying", text, remedy, _requeue(each, "scheduled")[0])
 
 
 def _failure_sentences(row: FailureRow, *, dead: int, clock: datetime) -> Iterator[str]:
@@ -278,10 +284,9 @@ def _pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
         about = ("pump", str(view.pump.pk))
         text = _("Pump %(pump)s halted: %(problem)s")
         words = {"pump": view.pump, "problem": view.pump.problem or "-"}
-        severe = _is_down(view, pumps)
         remedy = _("Fix the problem, then restart the pump: %(command)s")
         remedy %= {"command": remedies.start_command(view.pump.group)}
-        yield Alert("halted", text % words, remedy, severe=severe, about=about)
+        yield new_alert("halted", text % words, remedy, about, mild=not _is_down(view, pumps))
     for view in pumps:
         about = ("pump", str(view.pump.pk))
         words = {
@@ -293,12 +298,12 @@ def _pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
         if view.pulse is PumpLiveness.DEGRADED:
             text = _("Pump %(pump)s is getting database errors: %(problem)s") % words
             remedy = _("Check the database. The pump retries automatically.")
-            yield Alert("degraded", text, remedy, about=about)
+            yield new_alert("degraded", text, remedy, about)
         elif view.pulse is PumpLiveness.LATE:
             text = _("No heartbeat from pump %(pump)s for %(silent)s. The leases expire %(end)s.")
             remedy = _("Check that its process is running. If it has ended, run: %(command)s")
             remedy %= {"command": remedies.start_command(view.pump.group)}
-            yield Alert("late", text % words, remedy, severe=False, about=about)
+            yield new_alert("late", text % words, remedy, about)
 
 
 def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
@@ -318,7 +323,7 @@ def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Al
         remedy = _("Find out why its process ended, then start it again: %(command)s")
         remedy %= {"command": remedies.start_command(group)}
         about = ("pump", str(last.pk))
-        yield Alert("gone", text % words, remedy, severe=_is_down(views[0], pumps), about=about)
+        yield new_alert("gone", text % words, remedy, about, mild=not _is_down(views[0], pumps))
 
 
 def _is_down(lost: PumpView, pumps: Sequence[PumpView]) -> bool:
@@ -340,12 +345,14 @@ def _lease_alerts(clock: datetime) -> Iterator[Alert]:
         )
         remedy = _("A running pump recovers them. If none is running, start one: %(command)s")
         remedy %= {"command": remedies.start_command()}
-        yield Alert("lapsed", text % {"count": count}, remedy, severe=False)
+        yield new_alert("lapsed", text % {"count": count}, remedy)
 
 
-def _schedule_alerts(schedules: Iterable[ScheduleView], clock: datetime) -> Iterator[Alert]:
+def _schedule_alerts(
+    schedules: Iterable[ScheduleView], pumps: Sequence[PumpView], clock: datetime
+) -> Iterator[Alert]:
     counts: Counter[str] = Counter()
-    for alert in _alerts_of_each_schedule(schedules, clock):
+    for alert in sorted(_alerts_of_each_schedule(schedules, pumps, clock), key=rank):
         counts[alert.code] += 1
         if counts[alert.code] <= MAX_SCHEDULES:
             yield alert
@@ -354,21 +361,26 @@ def _schedule_alerts(schedules: Iterable[ScheduleView], clock: datetime) -> Iter
             yield alert._replace(text=text % {"alert": alert.text}, about=("schedule", ""))
 
 
-def _alerts_of_each_schedule(schedules: Iterable[ScheduleView], clock: datetime) -> Iterator[Alert]:
+def _alerts_of_each_schedule(
+    schedules: Iterable[ScheduleView], pumps: Sequence[PumpView], clock: datetime
+) -> Iterator[Alert]:
     for view in schedules:
         about = ("schedule", view.schedule.name)
         words = {"schedule": view.schedule.name, "problem": view.problem}
         if view.standing is ScheduleStatus.ERROR:
             text = _("Schedule %(schedule)s has an error: %(problem)s") % words
             remedy = _("Fix the problem. The schedule then continues automatically.")
-            yield Alert("schedule", text, remedy, about=about)
+            yield new_alert("schedule", text, remedy, about)
         elif view.standing is ScheduleStatus.OVERDUE and view.schedule.next_at is not None:
             words["at"] = format_instant(view.schedule.next_at, now=clock)
             text = _("Schedule %(schedule)s is overdue. It was due %(at)s.") % words
             remedy = _("Start a pump that knows job type %(name)s: %(command)s")
             command = remedies.start_command(remedies.group_for(view.schedule.queue))
             remedy %= {"name": view.schedule.wire_name, "command": command}
-            yield Alert("overdue", text, remedy, about=about)
+            allowed = max_wait_of(view.schedule.queue) or timedelta(0)
+            is_served = any(each.serves(view.schedule.queue) for each in pumps)
+            may_wait = not is_served and clock - view.schedule.next_at < allowed
+            yield new_alert("overdue", text, remedy, about, mild=may_wait)
         if view.missed_at is not None:
             words["at"] = format_instant(view.missed_at, now=clock)
             text = _("Schedule %(schedule)s skipped a run. It was due %(at)s.") % words
@@ -376,4 +388,4 @@ def _alerts_of_each_schedule(schedules: Iterable[ScheduleView], clock: datetime)
                 "In the admin, run the schedule now or acknowledge the skipped run. To make up for "
                 'late runs automatically, pass catch_up="coalesce".'
             )
-            yield Alert("missed", text, remedy, severe=False, about=about)
+            yield new_alert("missed", text, remedy, about)

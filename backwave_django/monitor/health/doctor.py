@@ -18,6 +18,7 @@ from backwave_django.models.choices import TERMINAL_STATES
 from backwave_django.monitor.database import connection, database_clock
 from backwave_django.monitor.formats import format_duration
 from backwave_django.monitor.health.alerts import alerts
+from backwave_django.monitor.health.findings import new_alert
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.preflight import find_stranded
 from backwave_django.store.opening import DjangoExecutor
@@ -51,7 +52,7 @@ def _migration_alerts() -> Iterator[Alert]:
     for name in find_unapplied(connection()):
         text = _("Migration %(name)s is not applied.") % {"name": name}
         remedy = f"python manage.py migrate backwave --database {connection().alias}"
-        yield Alert("migration", text, remedy)
+        yield new_alert("migration", text, remedy)
 
 
 def _settings() -> Iterator[Alert]:
@@ -67,7 +68,7 @@ def _clock_alerts(clock: datetime, node_clock: datetime) -> Iterator[Alert]:
         remedy = _(
             "Synchronize both clocks, for example with NTP. Leases use the database's clock."
         )
-        yield Alert("clock", text % {"span": format_duration(abs(offset))}, remedy, severe=False)
+        yield new_alert("clock", text % {"span": format_duration(abs(offset))}, remedy)
 
 
 def _stranded_alerts() -> Iterator[Alert]:
@@ -75,7 +76,7 @@ def _stranded_alerts() -> Iterator[Alert]:
         found, _read = find_stranded()
     except Exception as error:  # an upcaster is the project's code
         text = _("The waiting jobs could not be checked: %(error)r") % {"error": error}
-        yield Alert("stranded", text, "python manage.py backwave_preflight", severe=False)
+        yield new_alert("stranded", text, "python manage.py backwave_preflight")
         return
     remedy = _("Run pumps with the right code, or add an alias, a default or an upcaster.")
     for each, count in found.most_common():
@@ -88,8 +89,7 @@ def _stranded_alerts() -> Iterator[Alert]:
                 count,
             )
         words = {**each._asdict(), "count": f"{count:,}"}
-        # Not severe, because pumps of another release or project may know these jobs.
-        yield Alert("stranded", text % words, remedy, severe=False)
+        yield new_alert("stranded", text % words, remedy)
 
 
 def _consistency_alerts() -> Iterator[Alert]:
@@ -121,7 +121,7 @@ def _found(code: str, rows: QuerySet[Model], text: str, remedy: str) -> Iterator
     count = len(rows.values_list("pk")[: MOST + 1])
     if count:
         shown = f"{MOST}+" if count > MOST else str(count)
-        yield Alert(code, text % {"count": shown}, remedy, severe=False)
+        yield new_alert(code, text % {"count": shown}, remedy)
 
 
 def _retention_alerts(clock: datetime) -> Iterator[Alert]:
@@ -137,4 +137,4 @@ def _retention_alerts(clock: datetime) -> Iterator[Alert]:
                 "state": each.kind,
                 "command": "python manage.py backwave_purge",
             }
-            yield Alert("purge", text % words, remedy % words, severe=False)
+            yield new_alert("purge", text % words, remedy % words)

@@ -17,7 +17,7 @@ from backwave_django.core.lifecycle.outcomes import NOT_STARTED
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ports import Alert
 from backwave_django.models import AttemptCount, Pump
-from backwave_django.monitor.database import database_clock, statement_timeout
+from backwave_django.monitor.database import read_in_time
 from backwave_django.monitor.health.alerts import alerts, read_alert_inputs
 from backwave_django.monitor.health.openmetrics import Metric, MetricSample, histogram, written
 from backwave_django.monitor.health.standstill import Movement
@@ -43,19 +43,17 @@ _OF_PUMPS: Final[tuple[tuple[str, str, Callable[[Pump], float]], ...]] = (
 
 def metrics_text() -> str:
     """Return all metrics as an OpenMetrics document. Raises ``StatementTimeout`` after 3 s."""
-    with statement_timeout():
-        clock = database_clock()
-        seen = read_alert_inputs(clock=clock)
-        queues, pumps = seen.queues, seen.pumps
-        found = [
-            *_health(alerts(clock=clock, seen=seen)),
-            *_jobs(queues, clock),
-            _types(),
-            *_pump_metrics(pumps),
-            _slots_wanted_metric(queues, Movement(queues, pumps, clock=clock)),
-            *_attempts(),
-        ]
-    return written(found)
+    return read_in_time(lambda clock: written(list(_metrics(clock))))
+
+
+def _metrics(clock: datetime) -> Iterator[Metric]:
+    seen = read_alert_inputs(clock=clock)
+    yield from _health(alerts(clock=clock, seen=seen))
+    yield from _jobs(seen.queues, clock)
+    yield _types()
+    yield from _pump_metrics(seen.pumps)
+    yield _slots_wanted_metric(seen.queues, Movement(seen.queues, seen.pumps, clock=clock))
+    yield from _attempts()
 
 
 def _health(found: Sequence[Alert]) -> Iterator[Metric]:

@@ -54,13 +54,16 @@ class Overview(NamedTuple):
     actions: Sequence[OperatorAction]
 
 
-def overview(*, clock: datetime, span: Span = HOUR, sensitive: bool = True) -> Overview:
+def overview(
+    *, clock: datetime, span: Span = HOUR, sensitive: bool = True, names_jobs: bool = True
+) -> Overview:
     """Return the state of the whole system at ``clock``, the database's time.
 
-    Without ``sensitive``, the alerts do not quote the errors of pumps.
+    Without ``sensitive``, the alerts do not quote the errors of pumps. See ``AlertInputs`` for
+    ``names_jobs``.
     """
     alias = get_config().database
-    seen = read_alert_inputs(clock=clock)
+    seen = read_alert_inputs(clock=clock)._replace(names_jobs=names_jobs)
     if not sensitive:
         hide_problems(seen.pumps)
     active = [view for view in seen.schedules if view.next_at is not None]

@@ -21,6 +21,7 @@ from backwave_django.jobs.ports import Alert
 from backwave_django.models import Job, Outcome
 from backwave_django.monitor import remedies
 from backwave_django.monitor.formats import format_duration, format_instant
+from backwave_django.monitor.health.findings import new_alert
 from backwave_django.monitor.health.standstill import (
     PATIENCE,
     Cause,
@@ -53,7 +54,7 @@ def stall_alerts(
     for standstill in movement.standstills():
         if standstill.cause is Cause.HUNG:
             unnamed.difference_update(standstill.holders)
-        yield name_finishing(_standstill_alert(standstill, clock), movement)
+        yield _standstill_alert(standstill, clock)
     for view in schedules:
         if not _keeps_being_skipped(view):
             continue
@@ -62,7 +63,7 @@ def stall_alerts(
         if hung:
             text = f"{_skipped_text(view, clock)} {_hung_text(hung, clock)}"
             remedy = _hung_remedy(hung, groups[hung[0].pump_id])
-            yield Alert("skipped", text, remedy, about=("schedule", view.schedule.name))
+            yield new_alert("skipped", text, remedy, ("schedule", view.schedule.name))
         else:
             yield from _skipped_alerts(view, pumps, clock)
     by_queue: defaultdict[str, list[Running]] = defaultdict(list)
@@ -70,7 +71,7 @@ def stall_alerts(
         by_queue[job.queue].append(job)
     for queue, jobs in by_queue.items():
         remedy = _hung_remedy(jobs, groups[jobs[0].pump_id])
-        yield Alert("hung", _hung_text(jobs, clock), remedy, severe=False, about=("queue", queue))
+        yield new_alert("hung", _hung_text(jobs, clock), remedy, ("queue", queue), mild=True)
 
 
 def unroutable_alerts(clock: datetime) -> Iterator[Alert]:
@@ -94,19 +95,21 @@ def unroutable_alerts(clock: datetime) -> Iterator[Alert]:
         text %= {"queue": queue, "types": ", ".join(sorted(names)[:_MAX_NAMED])}
         remedy = _("Fix the cause that the pumps' log names, then restart them: %(command)s")
         remedy %= {"command": remedies.start_command(remedies.group_for(queue))}
-        yield Alert("unroutable", text, remedy, about=("queue", queue))
+        yield new_alert("unroutable", text, remedy, ("queue", queue))
 
 
-def name_finishing(alert: Alert, movement: Movement) -> Alert:
+def name_finishing(alert: Alert, movement: Movement, *, names_jobs: bool) -> Alert:
     """Add to the alert of a queue which jobs keep its pumps from being replaced, if any do."""
-    jobs = movement.finishing(alert.about[1]) if alert.about else []
+    kind, queue = alert.about or ("", "")
+    jobs = movement.finishing(queue) if kind == "queue" else []
     if not jobs:
         return alert
     text = _(
         "A pump has reached --max-jobs or --max-memory, or runs with --once. It takes no more "
         "jobs, and is waiting for %(types)s to end."
     )
-    return alert._replace(text=f"{alert.text} {text % {'types': _named(by_type(jobs))}}")
+    types = _named(by_type(jobs)) if names_jobs else _("the running ones")
+    return alert._replace(text=f"{alert.text} {text % {'types': types}}")
 
 
 def _standstill_alert(found: Standstill, clock: datetime) -> Alert:
@@ -125,22 +128,22 @@ def _standstill_alert(found: Standstill, clock: datetime) -> Alert:
     match found.cause:
         case Cause.HUNG:
             text = f"{wait} {_('Hung jobs block them.')} {_hung_text(found.holders, clock)}"
-            return Alert("hung", text, _hung_remedy(found.holders, group), about=about)
+            return new_alert("hung", text, _hung_remedy(found.holders, group), about)
         case Cause.STARVED:
             text = " ".join([wait, _("Its pumps are busy with other queues."), *held])
             remedy = _("Give the QUEUES weights, or start a pump for this queue: %(alone)s")
-            return Alert("starved", text, remedy % words, about=about)
+            return new_alert("starved", text, remedy % words, about)
         case Cause.UNCLAIMED:
             text = f"{wait} {_('Its pumps take none of them.')}"
             remedy = _("End any transaction that locks the jobs, or restart the pumps: %(command)s")
             if all(each.is_finishing for each in view.pumps):
                 remedy = _("Start a pump: %(command)s")
-            return Alert("unclaimed", text, remedy % words, about=about)
+            return new_alert("unclaimed", text, remedy % words, about)
         case Cause.BACKLOG:
             limit = [_("MAX_WAIT allows %(allowed)s.") % words] if allowed else []
             remedy = _("Set MAX_WAIT to how long jobs may wait, or start another pump: %(command)s")
             text = " ".join([wait, *limit, *held])
-            return Alert("backlog", text, remedy % words, severe=bool(allowed), about=about)
+            return new_alert("backlog", text, remedy % words, about, mild=not allowed)
 
 
 def _named(wire_names: Sequence[str]) -> str:
@@ -159,8 +162,8 @@ def _hung_text(jobs: Collection[Running], clock: datetime) -> str:
 
 def _hung_remedy(jobs: Collection[Running], group: str) -> str:
     text = _(
-        "Give %(types)s a timeout. If the jobs are only slow, call ctx.progress() in them. "
-        "Then restart the pumps: %(command)s"
+        "If the jobs are only slow, let them finish, and call ctx.progress() in their code. "
+        "Otherwise, give %(types)s a timeout and restart the pumps: %(command)s"
     )
     return text % {"types": _named(by_type(jobs)), "command": remedies.start_command(group)}
 
@@ -172,7 +175,7 @@ def _keeps_being_skipped(view: ScheduleView) -> bool:
     if not is_active or last is None or row.skipped < IN_A_ROW:
         return False
     at: datetime | None = _last_run_at(view)
-    if last - _last_run_at(view) <= PATIENCE:
+    if last - _last_run_at(view) <= max(max_wait_of(row.queue) or PATIENCE, PATIENCE):
         return False
     timetable = rule_of(row).timetable(anchor=row.created_at)
     for _run in range(IN_A_ROW):
@@ -201,12 +204,12 @@ def _skipped_alerts(
             text += " " + _("An earlier job of %(type)s has not ended.") % {"type": row.wire_name}
             remedy = _("If that job should not go on, cancel it: %(command)s")
             remedy %= {"command": remedies.command("backwave_cancel", run.id)}
-            yield Alert("skipped", text, remedy, severe=False, about=about)
+            yield new_alert("skipped", text, remedy, about, mild=True)
     elif not any(each.claims and each.knows(row.wire_name, row.payload_version) for each in pumps):
         text += " " + _("No pump was running at its times.")
         remedy = _('Pass catch_up="coalesce" to the schedule, or keep a pump running: %(command)s')
         remedy %= {"command": remedies.start_command(remedies.group_for(row.queue))}
-        yield Alert("skipped", text, remedy, about=about)
+        yield new_alert("skipped", text, remedy, about)
 
 
 def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
@@ -235,7 +238,7 @@ def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
             "Read their log. Give job types that crash own_process=True. If processes run out of "
             "memory, replace them earlier: %(command)s"
         )
-        yield Alert("dying", text % words, remedy % words, about=("pump", str(last.pk)))
+        yield new_alert("dying", text % words, remedy % words, ("pump", str(last.pk)))
 
 
 def _lost_types(groups: Mapping[UUID, str]) -> Mapping[str, Counter[str]]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from enum import Enum, auto
 from functools import cache, cached_property
@@ -26,7 +27,7 @@ from backwave_django.core.limits.keys import UNLIMITED, is_pattern, own_keys
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window, stored_window
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.models import AttemptCount, Checkpoint, Lease, OperatorAction
+from backwave_django.models import AttemptCount, Checkpoint, Job, Lease, OperatorAction
 from backwave_django.monitor.limits import LimitView, limit_views
 from backwave_django.monitor.pumps import ENDED, PumpView
 from backwave_django.monitor.queues import QueueView
@@ -194,18 +195,19 @@ class Movement:
         if oldest is None or not view.pumps or view.is_held:
             return False
         patience = min(max_wait_of(view.name) or PATIENCE, PATIENCE)
-        return self._clock - oldest > patience or bool(self.hung)
+        return self._clock - oldest > patience
 
     def _behind_hung(
         self, view: QueueView, lanes: Sequence[tuple[_Lane, Sequence[LimitView]]]
     ) -> Standstill | None:
-        """Return the standstill of jobs that can start only when a hung job ends."""
+        """Return the standstill of jobs that have waited too long for a hung job to end."""
         pumps = {each.pump.pk: self._usable_slots(each) for each in view.pumps}
         in_slots = [job for job in self.hung if job.pump_id in pumps]
         taken = Counter(job.pump_id for job in in_slots)
         has_no_slot = all(taken[pump] >= size for pump, size in pumps.items())
         for lane, limits in lanes:
-            if any(each.cap.number == 0 or each.next_start or each.hold for each in limits):
+            is_held = any(each.cap.number == 0 or each.next_start or each.hold for each in limits)
+            if is_held or self._waited(lane) <= (max_wait_of(view.name) or PATIENCE):
                 continue
             in_queue = [job for job in self.hung if job.queue == view.name]
             in_keys = [
@@ -316,11 +318,20 @@ class Movement:
         silent = self._clock - job.silent_since
         if silent <= PATIENCE or (job.has_reported and job.active_at is None):
             return False  # Pumps of earlier releases store progress and logs without their time.
-        group = get_config().groups.get(self._pumps[job.pump_id].pump.group)
-        timeout = self._timeouts.get(job.wire_name, None if group is None else group.timeout)
-        if job.timeout_seconds is not None:
-            timeout = stored_duration(job.timeout_seconds)
+        timeout = self._time_limit(job)
         return timeout is None or self._clock - job.acquired_at > timeout + PERIOD
+
+    def _time_limit(self, job: Running) -> timedelta | None:
+        """Return after how long something ends or interrupts a job, if anything does."""
+        if job.timeout_seconds is not None:
+            return stored_duration(job.timeout_seconds)
+        with suppress(Exception):  # Finding one of Django's tasks imports the project's code.
+            job_type = registry.find(job.wire_name)
+            payloads = Job.objects.using(self._alias).filter(pk=job.job_id).values_list("payload")
+            if job_type and (limit := job_type._time_limit(lambda: payloads.get()[0])):  # noqa: SLF001
+                return limit
+        group = get_config().groups.get(self._pumps[job.pump_id].pump.group)
+        return None if group is None else group.timeout
 
     @cached_property
     def _busy_keys(self) -> frozenset[str]:
@@ -328,10 +339,6 @@ class Movement:
         due = (view for view in self._queues if view.counts.due and view.pumps)
         moving = self._lanes([view for view in due if self._has_moved(view, within=PATIENCE)])
         return frozenset(each.key for _, lanes in moving for _, limits in lanes for each in limits)
-
-    @cached_property
-    def _timeouts(self) -> Mapping[str, timedelta]:
-        return registry.timeouts()
 
     @cached_property
     def running(self) -> Sequence[Running]:

@@ -7,20 +7,27 @@ lease is the fence, so the outcome of a job that is still running is refused.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from datetime import timedelta
+from datetime import datetime, timedelta
 from uuid import UUID
 
 from django.db import connections
 from django.db.utils import Error as DatabaseError
 
+from backwave_django.core.durations import stored_duration
 from backwave_django.core.errors import StoreError
 from backwave_django.core.lifecycle.leases import DIED
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock
 from backwave_django.pumps.identity import is_gone, this_process
 from backwave_django.store.opening import default_store
 from backwave_django.store.upkeep.due import find_due_sweeps
-from backwave_django.store.upkeep.hosts import has_expired_leases, pumps_of_host, renew_leases_of
+from backwave_django.store.upkeep.hosts import (
+    has_expired_leases,
+    held_by,
+    pumps_of_host,
+    renew_leases_of,
+)
 
 logger = SafeLogger("backwave.pump")
 
@@ -49,10 +56,11 @@ def recover_jobs(pid: int, *, using: str) -> None:
         if not pumps:
             return  # it shut down cleanly, or had not started yet
         store, now = default_store(using), database_clock()
+        problem = "" if _was_ordered(pumps, using=using, now=now) else DIED
         count = store.dispose(pumps=pumps, now=now).count
         for pump_id in pumps:
             # Retire them last: while their leases exist, the next node must find them too.
-            store.retire(pump_id=pump_id, problem=DIED, now=now)
+            store.retire(pump_id=pump_id, problem=problem, now=now)
         logger.warning(
             "recovered %d %s from dead process %d", count, "job" if count == 1 else "jobs", pid
         )
@@ -60,6 +68,16 @@ def recover_jobs(pid: int, *, using: str) -> None:
         logger.warning("could not recover the jobs of dead process %d, a pump will: %s", pid, error)
     finally:
         connections.close_all()
+
+
+def _was_ordered(pumps: Collection[UUID], *, using: str, now: datetime) -> bool:
+    """Return whether a process has ended because all its jobs were cancelled or had timed out."""
+    timeouts, jobs = registry.timeouts(), held_by(pumps, using=using)
+    for wire_name, own_seconds, began_at, is_cancelled in jobs:
+        timeout = timeouts.get(wire_name) if own_seconds is None else stored_duration(own_seconds)
+        if not is_cancelled and (timeout is None or now - began_at < timeout):
+            return False
+    return bool(jobs)
 
 
 def renew_leases(pid: int, lease_duration: timedelta, *, using: str) -> bool:

@@ -13,17 +13,15 @@ from socket import AF_INET, AF_INET6, SHUT_RD, socket
 from typing import Any, ClassVar, Final, NamedTuple
 
 from django.db import connections
-from django.db.utils import Error as DatabaseError
 
-from backwave_django.core.errors import ConfigurationError, StoreError
+from backwave_django.core.errors import ConfigurationError
 from backwave_django.logs import SafeLogger
-from backwave_django.monitor.database import database_clock
+from backwave_django.monitor.database import NO_ANSWER, read_in_time
 from backwave_django.monitor.health.metrics import metrics_text
 from backwave_django.monitor.health.openmetrics import CONTENT_TYPE
 from backwave_django.monitor.pumps import PumpLiveness, pump_views
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import this_process
-from backwave_django.store.sql.time_limits import StatementTimeout
 
 logger = SafeLogger("backwave.pump")
 
@@ -77,7 +75,7 @@ class Probes:
             )
         try:
             return paths[path]()
-        except (DatabaseError, StoreError, StatementTimeout) as error:
+        except NO_ANSWER as error:
             reason = " ".join(str(error).split())
             return ProbeResponse(
                 f"no answer from the database: {reason}\n", HTTPStatus.SERVICE_UNAVAILABLE
@@ -94,7 +92,7 @@ class Probes:
         pids, host = set(self._pids()), self._host
         views = [
             view
-            for view in pump_views(clock=database_clock(), gone=False)
+            for view in read_in_time(lambda clock: pump_views(clock=clock, gone=False))
             if (view.pump.hostname, view.pump.pid_namespace) == (host.hostname, host.pid_namespace)
             and view.pump.pid in pids
         ]

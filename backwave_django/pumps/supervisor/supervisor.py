@@ -14,6 +14,7 @@ from msgspec import Struct, field
 
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
+from backwave_django.monitor.database import NO_ANSWER, read_in_time
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.node.restarts import Restarts
 from backwave_django.pumps.node.shutdown import (
@@ -34,7 +35,7 @@ MAX_DEATHS: Final = 5
 WINDOW_SECONDS: Final = 60.0
 _RECOVERY_SECONDS: Final = 5.0
 _LOOK_SECONDS: Final = 1.0
-#: The longest wait before a prefork pool tries again to start a replacement.
+#: The longest wait before the next try to start a replacement.
 _RETRY_SECONDS: Final = 5.0
 #: Children report every second that they are alive.
 _LATE_SECONDS: Final = 3.0
@@ -78,7 +79,7 @@ class Supervisor:
 
     In a prefork pool, a job may hold the interpreter lock or kill its process, as under Celery. So
     ``renew`` renews the leases of a silent child, and only deaths at the first start end the
-    pool. A replacement that cannot start, as in an outage of the database, is tried again.
+    pool. Other replacements that cannot start are tried again only in an outage of the database.
     """
 
     def __init__(
@@ -258,6 +259,9 @@ class Supervisor:
         if self._plan.prefork is not None and slot.was_ready:
             slot.start_at = self._clock.mark() + min(slot.failed_starts, _RETRY_SECONDS)
             slot.failed_starts += 1
+        elif not had_started and _is_outage():
+            logger.warning("process %d cannot start without the database, retrying", slot.number)
+            slot.start_at = self._clock.mark() + _RETRY_SECONDS
         elif slot.died(at=self._clock.mark(), had_started=had_started):
             when = "in a minute" if slot.failed_starts < MAX_DEATHS else "while it started"
             logger.error("process %d died %d times %s", slot.number, MAX_DEATHS, when)
@@ -285,3 +289,11 @@ class Supervisor:
         if any(code not in _ORDERLY for code in self._codes):
             return DYING
         return ABANDONED if ABANDONED in self._codes else DRAINED
+
+
+def _is_outage() -> bool:
+    """Return whether the database does not answer."""
+    try:
+        return not read_in_time(bool)
+    except NO_ANSWER:
+        return True

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from datetime import datetime
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from backwave_django.models import Lease, Pump
@@ -34,6 +34,13 @@ def has_expired_leases(*, using: str, besides: Collection[UUID], now: datetime) 
     """Return whether a lease has expired that belongs to none of the pumps ``besides``."""
     leases = Lease.objects.using(using).filter(expires_at__lte=now)
     return leases.exclude(pump_id__in=besides).exists()
+
+
+def held_by(pumps: Collection[UUID], *, using: str) -> list[tuple[str, Any, datetime, bool]]:
+    """Return the wire name, own timeout, start and stop request of each job that ``pumps`` run."""
+    leases = Lease.objects.using(using).filter(pump_id__in=pumps)
+    columns = ("job__wire_name", "job__own_timeout_seconds", "acquired_at", "cancel_requested")
+    return list(leases.values_list(*columns))
 
 
 def renew_leases_of(pumps: Collection[UUID], *, until: datetime, using: str, now: datetime) -> bool:

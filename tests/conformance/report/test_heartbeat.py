@@ -4,6 +4,9 @@ import pytest
 
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.leases import (
+    DIED,
+    FINISHING,
+    Beat,
     LeaseHealth,
     Progress,
     PumpHealth,
@@ -244,6 +247,23 @@ def test_retired_pump_records_why(store: Store, observe: Observe) -> None:
         PUMP: (PumpHealth.STOPPED, "", T0 + SECOND),
         OTHER_PUMP: (PumpHealth.HALTED, "a broken invariant", T0 + MINUTE),
     }
+
+
+@pytest.mark.parametrize(
+    ("health", "problem", "after"),
+    [
+        (PumpHealth.DRAINING, "", PumpHealth.STOPPED),
+        (PumpHealth.DRAINING, FINISHING, PumpHealth.HALTED),
+        (PumpHealth.HEALTHY, "", PumpHealth.HALTED),
+    ],
+)
+def test_pump_that_dies_while_it_shuts_down_has_stopped(store, observe, health, problem, after):
+    store.register(pump_info(), now=T0)
+    status = PumpStatus(health=health, problem=problem)
+    last = Beat(pump_id=PUMP, leases=(), lease_duration=MINUTE, status=status)
+    store.heartbeat(last, now=T0)
+    store.retire(pump_id=PUMP, problem=DIED, now=T0 + SECOND)
+    assert observe().pumps[PUMP]["health"] == after
 
 
 def test_retired_pump_keeps_its_leases(store: Store, observe: Observe) -> None:

@@ -68,6 +68,36 @@ def test_promtool_accepts_the_rules(need_program):
     subprocess.run([need_program("promtool"), "check", "rules", FILES / "alerts.yml"], check=True)
 
 
+def test_rules_see_the_first_failure_of_a_job_type(need_program, tmp_path):
+    def series(name, values):
+        return {"series": name.replace("}", ',job="a"}'), "values": values}
+
+    attempts = 'backwave_attempts_total{type="%s",outcome="failed"}'
+    firing = 'count by (alertname, type) (ALERTS{alertstate="firing", alertname=~".*(Lost|Fail)"})'
+    expected = ['{alertname="BackwaveWorkIsLost"}', '{alertname="BackwaveAttemptsFail",type="new"}']
+    test = {
+        "interval": "1m",
+        "input_series": [
+            series('backwave_healthy{instance="b"}', "1x100"),
+            series(attempts % "old", "7x100"),
+            series(attempts % "new", "_x80 1x20"),
+            series('backwave_alerts{code="failing"}', "_x80 1x20"),
+        ],
+        "promql_expr_test": [
+            {"expr": firing, "eval_time": "10m", "exp_samples": []},
+            {"expr": firing, "eval_time": "70m", "exp_samples": []},
+            {
+                "expr": firing,
+                "eval_time": "90m",
+                "exp_samples": [{"labels": labels, "value": 1} for labels in expected],
+            },
+        ],
+    }
+    file = tmp_path / "test.yml"
+    file.write_text(json.dumps({"rule_files": [str(FILES / "alerts.yml")], "tests": [test]}))
+    subprocess.run([need_program("promtool"), "test", "rules", file], check=True)
+
+
 def test_each_panel_has_an_answer_and_failures_raise_an_alert(
     transactional_db, need_program, tmp_path
 ):

@@ -4,13 +4,14 @@ import re
 import socket
 from collections import Counter
 
+import psutil
 import pytest
 from celery import chord, exceptions
 from django.db import transaction
 
 import backwave_django as backwave
 from backwave_django import operations
-from backwave_django.models import Job
+from backwave_django.models import Job, Pump
 from backwave_django.monitor.database import database_clock
 from backwave_django.pumps.supervisor.supervisor import MAX_DEATHS
 from tests.celery.conftest import app  # noqa: F401 - a fixture
@@ -155,6 +156,14 @@ def test_in_prefork_a_task_gets_the_signal_that_terminates_it(mill):
     for each in (plain, stubborn):
         with pytest.raises(exceptions.TaskRevokedError):
             each.get(PATIENCE)
+    assert_no_pump_has_halted(mill)
+
+
+def assert_no_pump_has_halted(mill):
+    """Ends that were ordered are no deaths, once the supervisor has noted them."""
+    running = Pump.objects.filter(stopped_at=None)
+    mill.field.until(lambda: all(psutil.pid_exists(each.pid) for each in running.all()))
+    assert not Pump.objects.filter(health="halted").exists()
 
 
 @pytest.mark.long
@@ -169,6 +178,7 @@ def test_in_prefork_a_hard_limit_ends_the_process_and_a_held_interpreter_does_no
     with pytest.raises(exceptions.WorkerLostError):
         work.freeze.apply_async([600], time_limit=1).get(PATIENCE)
     assert frozen.get(PATIENCE) > 0
+    assert_no_pump_has_halted(mill)
 
 
 @pytest.mark.long

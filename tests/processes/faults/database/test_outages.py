@@ -1,5 +1,9 @@
 """A PostgreSQL that stops, hangs, or only lets itself be read, under pumps at work."""
 
+import os
+import signal
+import subprocess
+import sys
 from datetime import timedelta
 from functools import partial
 
@@ -175,3 +179,25 @@ def test_a_shutdown_under_a_hanging_server_is_in_time_and_names_the_jobs(field, 
     cut_off, unrecorded = [e for e in process.log.splitlines() if "they will run again" in e]
     assert str(running.id) in cut_off
     assert str(ended.id) in unrecorded
+
+
+def test_a_process_is_replaced_however_long_the_outage_lasts(field, own_server):
+    parent = field.ready("--processes", "2", "--max-memory", "9GB", pumps=2)
+    pid = Pump.objects.first().pid
+    own_server.stop()
+    os.kill(pid, signal.SIGKILL)
+    until(lambda: "cannot start without the database, retrying" in parent.log)
+    own_server.start()
+    until(lambda: Pump.objects.count() == 3)
+    assert field.stop(parent) == [0]
+
+
+def test_the_health_view_answers_while_the_database_is_silent(field, wire):
+    script = (
+        "from django.test import RequestFactory; from backwave_django import views;"
+        "answer = views.health(RequestFactory().get('/')); print(answer.status_code)"
+    )
+    wire.hang()
+    command = [sys.executable, "-m", "django", "shell", "-v0", "-c", script]
+    environ = {**field.environ, "DATABASE_URL": wire.url}
+    assert subprocess.check_output(command, env=environ, text=True, timeout=60) == "503\n"
