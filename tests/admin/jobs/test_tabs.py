@@ -70,3 +70,9 @@ def test_too_many_scheduled_jobs_stay_in_the_order_of_their_index(person, monkey
     response = person().get(f"{LIST}?state=scheduled&o=-due")
     assert shown(response) == jobs[::-1]
     assert "Sorted by queue, then by priority" in text_of(response)
+
+
+def test_searches_for_a_text_do_not_repeat_themselves(admin_client):
+    queries = ("state=succeeded", "q=INV-7", "search=INV-7")
+    pages = (text_of(admin_client.get(f"{LIST}?{query}")) for query in queries)
+    assert ["data-bw-manual" in page for page in pages] == [False, True, True]
