@@ -26,6 +26,7 @@ from backwave_django.admin.base.permissions import has_perm, sees_sensitive
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS as JOB_ACTIONS
 from backwave_django.models import FailureGroup, Job
+from backwave_django.monitor.formats import format_distance
 
 #: Failures that one page shows.
 MAX_SHOWN: Final = 50
@@ -210,7 +211,7 @@ def _trial_text(trial: monitor.Trial, *, clock: datetime) -> str:
     words = {
         **trial._asdict(),
         "who": trial.actor_name,
-        "span": monitor.format_duration(clock - trial.at),
+        "span": format_distance(clock - trial.at),
     }
     return text % {**words, "number": trial.number}
 

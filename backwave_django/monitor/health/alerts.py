@@ -17,7 +17,7 @@ from backwave_django.models import Lease
 from backwave_django.monitor import remedies
 from backwave_django.monitor.database import is_read_only
 from backwave_django.monitor.failures import FailureRow, failure_groups
-from backwave_django.monitor.formats import format_duration, format_instant
+from backwave_django.monitor.formats import format_distance, format_duration, format_instant
 from backwave_django.monitor.health.findings import FINDINGS, new_alert, rank
 from backwave_django.monitor.health.stalls import (
     dying_alerts,
@@ -229,7 +229,7 @@ def _failure_alerts(types: Sequence[FailureRow], clock: datetime) -> Iterator[Al
             "quarantined": each.quarantined,
             "retrying": each.retrying,
             "first": format_instant(each.first_at, now=clock),
-            "last": format_duration(clock - each.last_at),
+            "last": format_distance(clock - each.last_at),
         }
         if each.quarantined:
             text = ngettext(

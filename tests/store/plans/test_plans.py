@@ -11,7 +11,7 @@ from django.db import connection
 
 from backwave_django import store as store_package
 from backwave_django.jobs.ids import new_id
-from backwave_django.monitor.failures import PARTS, SAMPLES
+from backwave_django.monitor.failures import MESSAGES, PARTS
 from backwave_django.store import PumpStore, default_store
 from backwave_django.store.claim.lanes import LaneMemory
 from backwave_django.store.claim.lease import CANDIDATES, KEYED_CANDIDATES
@@ -262,7 +262,7 @@ def test_purge_steps_from_queue_to_queue(store: PumpStore) -> None:
         (OLDEST, "backwave_job_retention"),
         (LAPSED, "backwave_lease_expires"),
         (PARTS, "backwave_job_failing"),
-        (SAMPLES, "backwave_job_failing"),
+        (MESSAGES, "backwave_job_failing"),
     ],
 )
 def test_sqlite_uses_the_partial_indexes(
@@ -319,7 +319,7 @@ def test_unroutable_jobs_are_found_without_the_others(backlog: PumpStore) -> Non
 def test_failures_are_counted_without_the_jobs_that_do_not_fail(backlog: PumpStore) -> None:
     for found in (
         plan(backlog, PARTS, {"now": T0}),
-        plan(backlog, SAMPLES, {"failures": [1, 2]}),
+        plan(backlog, MESSAGES, {"failures": [1, 2], "most": 10_000}),
     ):
         assert [scan for scan in unbounded(found) if JOBS in scan] == []
         assert "backwave_job_failing" in indexes(found)
