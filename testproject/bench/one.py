@@ -35,6 +35,8 @@ UNDER_LIMITS = ("orm-1-limit", "orm-3-limits")
 OURS = (*UNDER_LIMITS, "limited", "shares", "ordered", "gather", "wake", "compute")
 #: What queues have that run async functions on an event loop.
 ASYNC = ("await",)
+#: Not among ``all``, because it takes ten minutes.
+FLEET = ("fleet",)
 FLAT = (
     "flat-backlog",
     "flat-future",
@@ -49,7 +51,7 @@ FLAT = (
 def main() -> None:
     """Prepare, measure, print."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("workload", choices=WORKLOADS + OURS + ASYNC + FLAT)
+    parser.add_argument("workload", choices=WORKLOADS + OURS + ASYNC + FLEET + FLAT)
     parser.add_argument("--jobs", type=int, required=True)
     parser.add_argument("--slots", type=int, required=True)
     parser.add_argument("--processes", type=int, required=True)
@@ -108,6 +110,10 @@ def _run(workloads: Any, bench: Any, options: argparse.Namespace) -> dict[str, A
         found = measure(bench, workload)
     elif workload in (*DRAINS, *UNDER_LIMITS, "compute"):
         found = workloads.drain(bench, workload)
+    elif workload in FLEET:
+        from testproject.bench.fleet import fleet
+
+        found = fleet(bench)
     elif workload == "await":
         found = workloads.await_answers(bench)
     else:

@@ -30,6 +30,7 @@ HEADLINE = {
     "gather": "growth",
     "wake": "growth",
     "await": "share",
+    "fleet": "single",
     "flat-backlog": "flatness",
     "flat-future": "flatness",
     "flat-sleeping": "flatness",
