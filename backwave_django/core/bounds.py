@@ -83,6 +83,11 @@ EXIT_GRACE = timedelta(seconds=1)
 HINT_WINDOW = timedelta(milliseconds=10)
 #: When hints cause empty claims, the pump delays the next by this many times the claim's duration.
 VAIN_HINTS_REST = 5
+#: A pump rests after this many hints or due times in a row have led to empty polls. One job that
+#: another pump takes causes two, and so does the echo of its own job with a needless hint.
+VAIN_POLLS = 3
+#: Between them, the resting pumps of a queue poll about this often while jobs are announced.
+TURN_GAP = timedelta(milliseconds=25)
 #: Jobs claimed after a hint start before their pump claims again, because both need the
 #: interpreter. A short job ends meanwhile, and is reported with the next claim.
 FUNCTIONS_FIRST = timedelta(milliseconds=1)

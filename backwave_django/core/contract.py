@@ -137,7 +137,8 @@ class Store(Protocol):
         - No two claims get the same run of a job.
         - The store skips a job whose deadline has passed.
         - The store skips locked jobs, keys that another claim is using, and job types that this
-          pump leaves to others. They count as *withheld*: see ``ClaimAnswer.next_due``.
+          pump leaves to others. They count as *withheld*: see ``ClaimAnswer.next_due``. If only
+          another claim's key withholds jobs, the store may wait a moment for that claim.
         """
 
     def report(self, outcomes: Sequence[Outcome], *, now: datetime) -> ReportAnswer:
@@ -286,7 +287,8 @@ class Store(Protocol):
 
         A lease that is gone, or owned by another pump, is ``lost``; one whose row is held by
         another transaction is ``busy``. Updates the registry row, and stores the progress and the
-        last log lines of attempts whose leases it renewed.
+        last log lines of attempts whose leases it renewed. A peer has the same list of queues, is
+        healthy, and was seen within the last ``lease_duration``.
 
         If ``beat.renews`` is false, the store writes only the progress and log lines of the listed
         leases that the pump owns, and waits for no lock. It answers ``busy`` for every lease, and

@@ -11,11 +11,12 @@ from __future__ import annotations
 import json
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from backwave_django.core.bounds import HINT_WINDOW, MAX_PRIORITY, MIN_PRIORITY
+from backwave_django.core.bounds import HINT_WINDOW, MAX_CAP, MAX_PRIORITY, MIN_PRIORITY
 from backwave_django.logs import SafeLogger
 from backwave_django.store.sql.faults import database_errors
 from backwave_django.store.sql.session import Session
@@ -41,16 +42,19 @@ class Hint(NamedTuple):
     queue: str | None
     priority: int = 0
     cancel: bool = False
+    #: How many jobs may have become due.
+    jobs: int = 1
 
 
-ANY: Final = Hint(None)
+#: The number of jobs is not known either, so this wakes each pump.
+ANY: Final = Hint(None, jobs=MAX_CAP)
 
 
 def encode(hint: Hint) -> str:
     """Return the payload of a NOTIFY."""
     if hint.cancel:
         return '{"cancel": true}'
-    payload = json.dumps({"q": hint.queue, "p": hint.priority})
+    payload = json.dumps({"q": hint.queue, "p": hint.priority, "n": hint.jobs})
     return payload if len(payload) <= _LONGEST_PAYLOAD else "{}"
 
 
@@ -78,9 +82,9 @@ def decode(payload: str) -> Hint:
         return ANY
     if fields.get("cancel") is True:
         return Hint(None, cancel=True)
-    queue, priority = fields.get("q"), fields.get("p")
+    queue, priority, jobs = fields.get("q"), fields.get("p"), fields.get("n", 1)
     if isinstance(queue, str) and isinstance(priority, int) and priority in _PRIORITIES:
-        return Hint(queue, priority)
+        return Hint(queue, priority, jobs=jobs if isinstance(jobs, int) else MAX_CAP)
     return ANY
 
 
@@ -137,9 +141,9 @@ hub: Final = Hub()
 def announce(session: Session, lanes: Iterable[tuple[str, int]]) -> None:
     """Notify pumps after the commit that a job is due in ``lanes``.
 
-    Lanes are queues with priorities as callers write them.
+    Lanes are queues with priorities as callers write them, one for each job.
     """
-    hints = dict.fromkeys(Hint(queue, priority) for queue, priority in lanes)
+    hints = [Hint(queue, priority) for queue, priority in lanes]
     if hints and session.hints:
         _send_on_commit(session, hints)
 
@@ -147,31 +151,38 @@ def announce(session: Session, lanes: Iterable[tuple[str, int]]) -> None:
 def announce_any(session: Session) -> None:
     """Notify pumps after the commit that a job may be due in any queue."""
     if session.hints:
-        _send_on_commit(session, {ANY: None})
+        _send_on_commit(session, [ANY])
 
 
 def announce_cancel(session: Session) -> None:
     """Notify pumps after the commit that a running job was asked to stop."""
     if session.hints:
-        _send_on_commit(session, {Hint(None, cancel=True): None})
+        _send_on_commit(session, [Hint(None, cancel=True)])
 
 
 class _Announcement:
     """Hints to be sent when their transaction commits; more may join until then."""
 
-    def __init__(self, session: Session, hints: dict[Hint, None]) -> None:
+    def __init__(self, session: Session, hints: list[Hint]) -> None:
         self._session = session
         self.hints = hints
 
     def __call__(self) -> None:
-        _broadcast(self._session, self.hints)
+        hints = self.hints
+        if len(hints) > 1:
+            # Other processes get only the first hint of a queue, so each counts all of its jobs.
+            jobs = Counter(hint.queue for hint in hints)
+            hints = [
+                one._replace(jobs=max(one.jobs, jobs[one.queue])) for one in dict.fromkeys(hints)
+            ]
+        _broadcast(self._session, hints)
 
 
-def _send_on_commit(session: Session, hints: dict[Hint, None]) -> None:
+def _send_on_commit(session: Session, hints: list[Hint]) -> None:
     """Send ``hints`` at the commit, each once, however many jobs the transaction enqueues."""
     waiting = session.executor.last_commit_callback()
     if isinstance(waiting, _Announcement):
-        waiting.hints.update(hints)
+        waiting.hints += hints
     else:
         session.executor.on_commit(_Announcement(session, hints))
 

@@ -68,6 +68,13 @@ def heartbeat(tables: Tables, beat: Beat, *, now: datetime) -> BeatAnswer:
         drain_requested=pump is not None and pump.drain_requested,
         registered=pump is not None,
         clock=tables.clock(),
+        peers=sum(
+            other is not pump
+            and tuple(other.info.queues) == tuple(pump.info.queues)
+            and other.health is PumpHealth.HEALTHY
+            and other.seen_at > now - beat.lease_duration
+            for other in (tables.pumps.values() if pump else ())
+        ),
     )
 
 

@@ -10,7 +10,7 @@ from pytest_django.fixtures import DjangoCaptureOnCommitCallbacks, Settings
 from backwave_django.core.bounds import HINT_WINDOW
 from backwave_django.models import Lease
 from backwave_django.store import default_store
-from backwave_django.store.hints import CHANNEL, Hint, Hub, decode, encode, hub
+from backwave_django.store.hints import ANY, CHANNEL, Hint, Hub, decode, encode, hub
 from backwave_django.store.opening import DjangoExecutor
 from tests.store.conftest import OpenStore
 from tests.support.builders import (
@@ -43,7 +43,7 @@ def test_commit_sends_one_hint_for_each_lane(heard: list[Hint]) -> None:
         default_store().enqueue([new_job(1, priority=5, **NOW), new_job(2, priority=5, **NOW)])
         default_store().enqueue([new_job(3, queue="mail", **NOW)])
         assert heard == []
-    assert heard == [Hint("default", 5), Hint("mail", 0)]
+    assert heard == [Hint("default", 5, jobs=2), Hint("mail", 0)]
 
 
 @pytest.mark.django_db(transaction=True)
@@ -63,7 +63,7 @@ def test_many_enqueues_of_one_transaction_are_one_hint(heard: list[Hint]) -> Non
         for number in range(1, 51):
             default_store().enqueue([new_job(number, **NOW)])
         assert len(connection.run_on_commit) == 1
-    assert heard == [Hint("default", 0)]
+    assert heard == [Hint("default", 0, jobs=50)]
 
 
 @pytest.mark.django_db(transaction=True)
@@ -149,7 +149,7 @@ def test_payload_says_what_the_hint_said(hint: Hint) -> None:
 
 @pytest.mark.parametrize("payload", ["", "nonsense", "[]", "{}", '{"q": 1, "p": 1}', '{"q": "a"}'])
 def test_other_payloads_name_no_queue(payload: str) -> None:
-    assert decode(payload) == Hint(None)
+    assert decode(payload) == ANY
 
 
 def test_overlong_queue_is_not_named() -> None:
@@ -214,7 +214,7 @@ def test_pumps_are_notified_of_jobs_that_the_dead_leave_behind(
     assert heard == []
     store.claim(claim_request(), now=T0)
     assert store.dispose(pumps=[PUMP], now=T0).count == 1
-    assert heard == [Hint(None)]
+    assert heard == [ANY]
 
 
 def test_pumps_are_notified_of_jobs_whose_leases_expire_if_they_are_due(
@@ -226,7 +226,7 @@ def test_pumps_are_notified_of_jobs_whose_leases_expire_if_they_are_due(
         claimed_at = T0 + 2 * number * MINUTE
         assert store.claim(claim_request(), now=claimed_at).jobs
         assert store.expire_leases(limit=10, now=claimed_at + 2 * MINUTE).count == 1
-        assert heard == [Hint(None)] * min(number + 1, 3)
+        assert heard == [ANY] * min(number + 1, 3)
 
 
 def test_pumps_are_notified_of_jobs_that_had_lost_their_leases(
@@ -237,4 +237,4 @@ def test_pumps_are_notified_of_jobs_that_had_lost_their_leases(
     assert store.claim(claim_request(), now=T0).jobs
     Lease.objects.all().delete()
     assert store.expire_leases(limit=10, now=T0).count == 1
-    assert heard == [Hint(None)]
+    assert heard == [ANY]

@@ -7,14 +7,14 @@ of slots the shares follow the weights, and no queue waits longer than one round
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
 from backwave_django.core.contract import ClaimAnswer, ClaimRequest
 from backwave_django.core.driver.commands import Claim
 from backwave_django.core.driver.config import DriverConfig
-from backwave_django.core.driver.events import DueHinted, LanesHinted
+from backwave_django.core.driver.events import DueHinted
 
 
 class QueueQuota(NamedTuple):
@@ -71,13 +71,10 @@ class Claiming:
         self._is_finished = False
         self.open = True
 
-    def note_hint(self, event: DueHinted | LanesHinted) -> bool:
-        """Note lanes for the next claim to look at; false if none is in a queue that is served."""
-        hints = event.hints if isinstance(event, LanesHinted) else (event,)
-        served = [hint for hint in hints if hint.queue in self._config.queues]
-        for hint in served[: MAX_HINTED_LANES - len(self._hinted)]:
+    def note_hints(self, hints: Sequence[DueHinted]) -> None:
+        """Note lanes for the next claim to look at."""
+        for hint in hints[: MAX_HINTED_LANES - len(self._hinted)]:
             self._hinted[(hint.queue, hint.priority)] = None
-        return bool(served)
 
     def take_back(self, config: DriverConfig, *, reopen: bool) -> None:
         """Use ``config`` from now on, and do not count the job that was released for lack of it."""

@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from uuid import UUID
 from zlib import crc32
 
-from backwave_django.core.bounds import DRAIN_NOTICE, EXIT_GRACE, HINT_WINDOW
+from backwave_django.core.bounds import DRAIN_NOTICE, EXIT_GRACE
 from backwave_django.core.contract import ClaimAnswer, ReportAnswer
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
@@ -54,7 +54,7 @@ class Driver:
         self._pacing = Pacing(
             interval=config.poll_interval,
             ceiling=config.max_poll_interval,
-            jitter=HINT_WINDOW * (crc32(config.pump_id.bytes) / 2**32),
+            place=crc32(config.pump_id.bytes) / 2**32,
             now=now,
         )
         self._claiming = Claiming(config)
@@ -231,6 +231,7 @@ class Driver:
         self._contact.note_answer(now=self._now)
         if asked.renews:
             self._contact.note_heartbeat(clock=answer.clock, now=self._now)
+            self._pacing.resting.peers = answer.peers
         self._contact.recover = self._contact.recover or bool(answer.unlisted)
         commands: tuple[c.Command, ...] = ()
         for renewal in answer.renewals:
@@ -266,7 +267,14 @@ class Driver:
             self._pacing.ask(now=self._now)
 
     def _on_jobs_hinted(self, event: e.DueHinted | e.LanesHinted) -> None:
-        if self._claiming.note_hint(event):
+        hints = event.hints if isinstance(event, e.LanesHinted) else (event,)
+        served = [hint for hint in hints if hint.queue in self._config.queues]
+        if not served:
+            return
+        if self._pacing.resting.leaves(sum(hint.jobs for hint in served)):
+            self._pacing.leave_hint(now=self._now)
+        else:
+            self._claiming.note_hints(served)
             self._pacing.note_hint(now=self._now)
 
     def _reconfigure(self, config: DriverConfig) -> None:

@@ -30,10 +30,11 @@ class InboxEmpty(Struct, frozen=True, kw_only=True):
 
 
 class DueHinted(Struct, frozen=True, kw_only=True):
-    """Something may be due in ``queue`` at ``priority``. Only a hint: it may be wrong."""
+    """Some ``jobs`` may be due in ``queue`` at ``priority``. Only a hint: it may be wrong."""
 
     queue: str
     priority: int
+    jobs: int = 1
 
 
 class LanesHinted(Struct, frozen=True, kw_only=True):

@@ -4,8 +4,56 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from backwave_django.core.bounds import BUSY_RETRY, FUNCTIONS_FIRST, HINT_WINDOW, VAIN_HINTS_REST
+from backwave_django.core.bounds import (
+    BUSY_RETRY,
+    FUNCTIONS_FIRST,
+    HINT_WINDOW,
+    TURN_GAP,
+    VAIN_HINTS_REST,
+    VAIN_POLLS,
+)
 from backwave_django.core.contract import ClaimAnswer
+
+
+class Resting:
+    """Keeps the pumps of a fleet from all racing for each job.
+
+    A pump that has peers rests once it has lost races, until it finds a job. While it rests, it
+    answers hints and due times only at its next turn. The turns of all peers are spread over one
+    round, so one of them comes soon if the last winner is full or dead. A round lasts no longer
+    than ``interval``, so in a large fleet the turns cost no more than the usual polls.
+    """
+
+    def __init__(self, *, interval: timedelta, place: float) -> None:
+        self._interval = interval
+        #: Where in each round this pump has its turn, from 0 to 1.
+        self._place = place
+        self._losses = 0
+        #: How many other pumps serve the same queues.
+        self.peers = 0
+
+    def __bool__(self) -> bool:
+        return self.peers > 0 and self._losses >= VAIN_POLLS
+
+    def note_poll(self, *, was_prompted: bool) -> None:
+        """Count a poll for a hint or a due time as a lost race, unless ``note_win`` follows."""
+        self._losses += was_prompted
+
+    def note_win(self) -> None:
+        """Record that a claim has found jobs."""
+        self._losses = 0
+
+    def leaves(self, jobs: int) -> bool:
+        """Return whether to leave a hint to the peers. Each further job wakes one more pump."""
+        return bool(self) and self._place * self.peers >= jobs - 1
+
+    def turn(self, at: datetime) -> datetime:
+        """Return when to poll for a job that is due ``at`` some time."""
+        if not self:
+            return at
+        one_round = min(TURN_GAP * (self.peers + 1), self._interval)
+        midnight = at.replace(hour=0, minute=0, second=0, microsecond=0)
+        return at + (one_round * self._place - (at - midnight)) % one_round
 
 
 class Pacing:
@@ -21,17 +69,18 @@ class Pacing:
     """
 
     def __init__(
-        self, *, interval: timedelta, ceiling: timedelta | None, jitter: timedelta, now: datetime
+        self, *, interval: timedelta, ceiling: timedelta | None, place: float, now: datetime
     ) -> None:
+        self.resting = Resting(interval=interval, place=place)
         self._interval = interval
         self._ceiling = max(ceiling or interval, interval)
-        self._jitter = jitter
+        self._jitter = HINT_WINDOW * place
         self._delay = interval
         self._waited = interval
         self._found = False
         #: Another poll is wanted after the one under way: for a good reason, or because of a hint.
-        self._asked = self._has_hint = False
-        self._for_hint = False
+        self._asked = self._has_hint = self._has_left = False
+        self._for_hint = self._for_due_time = False
         self._empty_claims = 0
         self._issued_at = self._hints_from = self.poll_at = now
         self.echo_at: datetime | None = None
@@ -45,14 +94,21 @@ class Pacing:
         """Record that a poll of one or more claims is in flight; ``leaving`` if it frees slots."""
         self._for_hint = self._has_hint and not self._asked and not leaving
         self._empty_claims += self._for_hint
+        self.resting.note_poll(was_prompted=self._for_hint or self._for_due_time)
         self._waited, self._issued_at = self._delay, now
-        self._found = self._asked = self._has_hint = False
+        self._found = self._asked = self._has_hint = self._has_left = False
+        self._for_due_time = False
 
     def note_hint(self, *, now: datetime) -> None:
         """Poll soon, and once more after the window in which senders send no hints."""
         self._heed(now=now)
         if self.echo_at is None:
             self.echo_at = now + HINT_WINDOW + self._jitter
+
+    def leave_hint(self, *, now: datetime) -> None:
+        """Poll at this pump's turn, in case no other pump has taken the job by then."""
+        self._has_left = True
+        self.poll_at = min(self.poll_at, self.resting.turn(now + HINT_WINDOW))
 
     def _heed(self, *, now: datetime) -> None:
         self.poll_at = min(self.poll_at, max(now, self._hints_from))
@@ -73,6 +129,8 @@ class Pacing:
         """
         found, next_due = bool(answer.jobs), answer.next_due
         self._found = self._found or found
+        if found:
+            self.resting.note_win()
         self._throttle_hints(now=now)
         withheld = next_due is not None and next_due <= now
         busy = self._found or withheld or not answer.short
@@ -87,13 +145,17 @@ class Pacing:
         self.poll_at = now + (self._interval if busy else self._waited)
         if next_due is not None and not withheld:
             sleeps = self._ceiling > self._interval and not busy
+            self._for_due_time = next_due < self.poll_at
+            turn = self.resting.turn(next_due)
             self.poll_at = (
-                min(max(next_due, now + self._interval), now + self._ceiling)
+                min(max(turn, now + self._interval), now + self._ceiling)
                 if sleeps
-                else min(self.poll_at, next_due)
+                else min(self.poll_at, turn)
             )
         if self._has_hint:
             self._heed(now=now)
+        elif self._has_left:
+            self.leave_hint(now=now)
 
     def _throttle_hints(self, *, now: datetime) -> None:
         """Delay further hints if their polls find nothing, in proportion to the polls' cost."""

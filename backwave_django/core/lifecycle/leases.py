@@ -141,3 +141,5 @@ class BeatAnswer(Struct, frozen=True, kw_only=True):
     registered: bool
     clock: datetime
     stored: bool = True
+    #: How many other healthy pumps serve the same queues. Only a beat that renews counts them.
+    peers: int = 0

@@ -24,7 +24,6 @@ from backwave_django.store.hints import Hint, hub
 
 logger = SafeLogger("backwave.pump")
 
-ANY: Final = Hint(None)
 _JOIN_SECONDS: Final = 2.0
 
 
@@ -72,9 +71,9 @@ class HintSource:
             if hint.cancel:
                 pump.inbox.put(CancelHinted())
             elif hint.queue is None:
-                pump.inbox.put(DueHinted(queue=next(iter(queues)), priority=0))
+                pump.inbox.put(DueHinted(queue=next(iter(queues)), priority=0, jobs=hint.jobs))
             elif hint.queue in queues:
-                pump.inbox.put(DueHinted(queue=hint.queue, priority=hint.priority))
+                pump.inbox.put(DueHinted(queue=hint.queue, priority=hint.priority, jobs=hint.jobs))
             else:
                 continue
             pump.vitals.count_hint()

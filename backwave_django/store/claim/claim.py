@@ -12,7 +12,13 @@ from backwave_django.core.limits.keys import family_of, join_keys
 from backwave_django.logs import SafeLogger
 from backwave_django.store.claim.crowds import Crowds
 from backwave_django.store.claim.lanes import Cursors, LaneMemory, Survey
-from backwave_django.store.claim.limited import measure, next_tokens, rooms_of, take_within_limits
+from backwave_django.store.claim.limited import (
+    Looks,
+    measure,
+    next_tokens,
+    rooms_of,
+    take_within_limits,
+)
 from backwave_django.store.claim.shares import take_turns
 from backwave_django.store.claim.survey import survey
 from backwave_django.store.sql.edits import repair_and_retry
@@ -80,6 +86,8 @@ def _full_pass(
     due = seen.due(now=now)
     size, known = request.size, set(session.memory(Crowds).known)
     before = served = Cursors(request.key_cursor, request.share_cursor)
+    looks = session.memory(Looks)
+    looks.stopped, looks.rooms = set(), {}
     if due and len(jobs) < size:
         found, served = _take(session, request, seen, due, size - len(jobs), now=now)
         jobs += found
@@ -87,9 +95,10 @@ def _full_pass(
             session.memory(LaneMemory).rotation.reset()
             cursors = _cursors(seen, served, full=len(jobs) >= size)
             return _answer_early(session, request, jobs, now=now, cursors=cursors)
-        if len(jobs) < size or session.exact:
-            seen = _survey_lanes(session, request, now=now)
-    short, next_due = len(jobs) < size, _next_due(session, request, seen, now=now)
+        if not looks.stopped.issuperset(due) and (len(jobs) < size or session.exact):
+            seen, looks.stopped = _survey_lanes(session, request, now=now), set()
+    short = len(jobs) < size
+    next_due = _next_due(session, request, seen, now=now) if short or session.exact else now
     rotation = session.memory(LaneMemory).rotation
     if jobs or seen.whole:
         rotation.reset()

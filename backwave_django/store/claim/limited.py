@@ -4,13 +4,15 @@ A claim first counts, without locks, which keys have room. It then tries to lock
 needs, without waiting, and counts again. That count needs its own statement, because the locking
 statement would see the state from before the lock. The locks are separate from the rows of limits.
 So a key needs no row, and a claim never waits for an operator who changes a limit.
+
+If other claims hold the keys of all its jobs, a claim on PostgreSQL waits briefly for one of them.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -36,6 +38,7 @@ from backwave_django.core.limits.reservations import Room
 from backwave_django.store.claim.lease import candidates, lease_rows
 from backwave_django.store.claim.reservations import read_reservations, reserve, use_reservations
 from backwave_django.store.claim.survey import warn
+from backwave_django.store.sql.faults import database_errors, is_lock_timeout
 from backwave_django.store.sql.rows import Lane
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -58,15 +61,23 @@ class _Use(NamedTuple):
     at: datetime | None
 
 
+class _UseOrChosen(NamedTuple):
+    """A ``_Use``, or a chosen limit with its number in ``running``."""
+
+    kind: str
+    key: str
+    running: int | None
+    at: datetime | None
+    rate: str | None
+
+
 # Patterns are few, and read with the keys.
-_CHOSEN: Final = Statement(
-    """
-SELECT c.key, c."limit", c.rate FROM {limit} c WHERE c.key {any:keys} AND c.source = 'operator'
+_CHOICES: Final = """
+SELECT c.key, c."limit", c.rate FROM {limit} c WHERE c.key {any:all_keys} AND c.source = 'operator'
 UNION ALL
 SELECT c.key, c."limit", c.rate FROM {limit} c WHERE c.source = 'pattern'
-""",
-    _Chosen,
-)
+"""
+_CHOSEN: Final = Statement(_CHOICES, _Chosen)
 FIRST_TYPE: Final = Statement(
     """
 SELECT j.wire_name FROM {job} j{index:backwave_job_claim_shares}
@@ -77,8 +88,7 @@ ORDER BY j.due_at LIMIT 1
 """
 )
 # One statement reads holds and leases, because a report writes a hold when it frees a place.
-_USED: Final = Statement(
-    """
+_USES: Final = """
 SELECT 'bucket' AS kind, b.key, 0 AS running, b.full_at AS at FROM {bucket} b
 WHERE b.key {any:rated}
 UNION ALL
@@ -95,8 +105,15 @@ UNION ALL
 SELECT 'joined', l.limit_key, count(*), NULL FROM {lease} l
 WHERE l.limit_key > %(low)s AND l.limit_key < %(high)s AND l.limit_key IS NOT NULL
 GROUP BY l.limit_key
-""",
-    _Use,
+"""
+_USED: Final = Statement(_USES, _Use)
+_USED_AND_CHOSEN: Final = Statement(
+    f"""
+SELECT u.kind, u.key, u.running, u.at, NULL AS rate FROM ({_USES}) u
+UNION ALL
+SELECT 'chosen', c.key, c."limit", NULL, c.rate FROM ({_CHOICES}) c
+""",  # noqa: S608 - our own text
+    _UseOrChosen,
 )
 _TAKE_TOKENS: Final = Statement(
     """
@@ -107,6 +124,19 @@ INSERT INTO {bucket} ({name:key}, full_at) VALUES (%(key)s, %(full_at)s)
 
 
 Rooms = dict[str, Room]
+_NO_WAITS_FOR: Final = timedelta(seconds=10)
+
+
+class Looks(Struct):
+    """What a connection remembers of its looks at limits."""
+
+    #: The lanes in which the current claim has found no room, and their measured keys.
+    stopped: set[Lane] = field(default_factory=set)
+    rooms: Rooms = field(default_factory=dict)
+    #: The keys of queues that have had a limit.
+    queues: set[str] = field(default_factory=set)
+    #: When a wait for a lock last timed out. Its holder may be frozen.
+    timed_out_at: datetime | None = None
 
 
 def take_within_limits(
@@ -114,33 +144,57 @@ def take_within_limits(
 ) -> list[LeasedJob]:
     """Lease at most ``limit`` due jobs of ``lanes``, in their order, within all limits."""
     rooms = look(session, request, lanes, now=now)
-    left = [lane for lane in lanes if most_of(rooms, lane, limit)]
-    if not left:
+    looks = session.memory(Looks)
+    if not any(most_of(rooms, lane, limit) for lane in lanes):
+        looks.stopped.update(lanes)
+        looks.rooms |= rooms
         return []
+    locks = Locks(session, rooms, now)
     with session.executor.transaction():
-        picked: list[UUID] = []
-        started: set[Lane] = set()
-        locks = Locks(session, rooms, now)
-        while left and len(picked) < limit:
-            # Nearly each lane has a job, so this locks no more keys than there are jobs to take.
-            wanted = limit - len(picked)
-            batch, left = left[:wanted], left[wanted:]
-            locks.take(batch)
-            for lane in batch:
-                maximum = locks.most_of(lane, limit - len(picked))
-                found = candidates(session, request, lane, maximum, now=now) if maximum else []
-                fill(rooms, lane, len(found))
-                picked += found
-                started.update([lane] if found else [])
-            left = [lane for lane in left if locks.most_of(lane, 1)]
-        locks.settle(request, lanes, started)
-        return lease_rows(session, request, picked, now=now)
+        jobs = _lease_with(locks, request, lanes, limit)
+    wait = session.database.wait_for_limit
+    may_wait = looks.timed_out_at is None or abs(now - looks.timed_out_at) > _NO_WAITS_FOR
+    if jobs or not (locks.busy and wait and may_wait):
+        return jobs
+    try:
+        # The first transaction has ended. A claim that holds no lock cannot deadlock.
+        with session.executor.transaction():
+            session.executor.fetch(wait, {"key": min(locks.busy)})
+            return _lease_with(Locks(session, rooms, now), request, lanes, limit)
+    except database_errors() as error:
+        if not is_lock_timeout(error):
+            raise
+        looks.timed_out_at = now
+        return []
+
+
+def _lease_with(
+    locks: Locks, request: ClaimRequest, lanes: Sequence[Lane], limit: int
+) -> list[LeasedJob]:
+    """Lock the keys of ``lanes`` that have room, and lease their jobs. Needs a transaction."""
+    session, rooms, now = locks.session, locks.rooms, locks.now
+    left = [lane for lane in lanes if most_of(rooms, lane, limit)]
+    picked: list[UUID] = []
+    started: set[Lane] = set()
+    while left and len(picked) < limit:
+        # Nearly each lane has a job, so this locks no more keys than there are jobs to take.
+        wanted = limit - len(picked)
+        batch, left = left[:wanted], left[wanted:]
+        locks.take(batch)
+        for lane in batch:
+            maximum = locks.most_of(lane, limit - len(picked))
+            found = candidates(session, request, lane, maximum, now=now) if maximum else []
+            fill(rooms, lane, len(found))
+            picked += found
+            started.update([lane] if found else [])
+        left = [lane for lane in left if locks.most_of(lane, 1)]
+    locks.settle(request, lanes, started)
+    return lease_rows(session, request, picked, now=now)
 
 
 def look(session: Session, request: ClaimRequest, lanes: Sequence[Lane], *, now: datetime) -> Rooms:
     """Measure the keys of ``lanes`` without locks. If no job can start, let them reserve places."""
-    rooms = rooms_of(session, request.declared, lanes)
-    measure(session, rooms, now=now)
+    rooms = _measure_all(session, request.declared, lanes, now=now)
     is_stopped = not any(most_of(rooms, lane, 1) for lane in lanes)
     if is_stopped and reserve(session, request, rooms, lanes, now=now):
         measure(session, rooms, now=now)
@@ -192,9 +246,10 @@ def next_tokens(
     session: Session, request: ClaimRequest, lanes: Sequence[Lane], *, now: datetime
 ) -> dict[Lane, datetime]:
     """Return when rates and holds let the next job of each lane start: ``now`` if they do."""
-    rooms = rooms_of(session, request.declared, lanes)
+    looks = session.memory(Looks)
+    is_measured = looks.stopped.issuperset(lanes)
+    rooms = looks.rooms if is_measured else _measure_all(session, request.declared, lanes, now=now)
     timed = {key: room for key, room in rooms.items() if room.cap.rate or queue_of(key) is None}
-    measure(session, timed, now=now)
     opens = {key: room.opens_at(now=now) for key, room in timed.items()}
     return {
         lane: max((opens[key] for key in _keys(lane) if key in opens), default=now)
@@ -226,10 +281,30 @@ def _keys(lane: Lane) -> tuple[str, ...]:
     return keys_of(lane.queue, lane.key)
 
 
-def rooms_of(session: Session, declared: Declared, lanes: Sequence[Lane]) -> Rooms:
+def _measure_all(
+    session: Session, declared: Declared, lanes: Sequence[Lane], *, now: datetime
+) -> Rooms:
+    """Return measured ``rooms_of``: in one statement, unless a queue's limit is new."""
+    keys = sorted({key for lane in lanes for key in _keys(lane)})
+    limited = session.memory(Looks).queues
+    expected = [key for key in keys if key in limited or queue_of(key) is None]
+    asked = {**_parameters(expected, rated=expected), "all_keys": keys}
+    rows = session.executor.fetch(_USED_AND_CHOSEN, asked) if expected else []
+    chosen = [_Chosen(row.key, row.running, row.rate) for row in rows if row.kind == "chosen"]
+    rooms = rooms_of(session, declared, lanes, rows=chosen if expected else None)
+    uses = [_Use(row.kind, row.key, row.running or 0, row.at) for row in rows]
+    measure(session, rooms, now=now, rows=uses if rooms.keys() <= set(expected) else None)
+    limited.update(filter(queue_of, rooms))
+    return rooms
+
+
+def rooms_of(
+    session: Session, declared: Declared, lanes: Sequence[Lane], rows: list[_Chosen] | None = None
+) -> Rooms:
     """Return the limit keys and the limited queues of ``lanes``. Their use is not known yet."""
     keys = sorted({key for lane in lanes for key in _keys(lane)})
-    rows = session.executor.fetch(_CHOSEN, {"keys": keys})
+    if rows is None:
+        rows = session.executor.fetch(_CHOSEN, {"all_keys": keys})
     chosen = Limits({key: Cap(number, stored_rate(rate)) for key, number, rate in rows})
     in_code = declared.limits_of(_job_types_of(session, declared, lanes))
     caps = {key: resolve_limit(key, chosen=chosen, declared=in_code).cap for key in keys}
@@ -250,20 +325,25 @@ def _job_types_of(session: Session, declared: Declared, lanes: Iterable[Lane]) -
     return found
 
 
-def measure(session: Session, rooms: Rooms, *, now: datetime) -> None:
+def _parameters(keys: Iterable[str], *, rated: list[str]) -> dict[str, object]:
+    queues = {key: queue_of(key) for key in keys}
+    return {
+        "queues": [queue for queue in queues.values() if queue is not None],
+        "keys": [key for key, queue in queues.items() if queue is None],
+        "rated": rated,
+        **dict(zip(("low", "high"), JOINED_RANGE, strict=True)),
+    }
+
+
+def measure(
+    session: Session, rooms: Rooms, *, now: datetime, rows: list[_Use] | None = None
+) -> None:
     """Count the leases of each key, and read its bucket, its hold and its reservation."""
     if not rooms:
         return
-    queues = {key: queue_of(key) for key in rooms}
-    rows = session.executor.fetch(
-        _USED,
-        {
-            "queues": [queue for queue in queues.values() if queue is not None],
-            "keys": [key for key, queue in queues.items() if queue is None],
-            "rated": [key for key, room in rooms.items() if room.cap.rate is not None],
-            **dict(zip(("low", "high"), JOINED_RANGE, strict=True)),
-        },
-    )
+    if rows is None:
+        rated = [key for key, room in rooms.items() if room.cap.rate is not None]
+        rows = session.executor.fetch(_USED, _parameters(rooms, rated=rated))
     running = Counter({row.key: row.running for row in rows if row.kind == "lease"})
     joined: Counter[str] = Counter()
     for row in rows:
@@ -274,7 +354,8 @@ def measure(session: Session, rooms: Rooms, *, now: datetime) -> None:
         session, [k for kind, k in ahead if kind == "reservation"], now=now
     )
     for key, room in rooms.items():
-        room.full_at, room.held_until = ahead.get(("bucket", key)), ahead.get(("hold", key))
+        room.full_at = None if room.cap.rate is None else ahead.get(("bucket", key))
+        room.held_until = ahead.get(("hold", key))
         room.reservation, room.is_contested = reserved.get(key), key in joined
         room.measure(running[key] + joined[key], now=now)
 

@@ -118,6 +118,8 @@ class Dialect:
     take_write_lock: ClassVar[Statement[Any] | None] = None
     #: Sends a hint to other processes, on ``%(channel)s``.
     notify: ClassVar[Statement[Any] | None] = None
+    #: Locks a limit ``key`` for this transaction, or raises a lock timeout after a moment.
+    wait_for_limit: ClassVar[Statement[Any] | None] = None
 
     #: Forbids writing in the rest of a transaction. Empty where there is no such statement.
     read_only: ClassVar[str] = ""

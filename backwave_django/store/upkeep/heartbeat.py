@@ -29,6 +29,7 @@ class _News(NamedTuple):
     """The registry's answer. ``drain_requested`` is ``None`` when the pump has no row in it."""
 
     drain_requested: bool | None
+    peers: int
     clock: datetime
 
 
@@ -72,6 +73,8 @@ OWNED: Final = Statement(
 NEWS: Final = Statement(
     """
 SELECT (SELECT p.drain_requested FROM {pump} p WHERE p.id = %(pump)s) AS drain_requested,
+  (SELECT count(*) FROM {pump} o JOIN {pump} p ON p.id = %(pump)s AND o.id <> p.id
+    WHERE o.seen_at > %(since)s AND o.health = 'healthy' AND o.queues = p.queues) AS peers,
   {clock} AS clock
 """,
     _News,
@@ -112,6 +115,7 @@ def heartbeat(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
         drain_requested=bool(news.drain_requested),
         registered=news.drain_requested is not None,
         clock=session.clock_of(news.clock),
+        peers=news.peers,
     )
 
 
@@ -119,7 +123,7 @@ def _exchange_news(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer
     """Read stop requests, and store progress and log lines. Without those, write nothing."""
     executor, pump = session.executor, {"pump": beat.pump_id}
     requests = dict(executor.fetch(OWNED, pump))
-    (news,) = executor.fetch(NEWS, pump)
+    (news,) = executor.fetch(NEWS, {**pump, "since": now})
     reports = _reports(beat, among=requests.keys() & beat.leases, now=now)
     return BeatAnswer(
         renewals=tuple(
@@ -166,6 +170,7 @@ def _parameters(beat: Beat, *, now: datetime) -> dict[str, Any]:
         "pump": beat.pump_id,
         "leases": list(beat.leases),
         "expires": now + beat.lease_duration,
+        "since": now - beat.lease_duration,
         "now": now,
         "health": status.health.value,
         "problem": make_storable(status.problem),

@@ -1,6 +1,7 @@
 from collections.abc import Callable
 
 import pytest
+from msgspec.structs import replace
 
 from backwave_django.core.contract import Store
 from backwave_django.core.lifecycle.leases import (
@@ -264,6 +265,15 @@ def test_pump_that_dies_while_it_shuts_down_has_stopped(store, observe, health, 
     store.heartbeat(last, now=T0)
     store.retire(pump_id=PUMP, problem=DIED, now=T0 + SECOND)
     assert observe().pumps[PUMP]["health"] == after
+
+
+def test_peers_are_the_healthy_pumps_of_the_same_queues(store: Store) -> None:
+    store.register(pump_info(uid(1)), now=T0 - 5 * MINUTE)
+    store.register(replace(pump_info(uid(2)), queues=("other",)), now=T0)
+    for pump in (PUMP, uid(3), uid(4), uid(5)):
+        store.register(pump_info(pump), now=T0)
+    store.retire(pump_id=uid(3), problem="", now=T0)
+    assert store.heartbeat(Beat(pump_id=PUMP, leases=(), lease_duration=MINUTE), now=T0).peers == 2
 
 
 def test_retired_pump_keeps_its_leases(store: Store, observe: Observe) -> None:

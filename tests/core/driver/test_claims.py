@@ -1,6 +1,6 @@
 from backwave_django.core.contract import ClaimAnswer
 from backwave_django.core.driver.claims import MAX_HINTED_LANES, Claiming
-from backwave_django.core.driver.events import DueHinted, LanesHinted
+from backwave_django.core.driver.events import DueHinted
 from backwave_django.core.groups import StopRule
 from tests.core.drivers import T0, at, claim, config, jobs
 
@@ -37,8 +37,8 @@ def test_an_overshot_stop_rule_claims_nothing():
 
 def test_hinted_lanes_go_into_the_next_claims_only():
     claiming = Claiming(config())
-    assert claiming.note_hint(DueHinted(queue="default", priority=3))
-    assert claiming.note_hint(DueHinted(queue="default", priority=3))
+    claiming.note_hints([DueHinted(queue="default", priority=3)])
+    claiming.note_hints([DueHinted(queue="default", priority=3)])
     assert claiming.claims(4) == (claim(4, hinted=(("default", 3),)),)
     assert claiming.claims(4) == (claim(4),)
 
@@ -46,20 +46,9 @@ def test_hinted_lanes_go_into_the_next_claims_only():
 def test_hinted_lanes_are_bounded():
     claiming = Claiming(config())
     for priority in range(MAX_HINTED_LANES + 5):
-        assert claiming.note_hint(DueHinted(queue="default", priority=priority))
+        claiming.note_hints([DueHinted(queue="default", priority=priority)])
     (only,) = claiming.claims(1)
     assert len(only.request.hinted) == MAX_HINTED_LANES
-
-
-def test_hints_that_come_together_are_noted_together():
-    claiming = Claiming(config())
-    hints = [DueHinted(queue=queue, priority=2) for queue in ("mail", "default")]
-    assert claiming.note_hint(LanesHinted(hints=tuple(hints)))
-    assert claiming.claims(4) == (claim(4, hinted=(("default", 2),)),)
-
-
-def test_lanes_of_other_queues_are_not_noted():
-    assert not Claiming(config()).note_hint(DueHinted(queue="mail", priority=0))
 
 
 def test_idle_means_a_short_empty_answer_with_nothing_due():

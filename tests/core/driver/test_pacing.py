@@ -8,7 +8,7 @@ MILLISECOND = timedelta(milliseconds=1)
 
 
 def pacing(*, ceiling: timedelta | None = 8 * SECOND) -> Pacing:
-    return Pacing(interval=SECOND, ceiling=ceiling, jitter=MILLISECOND, now=T0)
+    return Pacing(interval=SECOND, ceiling=ceiling, place=0.1, now=T0)
 
 
 def answer(found: int = 0, *, short: bool = True, next_due: datetime | None = None) -> ClaimAnswer:

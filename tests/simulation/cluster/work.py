@@ -1,6 +1,6 @@
 """Clients: they enqueue the jobs of a plan, in batches, and their commits send hints."""
 
-from collections import deque
+from collections import Counter, deque
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING
@@ -99,8 +99,8 @@ class Work:
             self.ids[number] = answer.id
             if not answer.created:
                 world.reached("unique key answered with its holder")
-        for lane in dict.fromkeys((job.queue, job.priority) for job in jobs):
-            self._announce(e.DueHinted(queue=lane[0], priority=lane[1]))
+        for (queue, priority), count in Counter((job.queue, job.priority) for job in jobs).items():
+            self._announce(e.DueHinted(queue=queue, priority=priority, jobs=count))
 
     def _new(self, number: int) -> NewJob:
         plan, clock = self._world.plan.jobs[number], self._world.database_clock()

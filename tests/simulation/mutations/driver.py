@@ -222,6 +222,12 @@ DRIVER = (
         "QueueQuota((name,), count)",
     ),
     Mutation(
+        "a resting pump waits for hints, and no longer polls",
+        "driver.pacing:Pacing.note_claim",
+        "now + (self._interval if busy else self._waited)",
+        "now + (self._interval if busy else self._waited) * (1000 if self.resting else 1)",
+    ),
+    Mutation(
         "credit is not paid",
         "driver.claims:Dispatcher._richest",
         "self._credit[name] -= sum(weights.values())",

@@ -20,6 +20,7 @@ NAMED = (
     "stale outcome fenced",
     "busy outcome kept",
     "job held back",
+    "resting pump polled",
     "lease migrated",
     "lease lapsed",
     "lapse dead-lettered",

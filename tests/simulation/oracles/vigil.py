@@ -67,6 +67,8 @@ class Vigil:
         self._require("work-conserving", whole, f"{node} claims from {request.queues} only")
         notes.hasty = notes.hasty + 1 if time - notes.polled_at < group.poll / 2 else 0
         notes.polled_at = time
+        if node.driver is not None and node.driver._pacing.resting:
+            self._world.reached("resting pump polled")
         self._require("idle-pacing", notes.hasty <= MOST_HASTY_POLLS, f"{node} polls in haste")
         if group.weights is None:
             return

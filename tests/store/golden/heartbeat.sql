@@ -11,4 +11,6 @@ WHERE id = %(pump)s AND id IN (
 RETURNING id;
 SELECT l.id, l.cancel_requested FROM "backwave_lease" l WHERE l.pump_id = %(pump)s;
 SELECT (SELECT p.drain_requested FROM "backwave_pump" p WHERE p.id = %(pump)s) AS drain_requested,
+  (SELECT count(*) FROM "backwave_pump" o JOIN "backwave_pump" p ON p.id = %(pump)s AND o.id <> p.id
+    WHERE o.seen_at > %(since)s AND o.health = 'healthy' AND o.queues = p.queues) AS peers,
   clock_timestamp() AS clock;

@@ -114,7 +114,7 @@ def limit_holds_for_one_who_claims_before_the_commit() -> None:
 
         def claim() -> None:
             claiming.start()
-            until(lambda: not claiming.is_alive() or _somebody_waits(), what="the other claims")
+            until(lambda: not claiming.is_alive() or somebody_waits(), what="the other claims")
 
         moment = Interposed(one.executor, r"FROM unnest\(%\(ids\)s", claim, after=True)
         moment.store.claim(claim_request(), now=T0)
@@ -128,7 +128,7 @@ def _limited(store: PumpStore) -> None:
     store.set_limit("queue:default", number=2, actor=ACTOR, now=T0)
 
 
-def _somebody_waits() -> bool:
+def somebody_waits() -> bool:
     """Whether a session of this database, and not of another test's, waits for a lock."""
     with connection.cursor() as cursor:
         cursor.execute(

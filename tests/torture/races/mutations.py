@@ -94,9 +94,9 @@ def limits_counted_before_they_are_locked() -> Iterator[None]:
     """Believe the first count, which was made before anybody was kept out."""
     healthy = limited.measure
 
-    def once(session: Any, rooms: Any, *, now: Any) -> None:
+    def once(session: Any, rooms: Any, **options: Any) -> None:
         if not session.executor._inside:
-            healthy(session, rooms, now=now)
+            healthy(session, rooms, **options)
 
     with patch.object(limited, "measure", once):
         yield

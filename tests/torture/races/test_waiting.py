@@ -22,9 +22,20 @@ from backwave_django.models import Job
 from backwave_django.store import default_store
 from tests.conformance.differential.lining import claim, debounced, in_line, work_off
 from tests.conformance.observing import observe_database
-from tests.support.builders import ACTOR, DAY, T0, load_checkpoint, new_job, snoozed, succeeded, uid
+from tests.support.builders import (
+    ACTOR,
+    DAY,
+    OTHER_PUMP,
+    T0,
+    claim_request,
+    load_checkpoint,
+    new_job,
+    snoozed,
+    succeeded,
+    uid,
+)
 from tests.support.waiting import until
-from tests.torture.races.checks import _somebody_waits, stores
+from tests.torture.races.checks import somebody_waits, stores
 from tests.torture.races.interposing import Interposed
 from tests.torture.races.mutations import Swap, mutated
 from tests.torture.races.rivalry import at_once, patiently
@@ -45,7 +56,7 @@ def beside(act):
 
     def start():
         thread.start()
-        until(lambda: not thread.is_alive() or _somebody_waits(), what="the other acts")
+        until(lambda: not thread.is_alive() or somebody_waits(), what="the other acts")
 
     yield start, results
     thread.join(30)
@@ -251,3 +262,24 @@ def test_last_change_is_run_however_claims_and_enqueues_meet():
         assert at_once(change, change, change, partial(pump, store)) == []
     assert seen == [each for each in committed if each in seen]
     assert seen == [job.payload for job in Job.objects.order_by("created_at")]
+
+
+@pytest.mark.vendor("postgresql")
+@pytest.mark.parametrize("is_frozen", [False, True])
+def test_a_claim_waits_only_a_moment_for_another_claim_under_its_limit(is_frozen):
+    with stores(2) as (one, other):
+        one.enqueue([new_job(number) for number in range(1, 9)])
+        one.set_limit("queue:default", number=5, actor=ACTOR, now=T0)
+        answers = []
+        request = claim_request(pump_id=OTHER_PUMP, limit=4)
+        second = threading.Thread(target=lambda: answers.append(other.claim(request, now=T0)))
+
+        def claim():
+            second.start()
+            until(lambda: answers or (not is_frozen and somebody_waits()))
+
+        moment = Interposed(one.executor, r"FROM unnest\(%\(ids\)s", claim, after=True)
+        assert len(moment.store.claim(claim_request(limit=2), now=T0).jobs) == 2
+        second.join(30)
+        assert len(answers[0].jobs) == (0 if is_frozen else 3)
+        assert len(other.claim(request, now=T0).jobs) == (3 if is_frozen else 0)

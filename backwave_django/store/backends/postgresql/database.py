@@ -62,6 +62,10 @@ class PostgreSQL(Database):
     has_lateral = True
     has_now = True
     notify = Statement("SELECT pg_notify(%(channel)s, %(payload)s)")
+    wait_for_limit = Statement(
+        "SELECT set_config('lock_timeout', '250ms', true),"
+        " pg_advisory_xact_lock('{limit}'::regclass::oid::int, hashtext(%(key)s))"
+    )
     read_only = "SET TRANSACTION READ ONLY"
     read_committed = Statement("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
 
