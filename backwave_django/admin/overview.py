@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from datetime import timedelta
 from typing import Any, Final
 
 from django.contrib.admin.utils import quote
@@ -20,12 +21,16 @@ from backwave_django.admin.display.charts import runs_chart
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor import Alert, Overview
 from backwave_django.monitor.database import statement_timeout
+from backwave_django.monitor.formats import format_distance
 from backwave_django.monitor.health.findings import FINDINGS, Severity
+from backwave_django.monitor.health.standstill import max_wait_of
 from backwave_django.monitor.remedies import group_for
 from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The number of alerts that are visible without a click.
 MAX_ALERTS: Final = 5
+#: After how long a queue's due jobs get a note, unless ``MAX_WAIT`` says.
+_NOTABLE_WAIT: Final = timedelta(minutes=5)
 #: The permission to see each part of the page.
 _VIEW: Final = {
     "jobs": "view_job",
@@ -114,6 +119,7 @@ class _Panel:
         rows = [self._alert(alert) for alert in found.alerts if self._may_see(alert)]
         if hidden := [alert for alert in found.alerts if not self._may_see(alert)]:
             rows.append(_hidden_alerts_row(hidden))
+        rows += self._waiting_queues()
         marks = [mark for mark in found.marks if self._sees[mark.source]]
         causes = self._url("failuregroup", "changelist")
         return {
@@ -175,6 +181,22 @@ class _Panel:
             key=f"{alert.code} {alert.about}",
         )
 
+    def _waiting_queues(self) -> Iterator[AlertRow]:
+        """Yield a note for each queue whose jobs have waited for a while, but raise no alert."""
+        found, text = self._found, _("Jobs in queue %(queue)s have been due for %(span)s.")
+        named = {alert.about for alert in found.alerts}
+        for view in found.queues if self._sees["queue"] else ():
+            waited = found.clock - (view.counts.oldest_due or found.clock)
+            is_quiet = view.opens_at or not view.pumps or ("queue", view.name) in named
+            if is_quiet or waited <= (max_wait_of(view.name) or _NOTABLE_WAIT):
+                continue
+            cause = _("Its pumps have free slots. The page of each job says what it waits for.")
+            if view.is_full:
+                cause = _("All slots of its pumps are taken.")
+            headline = text % {"queue": view.name, "span": format_distance(waited)}
+            links = tuple(self._queue_links("starved" if view.is_full else "", view.name))
+            yield AlertRow(headline, cause, "", bad=False, links=links, key=f"due {view.name}")
+
     def _links(self, alert: Alert) -> Iterator[Link]:
         """Yield the links of an alert, the most useful one first."""
         kind, key = alert.about or ("", "")
@@ -183,6 +205,8 @@ class _Panel:
             if _has_ended_jobs(alert) and has_perm(self._request, "requeue_job"):
                 yield Link(_("Requeue jobs…"), jobs, action="requeue")
             yield Link(_("Show jobs"), jobs)
+            if self._sees["failures"]:
+                yield Link(_("Show error messages"), self._url("failuregroup", "changelist"))
         elif kind == "queue":
             yield from self._queue_links(alert.code, key)
         elif kind == "pump":

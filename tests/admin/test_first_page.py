@@ -54,6 +54,17 @@ def test_page_says_in_one_line_that_all_is_well(person):
     assert "Last hour: 3 succeeded, 0 failed." in text
 
 
+@pytest.mark.parametrize(("executing", "cause"), [(2, "All slots"), (0, "Its pumps have free")])
+def test_page_notes_jobs_that_wait_before_the_health_check_fails(person, executing, cause):
+    pump(pool_size=2, executing=executing)
+    at = timezone.now() - timedelta(minutes=29)
+    JobFactory.create(due_at=at, created_at=at)
+    page = person(*EVERYTHING, "view_queue").get(PAGE)
+    (row,) = page.context["alerts"]
+    assert (row.headline, row.bad) == ("Jobs in queue default have been due for 29 min.", False)
+    assert row.text.startswith(cause)
+
+
 def test_page_shows_dead_letters_retries_and_lost_pumps_with_what_to_do(person):
     pump()
     for _ in range(2):

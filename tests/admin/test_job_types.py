@@ -78,7 +78,7 @@ def test_list_shows_the_most_failures_first_and_how_long_runs_took(person):
     rows = client.get(LIST).context["rows"]
     figures = {view.name: astuple(runs) for view, _url, runs, _chart in rows}
     assert next(iter(figures)) == "elsewhere"
-    assert figures["elsewhere"] == ("4", "75 %", True, ("1.7 s", "2.9 s"), ("6.7 ms", "8.6 s"))
+    assert figures["elsewhere"] == ("4", "75 %", True, ("1.7 s", "2.9 s"), ("6.7 ms", "6.2 s"))
     assert figures["tests.admin.export"][:4] == ("900", "0 %", False, ("200 ms", "290 ms"))
     assert figures["tests.admin.closed"][0] == "0", "this process knows it"
     assert not {"long.ago", "ever"} & set(figures)

@@ -111,12 +111,14 @@ class Counts:
             sums[2] += ran
 
 
-def percentile(steps: Mapping[int, int], share: float) -> float | None:
+def percentile(
+    steps: Mapping[int, int], share: float, seconds: Mapping[int, float] | None = None
+) -> float | None:
     """Return how many seconds ``share`` of some attempts took at most; ``None`` without any.
 
-    ``steps`` has the number of attempts of each step. The result is the estimate that Prometheus
-    makes. It assumes that attempts are spread evenly within a step. For the last step, which has no
-    upper bound, it uses the lower one.
+    ``steps`` has the number of attempts of each step, and ``seconds`` their sum. The estimate
+    assumes that the attempts of a step are spread evenly around their mean. Without a sum, it is
+    the estimate that Prometheus makes, which for the last step is its lower bound.
     """
     # A row may hold anything, such as a step of a later release.
     steps = {step: n for step, n in steps.items() if n > 0 and 0 <= step <= len(STEPS)}
@@ -125,6 +127,11 @@ def percentile(steps: Mapping[int, int], share: float) -> float | None:
         if wanted <= number:
             lower = STEPS[step - 1] if step else 0.0
             upper = STEPS[min(step, len(STEPS) - 1)]
+            mean = (seconds or {}).get(step, 0) / number
+            if step == len(STEPS):
+                return max(lower, mean)
+            if lower < mean <= upper:
+                lower, upper = max(lower, 2 * mean - upper), min(upper, 2 * mean - lower)
             return lower + (upper - lower) * wanted / number
         wanted -= number
     return None

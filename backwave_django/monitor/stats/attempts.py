@@ -44,6 +44,8 @@ class Runs:
         self.number = self.succeeded = self.failed = 0
         self.waits: Counter[int] = Counter()
         self.runs: Counter[int] = Counter()
+        self._wait_seconds: defaultdict[int, float] = defaultdict(float)
+        self._run_seconds: defaultdict[int, float] = defaultdict(float)
 
     def add(self, part: _Part) -> None:
         """Count more attempts."""
@@ -52,18 +54,19 @@ class Runs:
         self.failed += part.failed
         self.waits[part.wait_step] += part.number
         self.runs[part.run_step] += part.number
+        self._wait_seconds[part.wait_step] += part.waited
+        self._run_seconds[part.run_step] += part.ran
 
     def waited(self, share: float) -> timedelta | None:
         """Return how long this share of them waited at most, from when their jobs were due."""
-        return _length(self.waits, share)
+        return _length(percentile(self.waits, share, self._wait_seconds))
 
     def ran(self, share: float) -> timedelta | None:
         """Return how long this share of them ran at most."""
-        return _length(self.runs, share)
+        return _length(percentile(self.runs, share, self._run_seconds))
 
 
-def _length(steps: Counter[int], share: float) -> timedelta | None:
-    seconds = percentile(steps, share)
+def _length(seconds: float | None) -> timedelta | None:
     return None if seconds is None else timedelta(seconds=seconds)
 
 
@@ -107,9 +110,14 @@ class _Part(NamedTuple):
     number: int
     succeeded: int
     failed: int
+    waited: float
+    ran: float
 
 
-_SUMS: Final = ", ".join(f"CAST(sum({name}) AS {{bigint}}) AS {name}" for name in _Part._fields[4:])
+_SUMS: Final = (
+    ", ".join(f"CAST(sum({name}) AS {{bigint}}) AS {name}" for name in _Part._fields[4:7])
+    + ", sum(waited) AS waited, sum(ran) AS ran"
+)
 
 
 def _grouped(name: str, steps: str) -> Statement[_Part]:
@@ -118,7 +126,9 @@ WITH part AS (
   SELECT {name} AS name, {{steps_since:c.period}} AS age, c.wait_step, c.run_step,
     sum(c.number) AS number,
     sum(CASE WHEN c.kind = 'succeeded' THEN c.number ELSE 0 END) AS succeeded,
-    sum(CASE WHEN c.kind IN {{failing}} THEN c.number ELSE 0 END) AS failed
+    sum(CASE WHEN c.kind IN {{failing}} THEN c.number ELSE 0 END) AS failed,
+    sum(CASE WHEN c.wait_seconds BETWEEN 0 AND 1e11 THEN c.wait_seconds ELSE 0 END) AS waited,
+    sum(CASE WHEN c.run_seconds BETWEEN 0 AND 1e11 THEN c.run_seconds ELSE 0 END) AS ran
   FROM {{attempt_count}} c{{index:backwave_attempt_count_key}}
   WHERE c.period >= %(since)s AND c.period <= %(now)s AND c.kind NOT IN {{bodiless}}
     AND c.number BETWEEN 0 AND %(most)s

@@ -141,11 +141,12 @@ def test_main_chart_needs_no_jobs_and_labels_its_zero_line(admin_client, good, b
 def test_queue_and_type_have_charts_of_three_spans(admin_client, model, key):
     for number, hours in ((1, 0), (2, 5), (4, 150), (8, 170)):
         at = timezone.now() - timedelta(hours=hours) - 5 * MINUTE
-        AttemptCountFactory.create(queue=key, wire_name=key, number=number, period=at)
+        sums = {"wait_seconds": 0.2 * number, "run_seconds": 5 * number}
+        AttemptCountFactory.create(queue=key, wire_name=key, number=number, period=at, **sums)
     AttemptCountFactory.create(number=16)
     page = reverse(f"admin:backwave_{model}_change", args=[key])
     for span, number in (("1h", 1), ("24h", 3), ("7d", 7), ("never", 3)):
         text = text_of(admin_client.get(page, {"span": span}))
         assert f'aria-label="{number} succeeded, 0 failed"' in text
         assert "p50 200 ms, p95 290 ms" in text
-        assert "p50 6.5 s, p95 9." in text
+        assert "p50 5 s, p95 6.8 s" in text

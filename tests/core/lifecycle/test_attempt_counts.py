@@ -67,3 +67,10 @@ def test_numbers_and_seconds_add_up_also_with_what_did_not_arrive():
 )
 def test_percentiles_are_estimated_within_their_step(steps, share, seconds):
     assert percentile(steps, share) == pytest.approx(seconds)
+
+
+def test_the_sum_of_a_step_narrows_its_estimate():
+    step, last = STEPS.index(3_600.0), len(STEPS)
+    assert percentile({step: 10}, 0.5, {step: 17_000}) == 1_700
+    assert percentile({step: 10}, 1, {step: 17_000}) == 2_400
+    assert percentile({last: 2}, 0.5, {last: 6 * STEPS[-1]}) == 3 * STEPS[-1]
