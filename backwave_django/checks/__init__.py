@@ -6,7 +6,7 @@ of its check; the other ids, and the warnings, belong to the rest of the project
 
 from backwave_django.checks.atomic import check_atomic
 from backwave_django.checks.databases import check_caches, check_databases, check_server
-from backwave_django.checks.declarations import check_own_process, check_schedules
+from backwave_django.checks.declarations import check_own_process, check_schedules, check_slips
 from backwave_django.checks.event_loop import check_event_loop
 from backwave_django.checks.mail import check_admins, check_mail
 from backwave_django.checks.settings import (
@@ -40,5 +40,6 @@ __all__ = [
     "check_server",
     "check_settings",
     "check_single_attempts",
+    "check_slips",
     "check_tenants",
 ]

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+
 from django.core import checks
 
 from backwave_django.checks.settings import TAG
-from backwave_django.core.errors import UsageError
-from backwave_django.jobs.declare.registry import registry
+from backwave_django.compat.limits import SameKey
+from backwave_django.conf import get_config
+from backwave_django.core.errors import ConfigurationError, UsageError
+from backwave_django.jobs.declare.registry import AnyJobType, registry
 from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.limitations import CAN_ISOLATE, IS_LINUX
 
@@ -29,6 +35,32 @@ def check_own_process(**_kwargs: object) -> list[checks.CheckMessage]:
             id="backwave.W009",
         )
     ]
+
+
+@checks.register(TAG)
+def check_slips(**_kwargs: object) -> list[checks.CheckMessage]:
+    """Warn about declarations that are valid, but probably do not do what they seem to."""
+    return [
+        checks.Warning(
+            f"Job type {each.wire_name!r} may not do what you mean: it {text}",
+            hint=hint,
+            id="backwave.W077",
+        )
+        for each in registry.all()
+        for text, hint in _slips(each)
+    ]
+
+
+def _slips(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
+    name, key = job_type.wire_name, job_type.unique and job_type.unique.key
+    with suppress(ConfigurationError):  # Another check reports it.
+        if name != job_type.queue and name in get_config().queues:
+            yield f"runs in queue {job_type.queue!r}.", f'To choose a queue, pass queue="{name}".'
+    if isinstance(key, str) and re.search(r"\{\w*\}|%\(\w+\)s", key):
+        yield f"has the same key for all jobs: {key!r}.", "Pass a function as unique=."
+    for limit in job_type.limits:
+        if isinstance(limit.by, SameKey):
+            yield f"has one limit for all jobs: {limit.by.key!r}.", "Pass by=, or remove the *."
 
 
 @checks.register(TAG)

@@ -3,10 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 
 from backwave_django.compat.deprecation import warn
 from backwave_django.core.limits.keys import is_pattern, queue_key, queue_of
+
+
+@dataclass(frozen=True)
+class SameKey:
+    """The ``by`` of a pattern that was declared without one."""
+
+    key: str
+
+    def __call__(self, *_args: object, **_kwargs: object) -> str:
+        """Return the pattern itself, whatever the job's arguments are."""
+        return self.key
 
 
 def translate_limit(key: Any, by: object) -> dict[str, object]:
@@ -18,7 +30,7 @@ def translate_limit(key: Any, by: object) -> dict[str, object]:
         return _fields_for_function(key)
     if isinstance(key, str) and is_pattern(key):
         warn(f"Limit({key!r}) without by=", "pass by=, or remove the *")
-        return _fields_for_function(lambda: key)
+        return _fields_for_function(SameKey(key))
     if isinstance(key, str) and queue_of(key) is not None:
         warn(f"Limit({key!r})", 'use another key, or set BACKWAVE["LIMITS"] to limit the queue')
         return {"key": literal_key(key)}

@@ -160,7 +160,7 @@ SETTINGS: Final[Habits] = {
 FLAGS: Final[Habits] = {
     "-c -w --concurrency --workers --autoscale": f'set {_GROUP}["POOL_SIZE"]',
     "-P -k --pool --worker-type --worker-class --num-workers": "pass --processes N",
-    "-Q -q -X --queue-name --exclude-queues": "pass --queues A,B with the queues to serve",
+    "Queues -Q -q -X --queue-name --exclude-queues": "pass --queues A,B with the queues to serve",
     "--burst --batch --one-shot --run-once": "pass --drain",
     "--max-tasks --max-tasks-per-child": "pass --max-jobs N",
     "--max-memory-per-child": "pass --max-memory SIZE",
@@ -192,7 +192,7 @@ def with_flag_advice(message: str) -> str:
     if not message.startswith("unrecognized arguments"):
         return message
     # RQ takes its queues without a flag.
-    flags = re.findall(r"(?<!\S)(--[\w-]+|-\w)", message) or ["--queue-name"]
+    flags = re.findall(r"(?<!\S)(--[\w-]+|-\w)", message) or ["Queues"]
     found = {advice: flag for flag in flags if (advice := advice_for(flag, FLAGS))}
     return "\n".join([message, *(f"{flag}: {advice}" for advice, flag in found.items())])
 

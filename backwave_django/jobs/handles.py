@@ -322,7 +322,7 @@ class JobHandle(Generic[R_co]):
         if connections[alias].in_atomic_block:
             raise InsideTransaction(
                 f"cannot wait for job {self.id} inside transaction.atomic() on {alias!r}: "
-                "pumps see it only after the commit; wait after the block"
+                "pumps see it only after the commit; wait after the block, or use Harness in a test"
             )
 
     def _set_record(self, record: JobRecord) -> Self:

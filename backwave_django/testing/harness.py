@@ -194,6 +194,8 @@ class Harness:
             return nearest[0]
         shown = "".join(f"\n  {calls[handle]}" for handle in nearest) or " none"
         error = AssertionError(f"{wanted} is not enqueued. Nearest waiting jobs:{shown}")
+        if not nearest:
+            error.add_note("Jobs that have run are no longer waiting, so assert before they run.")
         if self._hooks.count_earlier():
             error.add_note(f"Note that the harness {_EARLIER_CALLBACKS}.")
         raise error

@@ -47,7 +47,7 @@ def test_replacement_comes_before_a_similar_name(name, hint):
     ("message", "lines"),
     [
         ("unrecognized arguments: -Qmail --burst=1 --zzz", ["-Q", "--burst"]),
-        ("unrecognized arguments: high low", ["--queue-name"]),
+        ("unrecognized arguments: high low", ["Queues"]),
         ("argument --processes: -c is not valid", []),
     ],
 )

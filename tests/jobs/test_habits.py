@@ -12,9 +12,10 @@ from django.db import connections, models
 
 import backwave_django as backwave
 from backwave_django import conf
-from backwave_django.checks import check_databases, check_settings
+from backwave_django.checks import check_databases, check_settings, check_slips
 from backwave_django.core import habits
 from backwave_django.jobs.declare.options import OPTIONS
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.options import OptionValues
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.runtime.direct_call import local_attempt
@@ -212,3 +213,23 @@ def test_answers_of_backwaves_own_calls_can_be_remembered(harness, call):
     assert body_of(body).enqueue().wait(600).state == "succeeded"
     first, replayed = seen
     assert (type(replayed), replayed) == (type(first), first)
+
+
+@pytest.mark.filterwarnings("ignore:.*without by=:DeprecationWarning")
+def test_a_check_names_declarations_that_only_seem_right(monkeypatch):
+    monkeypatch.setattr(registry, "_by_name", {})
+    backwave.job("mail")(lambda: None)
+    backwave.job("reports", queue="reports", unique="report")(lambda: None)
+    backwave.job("slips.sync", unique="sync:{customer_id}")(lambda: None)
+    backwave.job("slips.call", limit=backwave.Limit("shop:*", 1))(lambda: None)
+    assert {each.hint for each in check_slips()} == {
+        'To choose a queue, pass queue="mail".',
+        "Pass a function as unique=.",
+        "Pass by=, or remove the *.",
+    }
+    assert len(check_slips()) == 3
+
+
+def test_celerys_operator_for_chains_gets_its_advice():
+    with pytest.raises(TypeError, match=r"backwave\.chain"):
+        echo.s(1) | echo.s(2)

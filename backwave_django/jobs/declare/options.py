@@ -135,6 +135,7 @@ def _retry_of_dict(value: object, name: str) -> object:
 
 _FLAG: Final = _accepting(lambda value: isinstance(value, bool), "True or False", or_none=False)
 
+_A_DELAY: Final = "a function(attempt, error); for a number, pass retry=backwave.Retry(initial=...)"
 OPTIONS: Final[Mapping[str, Option]] = {
     "queue": Option(lambda value, _name: check_queue(value), _as_given),
     "priority": Option(
@@ -143,7 +144,7 @@ OPTIONS: Final[Mapping[str, Option]] = {
     "retry": Option(_optional(check_retry), _retry_of_dict, in_claim=True),
     "retry_on": Option(_optional(lambda value: check_exceptions("retry_on", value)), _imported),
     "give_up_on": Option(lambda value, name: check_exceptions(name, value), _imported),
-    "retry_delay": Option(_accepting(callable, "a function(attempt, error)")),
+    "retry_delay": Option(_accepting(callable, _A_DELAY)),
     "timeout": Option(_optional(check_timeout), _as_given, in_claim=True),
     "timeout_mode": Option(partial(check_member, TimeoutMode), _as_given),
     "limit": Option(check_limits, _as_given, in_claim=True),

@@ -160,7 +160,8 @@ class Registry:
     def get(self, wire_name: str) -> AnyJobType:
         """``find``, but raise ``UnknownJobType`` and name the nearest wire names."""
         if callable(wire_name):
-            raise InvalidOption("wire_name", wire_name, "must be a text: use job.enqueue(...)")
+            hint = "must be a text: use job.enqueue(...) on a function with @backwave.job"
+            raise InvalidOption("wire_name", wire_name, hint)
         found = self.find(wire_name)
         if found is None:
             near = difflib.get_close_matches(wire_name, self._by_name, n=3)

@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
 from inspect import currentframe
-from typing import TYPE_CHECKING, Any, Generic, Protocol
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol
 
 from backwave_django.core import habits
 from backwave_django.core.errors import InvalidOption
@@ -95,6 +95,11 @@ class Signature(Generic[R_co]):
         """Make the call once; see ``BoundOptions.enqueue``."""
         self._check_tenant()
         return self.caller.enqueue(*self.args, **self.kwargs)
+
+    if not TYPE_CHECKING:
+
+        def __or__(self, _other: object) -> NoReturn:
+            raise TypeError("calls do not support |: use backwave.chain(first.s(), second.s())")
 
     def new_job(self) -> NewJob:
         """Return a job of the call, which is not stored. Raises what ``enqueue`` raises."""

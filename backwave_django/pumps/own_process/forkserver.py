@@ -55,7 +55,8 @@ def serve(descriptor: int) -> None:
     if shared:
         logger.info(
             "each job with its own process imports the project again, because a fork would "
-            "share what the project has opened when it was imported: %s",
+            "share what the project has opened when it was imported: %s. To start such jobs "
+            "faster, open these when they are first used",
             ", ".join(shared),
         )
     gc.freeze()  # A collection in a child would touch, and so copy, the pages of all objects.
@@ -106,6 +107,8 @@ def _is_shared(descriptor: int) -> bool:
     if stat.S_ISSOCK(mode):
         with socket.socket(fileno=os.dup(descriptor)) as found:
             return found.type != socket.SOCK_DGRAM  # Logs and metrics expect no answer.
+    if Path(f"/proc/self/fd/{descriptor}").readlink().name.startswith("pym-"):
+        return False  # multiprocessing maps this memory, and means it to be shared.
     return stat.S_ISREG(mode) and not fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_APPEND
 
 

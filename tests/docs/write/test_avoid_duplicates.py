@@ -61,6 +61,16 @@ def test_many_rows_are_sent_in_one_call_and_a_late_one_is_not_lost(project, harn
     assert not Row.objects.exists()
 
 
+def test_rows_that_arrive_during_a_call_wait_for_the_next_job(project, harness):
+    warehouse = project.module("stats", warehouse=Mock()).warehouse
+    project.module("stats.models", Event=Row)
+    jobs = project.run(GUIDE.block("def send_events"))
+    warehouse.send.side_effect = lambda _rows: Row.objects.count() < 2 and jobs.record(Row(n=1))
+    jobs.record(Row(n=0))
+    assert harness.advance(seconds=6) == warehouse.send.call_count == 1
+    harness.assert_enqueued(jobs.send_events)
+
+
 def test_atomic_job_raises_the_price_once(catalog, harness, products):
     tea, _ = products
     job = catalog.raise_price.enqueue(tea.pk, Decimal("0.50"))

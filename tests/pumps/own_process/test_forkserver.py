@@ -30,3 +30,18 @@ hung_up.data()
 @pytest.mark.skipif(not IS_LINUX, reason="only Linux is forked")
 def test_fork_server_survives_an_order_for_a_child_that_has_just_ended(child_environ):
     subprocess.run([sys.executable, "-c", BOTH_AT_ONCE], env=child_environ, check=True, timeout=60)
+
+
+SHARED_MEMORY = """
+import multiprocessing, django
+django.setup()
+from backwave_django.pumps.own_process.forkserver import _shared_files
+value = multiprocessing.Value("i", 0)  # as django-q2 makes when it is imported
+assert [*_shared_files(besides=0)] == []
+"""
+
+
+@pytest.mark.ci
+@pytest.mark.skipif(not IS_LINUX, reason="only Linux is forked")
+def test_shared_memory_of_multiprocessing_does_not_prevent_forks(child_environ):
+    subprocess.run([sys.executable, "-c", SHARED_MEMORY], env=child_environ, check=True, timeout=60)
