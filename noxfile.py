@@ -42,6 +42,15 @@ MARIADB = {
     "pkg-config": "pkg-config",
     "gcc": "gcc",
 }
+#: The programs of the long tier's clusters. Galera has none, so apt is always asked for it.
+CLUSTERS = {
+    "postgresql": {
+        "patroni": "patroni python3-etcd",
+        "etcd": "etcd-server",
+        "pg_createcluster": "postgresql",
+    },
+    "mariadb": {"haproxy": "haproxy", "galera": "galera-4"},
+}
 DATABASES = ["sqlite", "postgresql", "mariadb"]
 #: Tests with real processes mostly wait, so two of them can share a core.
 WORKERS = f"-n{min(2 * (os.cpu_count() or 2), 6)}"
@@ -214,7 +223,7 @@ def ci(session: nox.Session, database: str) -> None:
 @nox.parametrize("database", DATABASES, ids=DATABASES)
 def long(session: nox.Session, database: str) -> None:
     """Run the long tier on one database."""
-    machine.install_from_debian({"rabbitmq-server": "rabbitmq-server"})
+    machine.install_from_debian({"rabbitmq-server": "rabbitmq-server"} | CLUSTERS.get(database, {}))
     with step_of(session) as step:
         _prepare(step, database, has_mysql=True)
         step.test("--tier", "long", "--database", database, WORKERS, *session.posargs)

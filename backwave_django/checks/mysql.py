@@ -42,6 +42,13 @@ def settings_errors(connection: Any) -> Iterator[checks.CheckMessage]:
 
 def server_errors(connection: Any) -> Iterator[checks.CheckMessage]:
     """Yield the errors of the server's version and settings, and of our tables."""
+    if "tidb" in connection.mysql_server_info.lower():
+        yield checks.Error(
+            "TiDB takes no lock for SKIP LOCKED, so two pumps could run the same job.",
+            hint='Set BACKWAVE["DATABASE"] to an alias for PostgreSQL, MySQL or MariaDB.',
+            id="backwave.E077",
+        )
+        return
     if connection.mysql_version < OLDEST_SERVER[connection.mysql_is_mariadb]:
         yield checks.Error(
             f"{connection.display_name} {connection.mysql_server_info} is too old for jobs.",

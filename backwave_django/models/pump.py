@@ -38,6 +38,9 @@ class Pump(models.Model):
     started_at = models.DateTimeField(_("started"))
     seen_at = models.DateTimeField(_("last heartbeat"))
     stopped_at = models.DateTimeField(_("stopped"), null=True)
+    #: On MySQL, the server that has taken all heartbeats from ``server_since`` to ``seen_at``.
+    server = models.TextField(null=True)  # noqa: DJ001 - unknown on other databases
+    server_since = models.DateTimeField(null=True)
 
     class Meta:
         default_permissions = ("view",)

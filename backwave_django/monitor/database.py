@@ -30,6 +30,14 @@ _READ_ONLY: Final = {
     "mysql": "SELECT CONCAT(@@global.read_only) NOT IN ('0', 'OFF')",
     "sqlite": "PRAGMA query_only",
 }
+# Only privileged users see a standby's sync_state. Backups and logical replicas never take over.
+_ASYNCHRONOUS: Final = """
+SELECT 1 FROM pg_stat_replication r
+WHERE r.application_name !~ '^(pg_basebackup|pg_receivewal|barman)' AND NOT EXISTS (
+    SELECT 1 FROM pg_replication_slots s WHERE s.active_pid = r.pid AND s.slot_type = 'logical')
+  AND (current_setting('synchronous_standby_names') = ''
+    OR current_setting('synchronous_commit') IN ('off', 'local'))
+"""
 
 
 @contextmanager
@@ -85,12 +93,18 @@ def connection() -> BaseDatabaseWrapper:
 
 def is_read_only() -> bool:
     """Return whether the server refuses writes, as a replica does."""
-    question = _READ_ONLY.get(connection().vendor)
-    if question is None:
-        return False
+    return _ask(_READ_ONLY[connection().vendor])
+
+
+def has_asynchronous_standby() -> bool:
+    """Return whether PostgreSQL has a standby, and confirms commits without waiting for one."""
+    return connection().vendor == "postgresql" and _ask(_ASYNCHRONOUS)
+
+
+def _ask(question: str) -> bool:
     with connection().cursor() as cursor:
         cursor.execute(question)
-        return bool(cursor.fetchone()[0])
+        return any(answer for (answer,) in cursor.fetchall())
 
 
 def database_clock() -> datetime:

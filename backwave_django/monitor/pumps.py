@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import StrEnum
+from itertools import permutations
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
@@ -101,6 +102,17 @@ def pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
         text = "pages, alerts and metrics count only the %d pumps that were seen last"
         warn_once(text, MAX_PUMPS, logger="backwave.pump")
     return views if gone else [each for each in views if each.claims]
+
+
+def rival_servers(views: Iterable[PumpView]) -> list[str]:
+    """Return the servers that running pumps have written to at the same time, not in a failover."""
+    spans = [
+        (each.pump.server, each.pump.server_since, each.pump.seen_at)
+        for each in views
+        if each.pump.server and each.pump.server_since and each.pulse not in ENDED
+    ]
+    pairs = permutations(spans, 2) if len({server for server, *_span in spans}) > 1 else ()
+    return sorted({a[0] for a, b in pairs if a[0] != b[0] and a[1] < b[2] and b[1] < a[2]})
 
 
 def hide_problems(views: Sequence[PumpView]) -> None:

@@ -77,6 +77,11 @@ class Scene:
 
 
 class Fault(Scene):
+    def pumps_write_to_two_servers(self):
+        for server in ("db1:3306", "db2:3306"):
+            self.pump(server=server, server_since=self.now - self.rng.uniform(1, 9) * MINUTE)
+        return Finding("writers", "db2:3306")
+
     def all_slots_hang(self):
         last_sign = self.rng.choice([None, self.now - self.long * 0.9])
         self.fill(self.long, active_at=last_sign)

@@ -43,7 +43,7 @@ QUICK = {"POLL_INTERVAL": 0.02, "MAINTENANCE_INTERVAL": 0.05, "HEARTBEAT_INTERVA
 FOLLOWED: set[str] = set()
 #: These say how things are and ask for nothing, or for something outside of Backwave.
 NOT_FOLLOWED = {
-    "alert clock",
+    *("alert clock", "alert standby"),
     *(f"reason {code}" for code in ("ended", "lost", "crashed", "duplicate", "parent", "share")),
     *(f"reason {code}" for code in ("deadline", "not_due", "paused", "window", "limit", "rate")),
     *(f"reason {code}" for code in ("claimable", "unsettled", "no_lease", "lapsed", "pump_gone")),
@@ -531,6 +531,20 @@ def test_advice_for_dying_pumps_is_a_valid_command_and_the_alert_ends():
     command, *options = shlex.split(found.remedy.partition("manage.py ")[2].replace("SIZE", "9GB"))
     call_command(command, *options, "--dry-run", stdout=StringIO())
     assert "dying" not in [each.code for each in monitor.alerts(clock=timezone.now() + HOUR / 4)]
+
+
+@follows("alert writers")
+def test_pumps_on_two_servers_are_reported_until_restarted_but_a_failover_is_not():
+    step.enqueue()
+    since = timezone.now() - HOUR
+    a_pump(silent=2, server="db1:3306", server_since=since)
+    moved = a_pump(silent=1, server="db2:3306", server_since=since)
+    assert "db1:3306, db2:3306" in alert("writers").text
+    Pump.objects.filter(pk=moved.pk).update(server_since=moved.seen_at)  # as after a failover
+    assert "writers" not in [each.code for each in alerts()]
+    Pump.objects.update(server_since=since, stopped_at=timezone.now(), health="stopped")
+    run_pumps()
+    assert_finished()
 
 
 @follows("alert read_only")

@@ -51,6 +51,13 @@ def test_other_driver_is_refused(monkeypatch):
     assert [message.id for message in check_databases()] == ["backwave.E061"]
 
 
+@pytest.mark.parametrize("version", ["8.0.11-TiDB-v8.5.6", "8.4.0-TiDB-v9.0.0"])
+def test_tidb_is_refused_by_name(monkeypatch, version):
+    monkeypatch.setitem(vars(connections["default"]), "mysql_server_info", version)
+    with pytest.raises(SystemCheckError, match=r"E077\) TiDB"):
+        call_command("runpumps", "--drain", skip_checks=False)
+
+
 def test_old_server_is_refused(monkeypatch):
     old = (10, 11, 4) if connection.mysql_is_mariadb else (8, 0, 40)
     monkeypatch.setitem(vars(connections["default"]), "mysql_version", old)

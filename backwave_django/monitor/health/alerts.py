@@ -35,6 +35,7 @@ from backwave_django.monitor.pumps import (
     group_health,
     missed_pumps,
     pump_views,
+    rival_servers,
 )
 from backwave_django.monitor.queues import QueueView, queue_views
 from backwave_django.monitor.schedules import ScheduleStatus, ScheduleView, schedule_views
@@ -280,6 +281,10 @@ def _requeue(row: FailureRow, state: str) -> tuple[tuple[str, str], str]:
 
 
 def _pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
+    if servers := ", ".join(rival_servers(pumps)):
+        text = _("Pumps are writing to several database servers, so limits do not hold: %(names)s.")
+        remedy = _("Send all connections to one server, then restart the pumps.")
+        yield new_alert("writers", text % {"names": servers}, remedy)
     for view in missed_pumps(pumps, PumpLiveness.HALTED):
         about = ("pump", str(view.pump.pk))
         text = _("Pump %(pump)s halted: %(problem)s")

@@ -15,7 +15,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.ports import Alert
 from backwave_django.models import Dependency, Job, Lease
 from backwave_django.models.choices import TERMINAL_STATES
-from backwave_django.monitor.database import connection, database_clock
+from backwave_django.monitor.database import connection, database_clock, has_asynchronous_standby
 from backwave_django.monitor.formats import format_duration
 from backwave_django.monitor.health.alerts import alerts
 from backwave_django.monitor.health.findings import new_alert
@@ -41,6 +41,7 @@ def examine(*, node_clock: datetime) -> tuple[Alert, ...]:
     return (
         *_settings(),
         *_clock_alerts(clock, node_clock),
+        *_standby_alerts(),
         *alerts(clock=clock),
         *_stranded_alerts(),
         *_consistency_alerts(),
@@ -69,6 +70,13 @@ def _clock_alerts(clock: datetime, node_clock: datetime) -> Iterator[Alert]:
             "Synchronize both clocks, for example with NTP. Leases use the database's clock."
         )
         yield new_alert("clock", text % {"span": format_duration(abs(offset))}, remedy)
+
+
+def _standby_alerts() -> Iterator[Alert]:
+    if has_asynchronous_standby():
+        text = _("The standby is asynchronous. A failover to it can lose jobs, or run them twice.")
+        remedy = _("If it may take over, set synchronous_standby_names and synchronous_commit.")
+        yield new_alert("standby", text, remedy)
 
 
 def _stranded_alerts() -> Iterator[Alert]:

@@ -34,6 +34,7 @@ _FAILS, _HARMS, _WARNS = Severity
 #: Severe alerts come first, and the others follow. Both have the order of this table.
 FINDINGS: Final = {
     "read_only": Finding(_FAILS, ()),
+    "writers": Finding(_FAILS, ("pump",)),
     "gone": Finding(_FAILS, ("pump",), is_reported=True, hides_read_only=True),
     "failing": Finding(_HARMS, ("job",), is_reported=True),
     "quarantined": Finding(_HARMS, ("job",), is_reported=True),
@@ -59,6 +60,7 @@ FINDINGS: Final = {
     "database": Finding(_FAILS),
     "migration": Finding(_FAILS),
     "clock": Finding(_WARNS),
+    "standby": Finding(_WARNS),
     # Pumps of another release or project may know these jobs.
     "stranded": Finding(_WARNS),
     "leaseless": Finding(_WARNS),

@@ -39,6 +39,7 @@ COMMON_WORDS: Final = {
     "bigint": "bigint",
     "varchar": "varchar",
     "length": "length",
+    "note_server": "",  # more for a heartbeat to set, where several servers may accept writes
 }
 _TRY_LOCKS: Final = Statement("SELECT k.key FROM {locked:keys}")
 

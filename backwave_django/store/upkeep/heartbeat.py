@@ -61,7 +61,7 @@ SEEN: Final = _unless_locked(
 UPDATE {pump} SET seen_at = %(now)s, health = %(health)s, problem = %(problem)s,
   executing = %(executing)s, abandoned = %(abandoned)s, succeeded = %(succeeded)s,
   failed = %(failed)s, memory_bytes = %(memory)s, call_rate = %(call_rate)s,
-  call_share = %(call_share)s, hint_rate = %(hint_rate)s
+  call_share = %(call_share)s, hint_rate = %(hint_rate)s{note_server}
 WHERE""",
     "id = %(pump)s",
     lock="\n  SELECT p.id FROM {pump} p WHERE p.id = %(pump)s {skip_locked:p}",

@@ -137,12 +137,19 @@ class MySQLPump(OwnConnection):
         A frozen pump must not keep its locks, but MySQL has no timeout for idle transactions. So
         this shortens the session's ``wait_timeout`` at BEGIN, and restores it afterwards.
         """
+        parts = [text]
         if text == self.begin:
-            text = f"SET wait_timeout = {self._max_wait}; BEGIN"
+            parts.insert(0, f"SET wait_timeout = {self._max_wait}")
         elif text in {"COMMIT", "ROLLBACK"}:
             self._fault = self._fault if text == "COMMIT" else None
-            text += f"; SET wait_timeout = {_IDLE_SECONDS}"
-        return self._send(lambda cursor: (cursor.execute(text), cursor.nextset()))
+            parts.append(f"SET wait_timeout = {_IDLE_SECONDS}")
+
+        def send(cursor: Any) -> None:
+            for each in ["; ".join(parts)] if cursor.executemany_fallback == "multi" else parts:
+                cursor.execute(each)
+                cursor.nextset()
+
+        return self._send(send)
 
     def relax(self) -> None:
         """Do nothing, because no planner setting was made."""
@@ -216,7 +223,6 @@ class MySQLPump(OwnConnection):
             "isolation_level": "read committed",
             "charset": "utf8mb4",
             "multi_statements": True,
-            "executemany_fallback": "multi",
         }
         cursor = connect_as_django(self.using, options).cursor()
         try:
@@ -227,6 +233,11 @@ class MySQLPump(OwnConnection):
             )
             # A receiver of connection_created may have set another level.
             cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+            # If Galera aborts a transaction in a round trip with several statements, the error can
+            # get lost. The next statements would then commit without the earlier ones.
+            cursor.execute("SHOW VARIABLES LIKE 'wsrep_on'")
+            is_galera = ("wsrep_on", "ON") in cursor.fetchall()
+            cursor.executemany_fallback = "loop" if is_galera else "multi"
         except BaseException:
             cursor.connection.close()
             raise

@@ -33,6 +33,7 @@ _EXACT: Final = "CHARSET utf8mb4 COLLATE /*!80000 utf8mb4_0900_bin */ /*M! utf8m
 #: MariaDB returns IDs with dashes.
 _IDS: Final = f"id varchar(36) {_EXACT} PATH '$', place FOR ORDINALITY"
 _INSTANTS: Final = "until datetime(6) PATH '$', place FOR ORDINALITY"
+_SERVER: Final = "CONCAT(@@hostname, ':', @@port)"
 
 
 class MySQL(Database):
@@ -79,6 +80,8 @@ class MySQL(Database):
         "bigint": "signed",
         "varchar": "char",
         "length": "char_length",
+        "note_server": f", server_since = IF(server = {_SERVER}, server_since, %(now)s),"
+        f" server = {_SERVER}",
     }
     quote = "`"
     is_stepwise = True

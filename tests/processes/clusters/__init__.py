@@ -1,0 +1,5 @@
+"""Real clusters of Patroni and Galera on the loopback address, with pumps under load."""
+
+import pytest
+
+pytestmark = pytest.mark.long
