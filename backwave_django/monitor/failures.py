@@ -15,11 +15,12 @@ from uuid import UUID
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILURES, TRIAL_TYPE
+from backwave_django.jobs.runtime.carried import tenant_tags
 from backwave_django.models import Dependency, FailureGroup, Job, OperatorAction, Outcome
 from backwave_django.models.choices import FAILING_STATES
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.labels import kind_label
-from backwave_django.monitor.messages import MAX_READ, code_of, fold
+from backwave_django.monitor.messages import MAX_READ, code_of, fold, sum_up
 from backwave_django.monitor.stats.counts import CAP, Capped
 from backwave_django.store import default_store
 from backwave_django.store.sql.executor import Executor
@@ -254,8 +255,11 @@ def errors_of(jobs: Sequence[Job]) -> dict[UUID, str]:
 def failure_messages(rows: Sequence[FailureRow]) -> dict[str, list[FailureMessage]]:
     """Return the messages of each row by its key, the commonest first, in one statement.
 
-    This reads up to ``CAP`` jobs in all, so of a large failure only the newest ones.
+    This reads up to ``CAP`` jobs in all, so of a large failure only the newest ones. A tenant
+    gets no messages, because failures belong to all tenants together.
     """
+    if tenant_tags():
+        return {row.key: [] for row in rows}
     most = CAP
     while sum(min(row.total.number, most) for row in rows) > CAP:
         most = most * 3 // 4
@@ -266,8 +270,7 @@ def failure_messages(rows: Sequence[FailureRow]) -> dict[str, list[FailureMessag
         alike[str(said.failure), fold(said.message)].append(said)
     found: dict[str, list[FailureMessage]] = {row.key: [] for row in rows}
     for (key, folded), jobs in sorted(alike.items(), key=lambda each: (-len(each[1]), each[0])):
-        texts = {said.message for said in jobs}
-        text = " ".join((texts.pop() or "").split()) if len(texts) == 1 else folded
+        text = sum_up([said.message for said in jobs])
         dead = sum(said.state in FAILURES for said in jobs)
         last = max(said.outcome for said in jobs)
         found[key].append(FailureMessage(code_of(folded), text, dead, len(jobs) - dead, last))

@@ -10,6 +10,7 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 from hashlib import blake2b
+from itertools import zip_longest
 from typing import Final
 from uuid import UUID
 
@@ -23,6 +24,7 @@ from backwave_django.models import Job, Outcome
 #: The characters of a message that are compared, before and after its variable parts are left out.
 MAX_READ: Final = 1_000
 _MAX_FOLDED: Final = 400
+_MAX_VALUES: Final = 3
 _PARTS: Final = re.compile(
     r"""(?<!\w)(?:
     (?P<code>
@@ -51,6 +53,20 @@ def fold(message: str | None) -> str:
         lambda part: part["code"] or f"{part['noun'] or ''}…", (message or "")[:MAX_READ]
     )
     return " ".join(text.split())[:_MAX_FOLDED]
+
+
+def sum_up(messages: Sequence[str | None]) -> str:
+    """Return one line for messages that say the same. A part with few values keeps them all."""
+    texts = [(message or "")[:MAX_READ] for message in messages]
+    found = ([part[0] for part in _PARTS.finditer(text)] for text in dict.fromkeys(texts))
+    places = zip_longest(*found, fillvalue="")
+
+    def show(part: re.Match[str]) -> str:
+        values = sorted(set(next(places)))
+        is_few = len(values) == 1 or len(values) <= min(_MAX_VALUES, len(texts) // 2)
+        return " | ".join(values) if is_few else part["code"] or f"{part['noun'] or ''}…"
+
+    return " ".join(_PARTS.sub(show, texts[0]).split())
 
 
 def code_of(folded: str) -> str:

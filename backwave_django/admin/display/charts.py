@@ -79,11 +79,9 @@ def time_in(history: History, at: datetime) -> str:
 
 def activity_chart(history: History, marks: Sequence[Mark]) -> Chart:
     """Return the chart of attempts: successes above the zero line, failures below it."""
-    above = max(runs.succeeded for runs in history.periods)
-    below = max(runs.failed for runs in history.periods)
-    above, below = (
-        most and max(most, max(above, below) // MAX_RATIO + 1) for most in (above, below)
-    )
+    good = max(runs.succeeded for runs in history.periods)
+    bad = max(runs.failed for runs in history.periods)
+    above, below = (most and max(most, max(good, bad) // MAX_RATIO + 1) for most in (good, bad))
     scale = (HEIGHT - 2 * LEAST) / (above + below or 1)
     line = HEIGHT - LEAST - below * scale if below else HEIGHT
     bars = []
@@ -98,7 +96,9 @@ def activity_chart(history: History, marks: Sequence[Mark]) -> Chart:
     for mark, note in zip(marks, notes, strict=True):
         x = (mark.at - history.total.at) / history.span.step * STEP
         bars.append(bar((x, 0), (history.span.steps / 50, HEIGHT), "mark", note))
-    levels = {line - above * scale: f"{above:,}", line + below * scale: f"{below:,}", line: "0"}
+    # A side that was only given room has no label, which readers would take for a count.
+    sides = ((good, above, -scale), (bad, below, scale))
+    levels = {line + n * unit: f"{n:,}" for n, room, unit in sides if n == room} | {line: "0"}
     return replace(_over_time(history, _format_ends(history.total), bars, levels), notes=notes)
 
 

@@ -365,7 +365,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         label=gettext_lazy("Run job now"),
         plural=gettext_lazy("Run jobs now"),
         effect=gettext_lazy(
-            "The jobs are due now, and wait their turn in their queue. "
+            "The jobs are due now, and wait their turn in their queue. Pauses and limits apply. "
             "This does not end a sleep or a wait for an event."
         ),
     ),

@@ -32,6 +32,19 @@ _MASKED: Final = rf'(?i)({SECRET_NAMES})[^"\\]*":|\\"body\\"'
 #: Between a name and its value. The list writes ``a="b"``, and JSON ``"a": "b"``.
 _IS: Final = r"""(?:\\?["'])?\s?[=:]\s?(?:\\?["'])?"""
 
+#: What may not stand before and after each kind of text. Actions select jobs by a search, so
+#: ``ORD-41`` must not find ``ORD-410``, nor ``ann@example.com`` find ``joann@example.com``.
+_EDGES: Final = {
+    r"(?i)[0-9a-f-]{8,}": ("", ""),  # the start of an ID
+    r"[\w.+-]+@[\w-]+\.[\w.-]+": (r"(?<![\w.+-])", r"(?![\w-]|\.\w)"),
+    r"(?s)\w+\s?=.*\w": (r"(?<!\w)", r"(?![\w@]|[-.]\w)"),
+    r"(?s).*": (r"(?:(?<!\d)|(?!\d))", r"(?:(?<!\d)|(?!\d))"),
+}
+#: A UUID or a hash, in which any short number may occur by chance.
+_RANDOM: Final = re.compile(r"(?i)\b[0-9a-f]{8}-[0-9a-f-]{27}\b|\b(?=\d*[a-f])[0-9a-f]{12,}\b")
+#: The line of a traceback that names an exception, such as the cause of the last one.
+_RAISED: Final = re.compile(r"(?m)^(?: *\| )?[\w.]+(?::.*)?$")
+
 
 class Sieve:
     """Jobs that have ``text`` or are ``named``, and whose message has the code ``message``.
@@ -44,7 +57,7 @@ class Sieve:
             raise InvalidOption("search", "...", f"use a text of up to {MAX_CHARS} characters")
         if message and not re.fullmatch("[0-9a-f]{12}", message):
             raise InvalidOption("message", message, "use a code that backwave_failures prints")
-        self._message, self._named = message, named
+        self._message, self._named, self._is_number = message, named, text.isdecimal()
         # Celery stores a UUID without hyphens.
         forms = {normalize("NFC", text), normalize("NFD", text), getattr(as_id(text), "hex", text)}
         self._forms = sorted({text, *forms} - {""})
@@ -58,11 +71,12 @@ class Sieve:
             jobs = jobs.filter(fingerprint__isnull=False)
         if not self._forms:
             return jobs
-        whole = Concat("error_class", Value(": "), "message", output_field=TextField())
+        whole = Concat("error_class", Value(": "), "message", "traceback", output_field=TextField())
         errors = failed_attempts().alias(whole=whole).filter(self._may_have("whole"))
         has_error = IsNull(Subquery(errors.values("pk")[:1]), rhs=False)
         jobs = jobs.annotate(
             raised=last_error("error_class"),
+            traced=last_error("traceback"),
             start=Left("payload", _SHORT + 1),
             is_named=self._named or Value(value=False),
         )
@@ -78,7 +92,10 @@ class Sieve:
         if not self._forms or job.is_named:
             return True
         error = ": ".join(filter(None, (job.raised, job.said)))
-        return bool(self._pattern.search(error) or self._pattern.search(_arguments(job)))
+        return any(map(self._has, [error, *_RAISED.findall(job.traced or ""), _arguments(job)]))
+
+    def _has(self, text: str) -> bool:
+        return bool(self._pattern.search(_RANDOM.sub("…", text) if self._is_number else text))
 
     def _may_have(self, column: str) -> Q:
         """Match texts with the longest words of a form, which JSON stores as they are."""
@@ -102,7 +119,8 @@ def _pattern(text: str) -> str:
     if text.isdecimal():  # Without this, the status 503 would find order 15034.
         return rf"(?<!\d)0*{text}(?!\d)"
     parts = (r"(?:\s|\\[nrt])+".join(map(re.escape, part.split())) for part in re.split(_IS, text))
-    return _IS.join(parts) + (r"(?!\d)" if re.search(r"=\s?\d+$", text) else "")
+    before, after = next(edges for kind, edges in _EDGES.items() if re.fullmatch(kind, text))
+    return before + _IS.join(parts) + after
 
 
 def _arguments(job: Any) -> str:

@@ -7,6 +7,7 @@ everywhere.
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -102,7 +103,7 @@ def _type(text: str) -> Q:
 def _error(text: str) -> Q:
     """Match jobs whose last attempt raised this class, by its full name or its last part."""
     last = Outcome.objects.filter(job_id=OuterRef("pk"), run=OuterRef("run"))
-    named = Q(error_class=text) | Q(error_class__endswith=f".{text}")
+    named = Q(error_class__regex=rf"(?i)(^|\.){re.escape(text)}$")
     return ~Q(state=JobState.SUCCEEDED.value) & _has(last.filter(named))
 
 

@@ -126,7 +126,7 @@ def test_job_shows_how_long_it_waited_and_ran(person):
 @pytest.mark.django_db
 @pytest.mark.parametrize(
     ("good", "bad", "labels"),
-    [(3, 1, ["3", "1", "0"]), (600, 1, ["600", "101", "0"]), (0, 9, ["0", "9"])],
+    [(3, 1, ["3", "1", "0"]), (600, 1, ["600", "0"]), (0, 9, ["0", "9"])],
 )
 def test_main_chart_needs_no_jobs_and_labels_its_zero_line(admin_client, good, bad, labels):
     AttemptCountFactory.create(number=good)

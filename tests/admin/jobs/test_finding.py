@@ -9,9 +9,9 @@ from django.utils import timezone
 from backwave_django import monitor
 from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.jobs.payload.extended_types import Secret
-from backwave_django.models import Job, OperatorAction
+from backwave_django.models import Job, OperatorAction, Outcome
 from backwave_django.monitor.jobs import selection
-from backwave_django.monitor.messages import fold
+from backwave_django.monitor.messages import fold, sum_up
 from tests.admin.conftest import text_of, told
 from tests.admin_tour.pages import url
 from tests.support.browser import browser
@@ -92,6 +92,40 @@ def test_search_finds_what_pages_show_and_no_secret(admin_client):
     assert {term: found(admin_client, term) for term in expected} == expected
     assert monitor.find_jobs({"search": "müller"}, now=timezone.now()) == [job.pk]
     assert monitor.find_jobs({"search": "****"}, now=timezone.now()) == []
+
+
+@pytest.mark.parametrize(
+    ("term", "same", "others"),
+    [
+        ("ORD-41", "ORD-41", ["ORD-410", "ORD-4137"]),
+        ("to=ORD-41", "ORD-41", ["ORD-410", "ORD-41-2", "ORD-41b"]),
+        ("41-B", "41-B", ["141-B"]),
+        ("ann@example.com", "<ann@example.com>.", ["joann@example.com", "ann@example.com.au"]),
+        ("503", "INV503", ["9f1c2b7e-a503-4d2e-9a3b-0e8d7c6b5a41", "0e8d7c503b5a41"]),
+        ("6f1c2b9e1", KEY.hex, []),
+    ],
+)
+def test_search_for_one_order_finds_no_other(term, same, others):
+    job, *_ = (JobFactory(payload=encode_call((), {"to": each})) for each in (same, *others))
+    failed, *_ = (fail(f"to={each}") for each in (same, *others))
+    assert set(monitor.find_jobs({"search": term}, now=timezone.now())) == {job.pk, failed.pk}
+
+
+def test_search_finds_the_cause_of_an_error_but_not_its_code():
+    job = fail("sync failed")
+    Outcome.objects.update(
+        traceback='Traceback (most recent call last):\n  File "a.py", line 1\n    upload()\n'
+        "PermissionError: bad certificate\n\nRuntimeError: sync failed\n"
+    )
+    terms = {"bad certificate": [job.pk], "permissionerror": [job.pk], "upload": []}
+    assert {t: monitor.find_jobs({"search": t}, now=timezone.now()) for t in terms} == terms
+    assert monitor.find_jobs({"error": "httperror"}, now=timezone.now()) == [job.pk]
+
+
+def test_a_message_names_the_few_values_that_its_jobs_share():
+    hosts = ["api.stripe.com", "api.dhl.com"] * 3
+    texts = [f"host='{host}', port=443: order {n} timed out" for n, host in enumerate(hosts)]
+    assert sum_up(texts) == "host='api.dhl.com | api.stripe.com', port=443: order … timed out"
 
 
 def test_search_needs_the_permission_to_see_arguments(person):

@@ -11,7 +11,7 @@ from django.db import connection
 from backwave_django import models
 from backwave_django.store import PumpStore, default_store
 from backwave_django.store.backends.base import _TRY_LOCKS
-from backwave_django.store.claim.limited import _CHOSEN, _USED
+from backwave_django.store.claim.limited import _CHOSEN, _USED, _USED_AND_CHOSEN
 from backwave_django.store.claim.survey import KEYS_AFTER, SHARES_AFTER
 from backwave_django.store.sql.statements import Statement
 from tests.store.plans.test_plans import kept_plan, nodes, sqlite_steps
@@ -115,7 +115,7 @@ def test_limits_are_read_by_keys_though_planned_over_empty_tables(store: PumpSto
     store.set_limit("a", number=5, actor=ACTOR, now=T0)
     store.enqueue([new_job(1, limit_key="a")])
     assert len(store.claim(claim_request(), now=T0).jobs) == 1
-    for statement in (_CHOSEN, _USED):
+    for statement in (_USED_AND_CHOSEN, _USED):
         scans = [node for node in kept_plan(store, statement) if "Relation Name" in node]
         bounded = [node for node in scans if "Index Cond" in node]
         # Patterns have an index of their own, which holds nothing else.
