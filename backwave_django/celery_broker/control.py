@@ -28,6 +28,7 @@ from backwave_django.celery_broker.messages import (
     stamp_revocations,
     termination,
 )
+from backwave_django.celery_broker.worker import prefork_of
 from backwave_django.core.actions import Actor
 from backwave_django.core.errors import InvalidOption, UndecodablePayload, UsageError
 from backwave_django.core.lifecycle.states import JobState
@@ -38,6 +39,8 @@ from backwave_django.monitor.pumps import ENDED, PumpView, pump_views
 from backwave_django.store import celery_results as tables
 
 _ACTOR: Final = Actor(name="celery", source="code")
+#: A pool that replaces its processes still answers for this long after the last one has ended.
+_REPLACED_WITHIN: Final = timedelta(seconds=3)
 
 
 def answer(command: dict[str, Any]) -> list[dict[str, Any]]:
@@ -100,9 +103,14 @@ def _terminate(job_id: UUID, signal: int) -> None:
 def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:
     """Return the running pumps that a command is for, by the name of their host."""
     found: dict[str, list[PumpView]] = {}
-    for view in pump_views(clock=ports.get_ports().now()):
+    now, pool = ports.get_ports().now(), prefork_of(main_app())
+    views = pump_views(clock=now)
+    for view in views:
         if view.pulse not in ENDED:
             found.setdefault(f"celery@{view.pump.hostname}", []).append(view)
+    for view in views if pool and (pool.max_jobs or pool.max_memory) else ():
+        if view.pump.stopped_at and now - view.pump.stopped_at < _REPLACED_WITHIN:
+            found.setdefault(f"celery@{view.pump.hostname}", [view])
     return {name: views for name, views in found.items() if is_for(name, command)}
 
 

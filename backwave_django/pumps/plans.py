@@ -35,6 +35,7 @@ class NodePlan(Struct, frozen=True, kw_only=True):
     max_memory: int | None = None
     prefork: Prefork | None = None
     checks_alerts: bool = True
+    finds_dead_pumps: bool = True
 
     @property
     def slots(self) -> int:

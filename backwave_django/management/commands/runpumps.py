@@ -36,9 +36,10 @@ from backwave_django.jobs.runtime.durable import steps  # noqa: F401 - A deploy 
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor import queries  # noqa: F401 - A deploy may replace the files.
 from backwave_django.monitor.health.migrations import find_unapplied
+from backwave_django.pumps.attempts.setup import import_urls
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import memory_bytes
-from backwave_django.pumps.limitations import SERVER_TAG
+from backwave_django.pumps.limitations import IS_LINUX, SERVER_TAG
 from backwave_django.pumps.node.leftovers import warn_of_due_jobs
 from backwave_django.pumps.node.node import Node
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED
@@ -49,14 +50,16 @@ from backwave_django.pumps.own_process.client import (
     open_own_processes,
 )
 from backwave_django.pumps.plans import NodePlan, as_prefork, plan_node
-from backwave_django.pumps.pump.dead_pumps import recover_jobs, renew_leases
+from backwave_django.pumps.pump.dead_pumps import dead_processes, recover_jobs, renew_leases
 from backwave_django.pumps.pump.main_thread import MainThread
 from backwave_django.pumps.reporting import sentry
 from backwave_django.pumps.sessions.keepalives import limit_waits
 from backwave_django.pumps.sessions.memory_databases import memory_databases_in_files
 from backwave_django.pumps.supervisor.children import CHILD_OPTION, ParentProcess
+from backwave_django.pumps.supervisor.forking import Template
 from backwave_django.pumps.supervisor.reloader import Reloader, watch_files
 from backwave_django.pumps.supervisor.supervisor import Supervisor
+from backwave_django.store.opening import open_pump_store
 
 logger = SafeLogger("backwave.pump")
 
@@ -268,8 +271,35 @@ class Command(BaseCommand):
                 clock=SystemClock(),
                 recover=partial(recover_jobs, using=config.database),
                 renew=partial(renew_leases, using=config.database),
+                template=self._template(plan, config, options),
             )
         return self._node(plan, config)
+
+    def _template(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> Template | None:
+        """Return what forks the processes of a prefork pool. Only on Linux is that safe."""
+        if plan.prefork is None or registry.source is None or not IS_LINUX:
+            return None
+        from backwave_django.pumps.own_process.forkserver import prepare_for_forks  # noqa: PLC0415
+
+        using, lease = config.database, plan.groups[0].lease_duration
+        import_urls()
+        registry.source.prepare()
+        for pid in dead_processes(using=using):
+            recover_jobs(pid, using=using)
+        # This imports the store's modules, which a deploy could otherwise change between forks.
+        store = open_pump_store(
+            using, config.store_settings, application_name="", lease_duration=lease
+        )
+        store.close()
+        prepare_for_forks()
+
+        def run(descriptor: int) -> int:
+            of_fork = replace(plan, finds_dead_pumps=False)  # Its supervisor does.
+            code = self._run_as_child(of_fork, config, {**options, "child_of": descriptor})
+            sentry.flush()
+            return code
+
+        return Template(run)
 
     def _run_as_child(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
         parent = ParentProcess(options["child_of"])

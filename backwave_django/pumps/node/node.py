@@ -115,7 +115,8 @@ class Node:
         """
         keep_log_lines()
         close_with_threads()
-        self._find_dead_pumps()
+        if self._plan.finds_dead_pumps:
+            self._find_dead_pumps()
         running = registry.running(is_main=self._plan.prefork is None)
         again = None if self._plan.prefork is None else self.drain  # The supervisor decides.
         with default_sigterm_in_forks(), running as announce_shutdown, ExitStack() as stack:

@@ -49,8 +49,7 @@ def serve(descriptor: int) -> None:
     """Start children for the pumps at ``descriptor`` until their process ends."""
     os.set_inheritable(descriptor, False)  # noqa: FBT003 - the standard library's
     load_project()
-    _fill_caches()
-    _close_connections()
+    prepare_for_forks()
     shared = [*_threads(), *_shared_files(besides=descriptor)] if IS_LINUX else []
     if shared:
         logger.info(
@@ -61,6 +60,12 @@ def serve(descriptor: int) -> None:
         )
     gc.freeze()  # A collection in a child would touch, and so copy, the pages of all objects.
     _ForkServer(socket.socket(fileno=descriptor), may_fork=IS_LINUX and not shared).serve()
+
+
+def prepare_for_forks() -> None:
+    """Do once what each fork would do, and close the connections that forks must not share."""
+    _fill_caches()
+    _close_connections()
 
 
 def _fill_caches() -> None:

@@ -7,6 +7,7 @@ lease is the fence, so the outcome of a job that is still running is refused.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from datetime import datetime, timedelta
 from uuid import UUID
 
@@ -37,6 +38,15 @@ def dead_pumps(*, using: str, gone: Callable[[int], bool] = is_gone) -> tuple[UU
     here = this_process()
     found = pumps_of_host(using=using, boot_id=here.boot_id, pid_namespace=here.pid_namespace)
     return tuple(pump.id for pump in found if gone(pump.pid))
+
+
+def dead_processes(*, using: str) -> set[int]:
+    """Return the pids of this host's dead pumps, or none if the database does not answer."""
+    here = this_process()
+    with suppress(DatabaseError):
+        found = pumps_of_host(using=using, boot_id=here.boot_id, pid_namespace=here.pid_namespace)
+        return {pump.pid for pump in found if is_gone(pump.pid)}
+    return set()
 
 
 def has_lost_jobs(*, using: str, dead: Collection[UUID]) -> bool:

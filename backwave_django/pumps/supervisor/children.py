@@ -14,6 +14,7 @@ from typing import Final
 from django.utils.autoreload import get_child_arguments
 
 from backwave_django.pumps.own_process.protocol import Channel
+from backwave_django.pumps.supervisor.forking import Fork, Template
 
 #: The hidden option that gives a child the file descriptor that closes when its parent ends.
 CHILD_OPTION: Final = "--child-of"
@@ -41,16 +42,11 @@ class Child:
         *,
         ended: Callable[[Child], object],
         is_busy: Callable[[Child], bool] = lambda _child: False,
+        template: Template | None = None,
     ) -> None:
         self._socket, theirs = socket.socketpair()
         with theirs:
-            self._process = subprocess.Popen(  # noqa: S603 - our own command line
-                [*get_child_arguments(), CHILD_OPTION, str(theirs.fileno())],
-                pass_fds=(theirs.fileno(),),
-                # A terminal suspends the whole group if a job's program, such as ffmpeg, uses it.
-                stdin=subprocess.DEVNULL,
-                process_group=0,
-            )
+            self._process = _start(theirs.fileno(), template)
         #: The exit code that the child announced. A job function can exit with any code, even one
         #: that means something to the parent, but it announces none.
         self.announced: int | None = None
@@ -128,6 +124,19 @@ class Child:
                     self.changed = message.get("changed", self.changed)
                     self.announced = message.get("exit", self.announced)
         self._ended(self)
+
+
+def _start(descriptor: int, template: Template | None) -> Fork | subprocess.Popen[bytes]:
+    if template is not None:
+        with suppress(OSError):  # The template was killed, so load the project again.
+            return template.fork(descriptor)
+    return subprocess.Popen(  # noqa: S603 - our own command line
+        [*get_child_arguments(), CHILD_OPTION, str(descriptor)],
+        pass_fds=(descriptor,),
+        # A terminal suspends the whole group if a job's program, such as ffmpeg, uses it.
+        stdin=subprocess.DEVNULL,
+        process_group=0,
+    )
 
 
 def end_all(children: tuple[Child, ...]) -> None:

@@ -28,6 +28,7 @@ from backwave_django.pumps.node.shutdown import (
 from backwave_django.pumps.node.systemd import ServiceManager
 from backwave_django.pumps.plans import NodePlan, drain_seconds
 from backwave_django.pumps.supervisor.children import Child, end_all
+from backwave_django.pumps.supervisor.forking import Template
 
 logger = SafeLogger("backwave.pump")
 
@@ -90,8 +91,10 @@ class Supervisor:
         clock: Clock,
         recover: Callable[[int], object],
         renew: Callable[[int, timedelta], bool],
+        template: Template | None = None,
     ) -> None:
         self._plan = plan
+        self._template = template
         # After so long without a heartbeat, a child has lost all its leases anyway.
         leases = (group.lease_duration.total_seconds() for group in plan.groups)
         self._frozen_seconds = max(_SILENT_SECONDS, *leases)
@@ -185,7 +188,7 @@ class Supervisor:
 
     def _start(self, slot: ProcessSlot) -> None:
         try:
-            slot.child = Child(ended=self._over, is_busy=self._is_busy)
+            slot.child = Child(ended=self._over, is_busy=self._is_busy, template=self._template)
         except OSError:
             logger.exception("could not start process %d", slot.number)
             self._note_death(slot, had_started=False)

@@ -64,6 +64,8 @@ def settings_of(name: str) -> dict[str, Any]:
     extra["celery-prefork-on-backwave"] = extra["celery-on-backwave"] | {
         "CELERY_BROKER_TRANSPORT_OPTIONS": {"pool": "prefork"}
     }
+    if name.startswith("celery") and (count := os.environ.get("BENCH_MAX_TASKS")):
+        extra[name]["CELERY_WORKER_MAX_TASKS_PER_CHILD"] = int(count)
     return extra.get("backwave" if name == "limit" else name, {})
 
 

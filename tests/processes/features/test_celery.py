@@ -2,6 +2,7 @@
 
 import re
 import socket
+import sys
 from collections import Counter
 
 import psutil
@@ -14,7 +15,7 @@ from backwave_django import operations
 from backwave_django.models import Job, Pump
 from backwave_django.monitor.database import database_clock
 from backwave_django.pumps.supervisor.supervisor import MAX_DEATHS
-from tests.celery.conftest import app  # noqa: F401 - a fixture
+from tests.celery.conftest import app, conf  # noqa: F401 - fixtures
 from tests.celery.mill import work
 from tests.celery.mill.work import early, grind, late, total
 from tests.pumps.supervisor.test_probes import answer
@@ -131,6 +132,28 @@ def test_prefork_runs_one_task_in_each_process_and_replaces_it_after_its_count(m
     with pytest.raises(RuntimeError, match=r"Never call result\.get"):
         work.impatient.delay().get(PATIENCE)
     assert (pump.pid in pids, mill.notes.count("worker_ready")) == (False, 1)
+    assert mill.notes.count("worker_process_init") >= len(set(pids)) > 2
+    assert mill.notes.count("worker_init") == 1 or sys.platform != "linux"
+
+
+def test_a_pool_answers_ping_while_it_replaces_its_only_process(mill, conf):  # noqa: F811 - a fixture
+    conf.update(broker_transport_options={"pool": "prefork"}, worker_max_tasks_per_child=3)
+    mill.start(MILL_POOL="prefork", processes=1)
+    assert work.add.delay(1, 2).get(PATIENCE) == 3
+    results = [work.add.delay(1, 2) for _ in range(12)]
+    mill.field.until(lambda: work.app.control.ping() == [] or all(each.ready() for each in results))
+    assert all(each.ready() for each in results)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux is forked")
+def test_a_pool_goes_on_without_its_template(mill):
+    pump = mill.start(MILL_POOL="prefork", processes=1)
+    assert work.add.delay(1, 2).get(PATIENCE) == 3
+    (template,) = psutil.Process(pump.pid).children()
+    template.kill()
+    assert [each.get(PATIENCE) for each in [work.add.delay(1, 2) for _ in range(4)]] == [3] * 4
+    pump.terminate()
+    assert pump.wait() == 0
 
 
 @pytest.mark.long
@@ -200,6 +223,8 @@ def test_a_prefork_pool_is_ready_during_a_replacement_and_outlasts_failed_ones(m
     (broken := tmp_path / "broken").write_text("broken")
     pump = mill.start(MILL_POOL="prefork", MILL_START=str(start), processes=1, port=port)
     assert work.add.delay(0, 0).get(PATIENCE) == 0
+    for template in psutil.Process(pump.pid).children() if sys.platform == "linux" else ():
+        template.kill()  # Without it, a replacement loads the project again.
     start.unlink()
     results = [work.add.delay(number, 1) for number in range(3)]
     mill.field.until(lambda: "has stopped, replacing it" in pump.log)

@@ -1,0 +1,137 @@
+"""The processes of a prefork pool: forks of a process that has loaded the project.
+
+The supervisor has threads and connections, which a fork would share. So before it starts them, it
+forks a *template*, which only waits for requests. For each request, the template forks a watcher,
+and the watcher forks the new process and reports its pid and its exit code.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import signal
+import socket
+import struct
+import subprocess
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, NoReturn
+
+_NUMBER: Final = struct.Struct("i")
+
+
+class Fork:
+    """A process from the template. It has those methods of ``Popen`` that a ``Child`` uses."""
+
+    def __init__(self, reports: socket.socket) -> None:
+        self._reports = reports
+        self.returncode: int | None = None
+        if (pid := self._read()) is None:
+            reports.close()
+            raise ChildProcessError("the pool's template could not fork")
+        self.pid: int = pid
+        self._has_ended = threading.Event()
+        threading.Thread(target=self._follow, name="backwave-fork", daemon=True).start()
+
+    def _read(self) -> int | None:
+        data = self._reports.recv(_NUMBER.size)
+        return _NUMBER.unpack(data)[0] if data else None
+
+    def kill(self) -> None:
+        """Kill the process, unless it has ended."""
+        if self.returncode is None:
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, signal.SIGKILL)
+
+    def wait(self, timeout: float) -> None:
+        """Wait for the exit code. Raises ``TimeoutExpired``."""
+        if not self._has_ended.wait(timeout):
+            raise subprocess.TimeoutExpired("a fork", timeout)
+
+    def _follow(self) -> None:
+        with self._reports:
+            code = self._read()
+        if code is None:  # Somebody has killed the watcher, so nobody would see the end.
+            self.kill()
+        self.returncode = -signal.SIGKILL if code is None else code
+        self._has_ended.set()
+
+
+class Template:
+    """Forks processes that call ``run`` with a file descriptor, and exit with its result.
+
+    Make it while this process has no connections. It ends when this process does.
+    """
+
+    def __init__(self, run: Callable[[int], int]) -> None:
+        self._requests, theirs = socket.socketpair()
+        _flush()
+        with theirs:
+            if os.fork() == 0:
+                self._requests.close()
+                _exit_after(lambda: _serve(theirs, run))
+
+    def fork(self, descriptor: int) -> Fork:
+        """Start a process that gets a copy of ``descriptor``. Raises ``OSError``."""
+        ours, theirs = socket.socketpair()
+        with theirs:
+            socket.send_fds(self._requests, [b"."], [descriptor, theirs.fileno()])
+        return Fork(ours)
+
+
+def _serve(requests: socket.socket, run: Callable[[int], int]) -> int:
+    os.setpgid(0, 0)  # A terminal's Ctrl-C is for the supervisor.
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    # A service manager may signal every process. The template must outlive the pool.
+    ignored = (signal.SIGTERM, signal.SIGINT)
+    handlers = {each: signal.signal(each, signal.SIG_IGN) for each in ignored}
+    gc.freeze()  # A collection in a fork would touch, and so copy, the pages of all objects.
+    while descriptors := socket.recv_fds(requests, 1, 2)[1]:
+        with suppress(OSError):  # The supervisor sees that no pid arrives.
+            if os.fork() == 0:
+                requests.close()
+                _exit_after(lambda: _watch(run, handlers, *descriptors))
+        for descriptor in descriptors:
+            os.close(descriptor)
+        with suppress(ChildProcessError):
+            while os.waitpid(-1, os.WNOHANG)[0]:
+                pass  # A watcher has ended since the last request.
+    return 0
+
+
+def _watch(
+    run: Callable[[int], int], handlers: dict[signal.Signals, Any], descriptor: int, reports: int
+) -> int:
+    pid = os.fork()
+    if pid == 0:
+        os.close(reports)
+        os.setpgid(0, 0)
+        for number, handler in handlers.items():
+            signal.signal(number, handler or signal.SIG_DFL)
+        _exit_after(lambda: run(descriptor))
+    os.close(descriptor)
+    with suppress(BrokenPipeError):  # The supervisor has died, and the process will notice.
+        os.write(reports, _NUMBER.pack(pid))
+        os.write(reports, _NUMBER.pack(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])))
+    return 0
+
+
+def _exit_after(work: Callable[[], int]) -> NoReturn:
+    """End a fork, so that it never returns into the code of its parent."""
+    code = 1
+    try:
+        code = work()
+    except BaseException:
+        traceback.print_exc()
+    finally:
+        _flush()
+        os._exit(code)
+
+
+def _flush() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(OSError, ValueError):
+            stream.flush()
