@@ -125,7 +125,7 @@ def test_limits_are_read_by_keys_though_planned_over_empty_tables(store: PumpSto
 
 
 @pytest.mark.vendor("sqlite")
-@pytest.mark.parametrize("statement", [_CHOSEN, _USED])
+@pytest.mark.parametrize("statement", [_CHOSEN, _USED, _USED_AND_CHOSEN])
 def test_sqlite_reads_limits_by_their_keys(store: PumpStore, statement: Statement[Any]) -> None:
     steps = sqlite_steps(store, statement)
     scans = [step for step in steps if step.startswith(("SCAN c", "SCAN b", "SCAN l"))]
@@ -155,7 +155,7 @@ def test_unlimited_work_asks_for_no_limits(store: PumpStore) -> None:
     with Recorder(store) as recorder:
         assert len(store.claim(claim_request("default", "mail"), now=T0).jobs) == 2
     asked = {statement for statement, _parameters in recorder.kept}
-    assert asked.isdisjoint({_CHOSEN, _USED, _TRY_LOCKS})
+    assert asked.isdisjoint({_CHOSEN, _USED, _USED_AND_CHOSEN, _TRY_LOCKS})
 
 
 def test_claim_that_finds_all_limits_full_locks_nothing_and_begins_no_transaction(
