@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from django.core import checks
 from django.db import connections
 
 from backwave_django import conf
-from backwave_django.checks.settings import TAG
+from backwave_django.checks.settings import Messages, config_check
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.pumps.limitations import ONE_PUMP
 
@@ -16,19 +14,17 @@ from backwave_django.pumps.limitations import ONE_PUMP
 READ_COMMITTED = 2
 
 
-@checks.register(TAG)
-def check_atomic(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_atomic(config: conf.Config) -> Messages:
     """Report atomic job types that cannot work as the settings are. Opens no connection."""
     atomic = [job_type.wire_name for job_type in registry.all() if job_type.atomic]
-    if conf.problems() or not atomic:
-        return []
-    config = conf.get_config()
-    if connections[config.database].vendor == "sqlite":
-        return list(_sqlite_errors(atomic[0], config))
-    return list(_isolation_errors(atomic[0], config))
+    if atomic and connections[config.database].vendor == "sqlite":
+        yield from _sqlite_errors(atomic[0], config)
+    elif atomic:
+        yield from _isolation_errors(atomic[0], config)
 
 
-def _sqlite_errors(wire_name: str, config: conf.Config) -> Iterator[checks.CheckMessage]:
+def _sqlite_errors(wire_name: str, config: conf.Config) -> Messages:
     for group in config.groups.values():
         if group.pumps > 1:
             yield checks.Error(
@@ -39,7 +35,7 @@ def _sqlite_errors(wire_name: str, config: conf.Config) -> Iterator[checks.Check
             )
 
 
-def _isolation_errors(wire_name: str, config: conf.Config) -> Iterator[checks.CheckMessage]:
+def _isolation_errors(wire_name: str, config: conf.Config) -> Messages:
     level = connections[config.database].settings_dict["OPTIONS"].get("isolation_level")
     if isinstance(level, int) and level > READ_COMMITTED:  # Django refuses other types
         yield checks.Error(

@@ -13,7 +13,7 @@ from django.utils.module_loading import import_string
 from django.utils.version import get_version_tuple
 
 from backwave_django import conf
-from backwave_django.checks.settings import TAG
+from backwave_django.checks.settings import Messages, config_check
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.pumps.limitations import SERVER_TAG
 
@@ -25,37 +25,29 @@ DEFAULT_POOL_SIZE = 4
 OLDEST_PSYCOPG = (3, 2)
 
 
-@checks.register(TAG)
-def check_databases(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_databases(config: conf.Config) -> Messages:
     """Report databases whose settings do not suit jobs. Opens no connection."""
-    if conf.problems():
-        return []
-    config = conf.get_config()
     connection = connections[config.database]
-    found: list[checks.CheckMessage] = []
     if connection.vendor not in VENDORS:
-        found.append(
-            checks.Error(
-                f'DATABASES["{config.database}"] is a {connection.display_name} database. '
-                "Backwave does not support it.",
-                hint='Set BACKWAVE["DATABASE"] to an alias for PostgreSQL, MySQL, MariaDB or '
-                "SQLite.",
-                id="backwave.E031",
-            )
+        yield checks.Error(
+            f'DATABASES["{config.database}"] is a {connection.display_name} database. '
+            "Backwave does not support it.",
+            hint='Set BACKWAVE["DATABASE"] to an alias for PostgreSQL, MySQL, MariaDB or SQLite.',
+            id="backwave.E031",
         )
     elif connection.vendor == "sqlite":
-        found += _sqlite_warnings(config.database, connection.settings_dict)
+        yield from _sqlite_warnings(config.database, connection.settings_dict)
     elif connection.vendor == "mysql":
         from backwave_django.checks.mysql import settings_errors  # noqa: PLC0415
 
-        found += settings_errors(connection)
+        yield from settings_errors(connection)
     else:
-        found += _driver_errors(config.database, connection)
-        found += _pooler_warnings(config, connection.settings_dict)
+        yield from _driver_errors(config.database, connection)
+        yield from _pooler_warnings(config, connection.settings_dict)
     for alias in connections:
-        found += _pool_warnings(alias, connections[alias].settings_dict, config)
-    found += _routing_errors(config)
-    return found
+        yield from _pool_warnings(alias, connections[alias].settings_dict, config)
+    yield from _routing_errors(config)
 
 
 @checks.register(checks.Tags.database, SERVER_TAG)
@@ -114,7 +106,7 @@ def _allows_tables(alias: str) -> bool:
     return all(router.allow_migrate_model(alias, model) for model in models)
 
 
-def _routing_errors(config: conf.Config) -> Iterator[checks.CheckMessage]:
+def _routing_errors(config: conf.Config) -> Messages:
     """Report tables in another database. Another alias for the same one may migrate them."""
     if config.is_pooled or len(connections.settings) == 1 or _allows_tables(config.database):
         return
@@ -133,7 +125,7 @@ def _routing_errors(config: conf.Config) -> Iterator[checks.CheckMessage]:
 _TEST_DATABASE_PREFIX: Final = "file:memorydb_"
 
 
-def _sqlite_warnings(alias: str, values: Mapping[str, Any]) -> Iterator[checks.CheckMessage]:
+def _sqlite_warnings(alias: str, values: Mapping[str, Any]) -> Messages:
     options = values["OPTIONS"]
     where = f'DATABASES["{alias}"]'
     name = str(values["NAME"])
@@ -168,7 +160,7 @@ def _sqlite_warnings(alias: str, values: Mapping[str, Any]) -> Iterator[checks.C
         )
 
 
-def _driver_errors(alias: str, connection: Any) -> Iterator[checks.CheckMessage]:
+def _driver_errors(alias: str, connection: Any) -> Messages:
     version = get_version_tuple(connection.Database.__version__.split()[0])
     if version < OLDEST_PSYCOPG:
         yield checks.Error(
@@ -179,9 +171,7 @@ def _driver_errors(alias: str, connection: Any) -> Iterator[checks.CheckMessage]
         )
 
 
-def _pooler_warnings(
-    config: conf.Config, values: Mapping[str, Any]
-) -> Iterator[checks.CheckMessage]:
+def _pooler_warnings(config: conf.Config, values: Mapping[str, Any]) -> Messages:
     if not config.is_pooled:
         return
     where = f'DATABASES["{config.database}"]'
@@ -202,9 +192,7 @@ def _pooler_warnings(
         )
 
 
-def _pool_warnings(
-    alias: str, values: Mapping[str, Any], config: conf.Config
-) -> Iterator[checks.CheckMessage]:
+def _pool_warnings(alias: str, values: Mapping[str, Any], config: conf.Config) -> Messages:
     pool = values["OPTIONS"].get("pool")
     if not pool:
         return
@@ -223,26 +211,24 @@ def _pool_warnings(
             )
 
 
-@checks.register(TAG)
-def check_caches(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_caches(config: conf.Config) -> Messages:
     """Report a query cache that covers a table of Backwave. It never notices a pump's writes."""
-    return [
-        checks.Warning(
+    for package, hint in _caches(config):
+        yield checks.Warning(
             f"{package} caches Backwave's tables, so handles and the admin show old states.",
             hint=hint,
             id="backwave.W061",
         )
-        for package, hint in (() if conf.problems() else _caches())
-    ]
 
 
-def _caches() -> Iterator[tuple[str, str]]:
+def _caches(config: conf.Config) -> Iterator[tuple[str, str]]:
     """Yield each such package with its remedy. The packages' own functions read their settings."""
     models = [*apps.get_app_config("backwave").get_models()]
     if apps.is_installed("cachalot"):
         own = import_string("cachalot.settings.cachalot_settings")
         is_cachable = import_string("cachalot.utils.is_cachable")
-        is_on = own.CACHALOT_ENABLED and conf.get_config().database in own.CACHALOT_DATABASES
+        is_on = own.CACHALOT_ENABLED and config.database in own.CACHALOT_DATABASES
         if is_on and any(is_cachable(model._meta.db_table) for model in models):  # noqa: SLF001 - Django's API
             yield "django-cachalot", 'Add "backwave" to CACHALOT_UNCACHABLE_APPS.'
     if apps.is_installed("cacheops") and import_string("cacheops.conf.settings").CACHEOPS_ENABLED:

@@ -2,30 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Final
 
 from django.core import checks
 from django.utils.module_loading import import_string
 
 from backwave_django import conf
-from backwave_django.checks.settings import TAG
+from backwave_django.checks.settings import Messages, config_check
 from backwave_django.jobs.declare.registry import registry
 
 #: Threads are cheap up to here. PostgreSQL allows 100 connections by default.
 _MAX_THREADS: Final = 200
 
 
-@checks.register(TAG)
-def check_event_loop(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_event_loop(config: conf.Config) -> Messages:
     """Warn about settings that make each of very many jobs take a thread."""
-    if conf.problems():
-        return []
-    config = conf.get_config()
-    return [*_sync_middleware_warnings(config), *_sync_job_warnings(config)]
+    yield from _sync_middleware_warnings(config)
+    yield from _sync_job_warnings(config)
 
 
-def _sync_middleware_warnings(config: conf.Config) -> Iterator[checks.CheckMessage]:
+def _sync_middleware_warnings(config: conf.Config) -> Messages:
     names = [job_type.wire_name for job_type in registry.all() if job_type.is_async]
     for path in config.middleware if names else ():
         try:
@@ -42,7 +39,7 @@ def _sync_middleware_warnings(config: conf.Config) -> Iterator[checks.CheckMessa
             )
 
 
-def _sync_job_warnings(config: conf.Config) -> Iterator[checks.CheckMessage]:
+def _sync_job_warnings(config: conf.Config) -> Messages:
     for group in config.groups.values():
         plain = [
             job_type.wire_name

@@ -10,20 +10,16 @@ from django.conf import settings
 from django.core import checks
 
 from backwave_django import conf
-from backwave_django.checks.settings import TAG, import_problems
+from backwave_django.checks.settings import Messages, config_check, import_problems
 from backwave_django.conf.config import ADMINS
 from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 
 OURS = "backwave_django.mail.EmailBackend"
 
 
-@checks.register(TAG)
-def check_mail(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_mail(config: conf.Config) -> Messages:
     """Report an email backend of Backwave whose mail would never be sent."""
-    return [] if conf.problems() else list(_mail_problems(conf.get_config()))
-
-
-def _mail_problems(config: conf.Config) -> Iterator[checks.CheckMessage]:
     for where, sends, queue in _uses(config):
         if not sends:
             yield checks.Error(
@@ -58,15 +54,12 @@ def _uses(config: conf.Config) -> Iterator[tuple[str, bool, str | None]]:
         yield "EMAIL_BACKEND", backend != OURS and not any(import_problems(backend)), None
 
 
-@checks.register(TAG)
-def check_admins(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_admins(config: conf.Config) -> Messages:
     """Report alerts that go to nobody."""
-    if conf.problems() or conf.get_config().alerts != ADMINS or settings.ADMINS:
-        return []
-    return [
-        checks.Warning(
+    if config.alerts == ADMINS and not settings.ADMINS:
+        yield checks.Warning(
             'BACKWAVE["ALERTS"] is "admins", but ADMINS is empty.',
             hint="Add the people who should hear of problems to ADMINS.",
             id="backwave.W023",
         )
-    ]

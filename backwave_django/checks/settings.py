@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import TypeAlias
 
 from django.apps import apps
 from django.conf import settings
@@ -20,6 +21,18 @@ from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.jobs.payload.encryption import cipher
 
 TAG = "backwave"
+Messages: TypeAlias = Iterator[checks.CheckMessage]
+
+
+def config_check(
+    find: Callable[[conf.Config], Messages],
+) -> Callable[..., list[checks.CheckMessage]]:
+    """Register a check that needs valid settings. ``check_settings`` reports invalid ones."""
+
+    def check(**_kwargs: object) -> list[checks.CheckMessage]:
+        return [] if conf.problems() else list(find(conf.get_config()))
+
+    return checks.register(check, TAG)
 
 
 @checks.register(TAG)
@@ -49,22 +62,17 @@ def check_settings(**_kwargs: object) -> list[checks.CheckMessage]:
     return found
 
 
-@checks.register(TAG)
-def check_paths(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_paths(config: conf.Config) -> Messages:
     """Report dotted paths in ``BACKWAVE`` that do not name a callable."""
-    if conf.problems():
-        return []
-    config = conf.get_config()
-    return [
-        checks.Error(
-            f'BACKWAVE["{each.key}"] names {str(path)!r}: {problem}',
-            hint="Set the dotted path of a function that can be imported.",
-            id=f"backwave.{each.check}",
-        )
-        for each in settings_of(type(config))
-        for path in _paths_in(getattr(config, each.attribute))
-        for problem in import_problems(path)
-    ]
+    for each in settings_of(type(config)):
+        for path in _paths_in(getattr(config, each.attribute)):
+            for problem in import_problems(path):
+                yield checks.Error(
+                    f'BACKWAVE["{each.key}"] names {str(path)!r}: {problem}',
+                    hint="Set the dotted path of a function that can be imported.",
+                    id=f"backwave.{each.check}",
+                )
 
 
 def _paths_in(value: object) -> Iterator[DottedPath]:
@@ -86,107 +94,90 @@ def import_problems(path: str) -> Iterator[str]:
             yield f"it is a {type(target).__name__}, which cannot be called."
 
 
-@checks.register(TAG)
-def check_queues(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_queues(config: conf.Config) -> Messages:
     """Report the queues in use that no group serves, because their jobs would never run."""
-    if conf.problems():
-        return []
-    config = conf.get_config()
     users = [each for each in registry.all() if each.queue not in config.queues]
     of_celery = registry.source.queues() if registry.source else set()
     queues = sorted(of_celery.union(each.queue for each in users) - config.queues)
     if not queues:
-        return []
+        return
     group = config.groups.get("default") or next(iter(config.groups.values()))
     # With weights, no queue starves. A group that has a strict order keeps it.
     weights = dict.fromkeys([*group.queues, *queues], 1) | dict(group.weights or {})
     value = list(weights) if group.weights is None and len(group.queues) > 1 else weights
     as_text = json.dumps(value, ensure_ascii=False)
-    return [
-        checks.Warning(
-            _warn_of_unserved(queues, [each.wire_name for each in users] or ["Celery"]),
-            hint=f'In BACKWAVE["GROUPS"]["{group.name}"], set "QUEUES": {as_text}.',
-            id="backwave.W001" if users else "backwave.W044",
-        )
-    ]
+    yield checks.Warning(
+        _warn_of_unserved(queues, [each.wire_name for each in users] or ["Celery"]),
+        hint=f'In BACKWAVE["GROUPS"]["{group.name}"], set "QUEUES": {as_text}.',
+        id="backwave.W001" if users else "backwave.W044",
+    )
 
 
-@checks.register(TAG)
-def check_queue_settings(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_queue_settings(config: conf.Config) -> Messages:
     """Report settings for a queue that no group serves, because its name is probably misspelled."""
-    if conf.problems():
-        return []
-    config = conf.get_config()
     named = {
         "LIMITS": config.limits.keys(),
         "WINDOWS": config.windows.keys(),
         "MAX_WAIT": config.max_wait.keys() - {ANY_QUEUE},
     }
-    return [
-        checks.Warning(
-            f'BACKWAVE["{key}"] has {queue!r}, but no group serves this queue.',
-            hint=f"Use one of these queues: {', '.join(sorted(config.queues))}.",
-            id="backwave.W060",
-        )
-        for key, queues in named.items()
-        for queue in sorted(queues - config.queues)
-    ]
+    for key, queues in named.items():
+        for queue in sorted(queues - config.queues):
+            yield checks.Warning(
+                f'BACKWAVE["{key}"] has {queue!r}, but no group serves this queue.',
+                hint=f"Use one of these queues: {', '.join(sorted(config.queues))}.",
+                id="backwave.W060",
+            )
 
 
-@checks.register(TAG)
-def check_job_options(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_job_options(config: conf.Config) -> Messages:
     """Report entries of ``JOB_OPTIONS`` that match no job type."""
-    if conf.problems() or not conf.get_config().job_options:
-        return []
+    if not config.job_options:
+        return
     names = [MAIL_TYPE, *(name for name, _version in registry.known())]
-    return [
-        checks.Warning(
-            f'BACKWAVE["JOB_OPTIONS"] has {key!r}, which matches no job type.',
-            hint="Use a name that manage.py backwave_manifest prints. * stands for any text.",
-            id="backwave.W020",
-        )
-        for key in conf.get_config().job_options
+    for key in config.job_options:
         # Only a pump declares the tasks of a Celery app.
-        if not (key.startswith("celery:") or matches(key, names))
-        and ("*" in key or registry.find(key) is None)
-    ]
+        is_matched = key.startswith("celery:") or matches(key, names)
+        if not is_matched and ("*" in key or registry.find(key) is None):
+            yield checks.Warning(
+                f'BACKWAVE["JOB_OPTIONS"] has {key!r}, which matches no job type.',
+                hint="Use a name that manage.py backwave_manifest prints. * stands for any text.",
+                id="backwave.W020",
+            )
 
 
-@checks.register(TAG)
-def check_tenants(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_tenants(config: conf.Config) -> Messages:
     """Report a project with django-tenants whose jobs would run without their tenant, or never."""
-    if conf.problems() or not apps.is_installed("django_tenants"):
-        return []
+    if not apps.is_installed("django_tenants"):
+        return
+    words = repr(dict(config.carry)).lower()
     if _is_tenant_app():
-        return [
-            checks.Error(
-                "Backwave is among the apps of tenants, but pumps read only the public schema.",
-                hint="List it only in SHARED_APPS. Drop its tables from each tenant's schema: "
-                "their jobs have never run.",
-                id="backwave.E057",
-            )
-        ]
-    carry = conf.get_config().carry
-    words = repr(dict(carry)).lower()
-    if "tenant" in words or "schema" in words:
-        return [
-            checks.Warning(
-                f'BACKWAVE["CARRY"]["{name}"] uses schema_context, so jobs get no tenant object.',
-                hint='Set it to ("backwave_django.tenants.current_schema", '
-                '"backwave_django.tenants.in_schema").',
-                id="backwave.W024",
-            )
-            for name, (_read, apply) in carry.items()
-            if apply.endswith(".schema_context")
-        ]
-    return [
-        checks.Warning(
+        yield checks.Error(
+            "Backwave is among the apps of tenants, but pumps read only the public schema.",
+            hint="List it only in SHARED_APPS. Drop its tables from each tenant's schema: "
+            "their jobs have never run.",
+            id="backwave.E057",
+        )
+    elif "tenant" in words or "schema" in words:
+        for name, (_read, apply) in config.carry.items():
+            if apply.endswith(".schema_context"):
+                yield checks.Warning(
+                    f'BACKWAVE["CARRY"]["{name}"] uses schema_context, so jobs get no tenant '
+                    "object.",
+                    hint='Set it to ("backwave_django.tenants.current_schema", '
+                    '"backwave_django.tenants.in_schema").',
+                    id="backwave.W024",
+                )
+    else:
+        yield checks.Warning(
             "django_tenants is installed, but jobs carry no tenant: they run in the public schema.",
             hint='In BACKWAVE["CARRY"], set "tenant" to '
             '("backwave_django.tenants.current_schema", "backwave_django.tenants.in_schema").',
             id="backwave.W021",
         )
-    ]
 
 
 def _is_tenant_app() -> bool:
@@ -199,24 +190,19 @@ def _is_tenant_app() -> bool:
     return any(ours.intersection(each) for each in lists)
 
 
-@checks.register(TAG)
-def check_secrets(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_secrets(config: conf.Config) -> Messages:
     """Report secret arguments without keys, and keys without the package that uses them."""
-    if conf.problems():
-        return []
-    if conf.get_config().secret_keys or any(job_type.secret for job_type in registry.all()):
+    if config.secret_keys or any(job_type.secret for job_type in registry.all()):
         try:
             cipher()
         except ConfigurationError:
-            return [
-                checks.Error(
-                    'Secret arguments need BACKWAVE["SECRET_KEYS"] and the package cryptography.',
-                    hint="Run: pip install 'backwave-django[secrets]'. Set a list with one key "
-                    "from cryptography.fernet.Fernet.generate_key().",
-                    id="backwave.E055",
-                )
-            ]
-    return []
+            yield checks.Error(
+                'Secret arguments need BACKWAVE["SECRET_KEYS"] and the package cryptography.',
+                hint="Run: pip install 'backwave-django[secrets]'. Set a list with one key "
+                "from cryptography.fernet.Fernet.generate_key().",
+                id="backwave.E055",
+            )
 
 
 def _warn_of_unserved(queues: Sequence[str], names: Sequence[str]) -> str:

@@ -10,7 +10,7 @@ from django.conf import settings
 from django.core import checks
 
 from backwave_django import conf
-from backwave_django.checks.settings import TAG
+from backwave_django.checks.settings import TAG, Messages, config_check
 from backwave_django.jobs.declare.registry import registry
 
 BACKPORT = "django_tasks"
@@ -33,35 +33,31 @@ def check_backport(**_kwargs: object) -> list[checks.CheckMessage]:
     ]
 
 
-@checks.register(TAG)
-def check_celery(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_celery(_config: conf.Config) -> Messages:
     """Report what a Celery app asks for, and cannot have from ``backwave://``."""
-    if registry.source is None or conf.problems():
-        return []
-    from backwave_django.celery_broker.checks import find_problems  # noqa: PLC0415
+    if registry.source is not None:
+        from backwave_django.celery_broker.checks import find_problems  # noqa: PLC0415
 
-    return find_problems()
+        yield from find_problems()
 
 
-@checks.register(TAG)
-def check_celery_bridge(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_celery_bridge(_config: conf.Config) -> Messages:
     """Name the settings and tasks of Celery that ``backwave_django.celery`` does not take over."""
-    if "backwave_django.celery" not in sys.modules or conf.problems():
-        return []
+    if "backwave_django.celery" not in sys.modules:
+        return
     read = ("BROKER_URL", "TASK_ALWAYS_EAGER", "TASK_EAGER_PROPAGATES")
     names = [name for name in dir(settings) if name.startswith("CELERY")]
     left = [name for name in names if name.removeprefix("CELERY_") not in read]
     if "celery" in sys.modules:
         app = sys.modules["celery"].current_app
         if str(app.conf.broker_url).startswith("backwave:"):
-            return []
+            return
         left += sorted(f"task {name}" for name in app.tasks if not name.startswith("celery."))
-    if not left:
-        return []
-    return [
-        checks.Warning(
+    if left:
+        yield checks.Warning(
             f"backwave_django.celery ignores {', '.join(left)}.",
             hint='Import from celery again, and set CELERY_BROKER_URL = "backwave://".',
             id="backwave.W047",
         )
-    ]

@@ -5,16 +5,16 @@ from __future__ import annotations
 from django.core import checks
 
 from backwave_django import conf
-from backwave_django.checks.settings import TAG
+from backwave_django.checks.settings import TAG, Messages, config_check
 from backwave_django.compat.deprecation import describe
 from backwave_django.jobs.declare.registry import registry
 
 
-@checks.register(TAG)
-def check_old_settings(**_kwargs: object) -> list[checks.CheckMessage]:
+@config_check
+def check_old_settings(config: conf.Config) -> Messages:
     """Name the old forms in the settings, because Python hides deprecation warnings."""
-    forms = () if conf.problems() else conf.get_config().deprecated
-    return [checks.Info(describe(*form), id="backwave.I001") for form in forms]
+    for form in config.deprecated:
+        yield checks.Info(describe(*form), id="backwave.I001")
 
 
 @checks.register(TAG, deploy=True)
