@@ -6,7 +6,7 @@ import pytest
 from django.test import override_settings
 
 from backwave_django import conf
-from backwave_django.checks import check_queue_settings
+from backwave_django.checks.settings import check_queue_settings
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.lifecycle.retries import Retry

@@ -3,6 +3,8 @@
 import ast
 import copy
 import json
+import sys
+from pkgutil import iter_modules
 
 import pytest
 from django.conf import settings
@@ -17,6 +19,7 @@ from backwave_django.checks import databases as database_checks
 from backwave_django.checks import settings as setting_checks
 from backwave_django.checks.databases import check_databases, check_server
 from backwave_django.checks.settings import check_paths, check_queues, check_settings
+from backwave_django.checks.tasks import check_celery_bridge
 from backwave_django.conf import config
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import Registry
@@ -59,7 +62,14 @@ def test_the_project_of_these_tests_is_clean(job_types):
 
 def test_all_checks_are_registered():
     registered = registry.registry.get_checks(include_deployment_checks=True)
-    assert {getattr(checks, name) for name in checks.__all__} <= set(registered)
+    names = [f"{checks.__name__}.{each.name}" for each in iter_modules(checks.__path__)]
+    # Only a project on MySQL loads that module, and it declares no check of its own.
+    modules = [sys.modules[name] for name in names if not name.endswith(".mysql")]
+    found = {
+        one for each in modules for name, one in vars(each).items() if name.startswith("check_")
+    }
+    assert check_settings in found
+    assert found - set(registered) == {check_celery_bridge}  # The tests have turned it off.
 
 
 def test_wrong_setting_is_an_error_with_its_id_and_what_is_valid():

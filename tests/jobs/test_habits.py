@@ -12,7 +12,9 @@ from django.db import connections, models
 
 import backwave_django as backwave
 from backwave_django import conf
-from backwave_django.checks import check_databases, check_settings, check_slips
+from backwave_django.checks.databases import check_databases
+from backwave_django.checks.declarations import check_slips
+from backwave_django.checks.settings import check_settings
 from backwave_django.core import habits
 from backwave_django.jobs.declare.options import OPTIONS
 from backwave_django.jobs.declare.registry import registry

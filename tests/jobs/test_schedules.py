@@ -7,7 +7,7 @@ import pytest
 from django.test import override_settings
 
 import backwave_django as backwave
-from backwave_django.checks import check_schedules
+from backwave_django.checks.declarations import check_schedules
 from backwave_django.core.errors import (
     InvalidDeclaration,
     InvalidOption,

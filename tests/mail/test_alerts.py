@@ -19,7 +19,8 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django import alerting
-from backwave_django.checks import check_admins, check_paths
+from backwave_django.checks.mail import check_admins
+from backwave_django.checks.settings import check_paths
 from backwave_django.models import FailureGroup, Job, Notice
 from backwave_django.store import notices
 from backwave_django.testing import Harness

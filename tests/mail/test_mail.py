@@ -22,7 +22,7 @@ from django.utils.translation import gettext_lazy
 
 import backwave_django as backwave
 from backwave_django import monitor
-from backwave_django.checks import check_mail
+from backwave_django.checks.mail import check_mail
 from backwave_django.mail import EmailBackend
 from backwave_django.mail.backend import sender
 from backwave_django.models import Checkpoint, Job, Outcome
@@ -253,7 +253,7 @@ settings.configure(
 django.setup()
 from django.core.management import call_command
 from django.utils import timezone
-from backwave_django.checks import check_job_options
+from backwave_django.checks.settings import check_job_options
 from backwave_django.monitor.stats.job_types import type_view
 assert check_job_options() == []
 call_command("migrate", verbosity=0)

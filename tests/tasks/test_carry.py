@@ -11,7 +11,7 @@ from django.db.models import F
 from django.utils import timezone, translation
 
 import backwave_django as backwave
-from backwave_django.checks import check_paths
+from backwave_django.checks.settings import check_paths
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.jobs.observers import observers
 from backwave_django.models import Job, Outcome

@@ -8,7 +8,7 @@ from django.conf import settings
 from django.core.checks import run_checks
 from django.test import override_settings
 
-from backwave_django.checks import check_backport
+from backwave_django.checks.tasks import check_backport
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.tasks import BackwaveBackend
 from backwave_django.wiring import _stores_tasks

@@ -7,7 +7,7 @@ from django.contrib.auth.models import User
 from django.urls import reverse
 
 import backwave_django as backwave
-from backwave_django.checks import check_job_options
+from backwave_django.checks.settings import check_job_options
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job
 from tests.tasks.framework import task

@@ -9,7 +9,7 @@ from django.urls import reverse
 
 import backwave_django as backwave
 from backwave_django import conf, monitor
-from backwave_django.checks import check_secrets
+from backwave_django.checks.settings import check_secrets
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Job, Outcome
