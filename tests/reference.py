@@ -46,12 +46,20 @@ def renewed(text: str) -> str:
 def settings() -> dict[str, str]:
     """Return a table for each section of the settings."""
     from backwave_django.conf import Config, GroupSettings  # noqa: PLC0415 - after Django's setup
-    from backwave_django.conf.reference import table  # noqa: PLC0415 - as above
     from backwave_django.core.lifecycle.retention import Retention  # noqa: PLC0415 - as above
     from backwave_django.core.lifecycle.retries import Retry  # noqa: PLC0415 - as above
 
     tables = {section.__name__: table(section) for section in (Config, Retry, Retention)}
     return {**tables, "GroupSettings": table(GroupSettings, around=Config)}
+
+
+def table(section: type, *, around: type | None = None) -> str:
+    """Return the settings of a section as a table in Markdown."""
+    from backwave_django.conf.reference import defaults_of  # noqa: PLC0415 - after Django's setup
+
+    found = defaults_of(section, around)
+    rows = (f"| `{each.key}` | {value} | {each.meaning} |" for each, value in found)
+    return "\n".join(("| Setting | Default | Meaning |", "| --- | --- | --- |", *rows))
 
 
 def setting_checks() -> str:

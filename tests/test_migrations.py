@@ -12,7 +12,8 @@ from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
 from backwave_django.models import Bucket, Job, Limit, Queue
-from backwave_django.monitor import find_stranded, worst_failures
+from backwave_django.monitor import find_stranded
+from tests.failures import worst_failures
 from tests.support.factories import (
     T0,
     DependencyFactory,

@@ -23,28 +23,22 @@ _WIDTH: Final = 80
 _GAP: Final = " " * 6
 
 
-def table(section: type[Section], *, around: type[Section] | None = None) -> str:
-    """Return the settings of a section as a table in Markdown.
-
-    A section inherits its defaults from the one ``around`` it, where that has the same setting.
-    """
-    rows = (
-        f"| `{each.key}` | {value} | {each.meaning} |" for each, value in _rows(section, around)
-    )
-    return "\n".join(("| Setting | Default | Meaning |", "| --- | --- | --- |", *rows))
-
-
 def listing(section: type[Section], *, around: type[Section] | None = None) -> str:
     """Return the settings of a section as plain text."""
     lines: list[str] = []
-    for each, value in _rows(section, around):
+    for each, value in defaults_of(section, around):
         lines.append(f"  {each.key} (default: {_plain(value)})")
         lines += wrap(_plain(each.meaning), _WIDTH, initial_indent=_GAP, subsequent_indent=_GAP)
     return "\n".join(lines)
 
 
-def _rows(section: type[Section], around: type[Section] | None) -> Iterator[tuple[Setting, str]]:
-    """Iterate over settings and their defaults, by key."""
+def defaults_of(
+    section: type[Section], around: type[Section] | None
+) -> Iterator[tuple[Setting, str]]:
+    """Iterate over settings and their defaults, by key.
+
+    A section inherits its defaults from the one ``around`` it, where that has the same setting.
+    """
     shared = {each.key for each in settings_of(around)} if around else set()
     for each in sorted(settings_of(section), key=attrgetter("key")):
         yield each, "the project's" if each.key in shared else _format_default(each.default)

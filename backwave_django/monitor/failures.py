@@ -18,7 +18,6 @@ from backwave_django.core.lifecycle.workflows import FAILURES, TRIAL_TYPE
 from backwave_django.jobs.runtime.carried import tenant_tags
 from backwave_django.models import Dependency, FailureGroup, Job, OperatorAction, Outcome
 from backwave_django.models.choices import FAILING_STATES
-from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.labels import kind_label
 from backwave_django.monitor.messages import MAX_READ, code_of, fold, sum_up
 from backwave_django.monitor.stats.counts import CAP, Capped
@@ -220,12 +219,6 @@ SELECT f.id AS failure, {_SAID} FROM {{failure}} f CROSS JOIN {{job}} l ON l.id 
         fields=("id", "wire_name", "print"),
     ),
 )
-
-
-def worst_failures(*, limit: int = 5) -> list[FailureRow]:
-    """Return the failures with the most jobs. Acknowledged ones come last."""
-    found = failure_groups(now=database_clock())
-    return sorted(found, key=lambda row: row.is_acknowledged)[:limit]
 
 
 def failure_groups(*, now: datetime) -> list[FailureRow]:

@@ -18,7 +18,6 @@ from backwave_django.monitor.failures import (
     failure_messages,
     failure_samples,
     failure_trials,
-    worst_failures,
 )
 from backwave_django.monitor.formats import (
     format_duration,

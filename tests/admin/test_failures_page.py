@@ -12,6 +12,7 @@ from backwave_django import monitor
 from backwave_django.admin.failures import excerpt
 from backwave_django.models import FailureGroup, Job, OperatorAction
 from tests.admin.conftest import confirm, text_of, told
+from tests.failures import worst_failures
 from tests.support.browser import browser
 from tests.support.factories import FailureGroupFactory, JobFactory, OutcomeFactory, uuid7
 
@@ -123,11 +124,11 @@ def test_failure_that_was_acknowledged_comes_last_until_it_comes_back(person):
     response = confirm(client, url, reason="a new server comes at noon")
     assert told(response) == ["Acknowledged the failure of mail.send."]
     assert "“a new server comes at noon”" in text_of(response)
-    assert [row.wire_name for row in monitor.worst_failures()] == ["mail.push", "mail.send"]
+    assert [row.wire_name for row in worst_failures()] == ["mail.push", "mail.send"]
     assert OperatorAction.objects.get().reason == "a new server comes at noon"
     FailureGroup.objects.filter(pk=known.pk).update(back_at=timezone.now())
     assert "came back" in text_of(client.get(PAGE))
-    assert not any(row.is_acknowledged for row in monitor.worst_failures())
+    assert not any(row.is_acknowledged for row in worst_failures())
 
 
 def test_page_takes_as_many_queries_for_one_failure_as_for_many(person):

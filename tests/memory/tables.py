@@ -9,10 +9,11 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from backwave_django.core.lifecycle.states import TERMINAL, JobState, is_legal
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from backwave_django.core.limits.keys import Declared, Limits, resolve_limit
 from backwave_django.core.limits.reservations import Reservation
 from tests.memory.rows import OutcomeRow, QueueRow
+from tests.transitions import is_legal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

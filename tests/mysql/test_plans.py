@@ -10,13 +10,14 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import Cap
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
-from backwave_django.monitor import pagination, worst_failures
+from backwave_django.monitor import pagination
 from backwave_django.monitor.jobs.selection import segments_of
 from backwave_django.monitor.queues import queues_in_use
 from backwave_django.monitor.schedules import last_runs
 from backwave_django.monitor.stats.shares import waiting_shares
 from backwave_django.store import default_store
 from backwave_django.store.schedules.runs import overlapping_schedules
+from tests.failures import worst_failures
 from tests.mysql.sessions import sql
 from tests.support.builders import (
     ACTOR,

@@ -1,6 +1,6 @@
-"""The states of a job, the changes between them, and the causes of its end.
+"""The states of a job, and the causes of its end.
 
-A job can change its state only as ``TRANSITIONS`` allows.
+``tests/transitions.py`` lists the changes of state that a job may make.
 """
 
 from __future__ import annotations
@@ -105,32 +105,3 @@ REQUEUEABLE = TERMINAL - {JobState.SUCCEEDED}
 
 #: States from which an operator may cancel without waiting for a job function.
 CANCELLABLE = frozenset({JobState.SCHEDULED, JobState.AWAITING})
-
-TRANSITIONS: dict[JobState | None, frozenset[JobState]] = {
-    None: frozenset({JobState.SCHEDULED, JobState.AWAITING, JobState.CANCELLED}),
-    JobState.SCHEDULED: frozenset(
-        {JobState.LEASED, JobState.EXPIRED, JobState.DEAD_LETTERED, JobState.CANCELLED}
-    ),
-    JobState.AWAITING: frozenset({JobState.SCHEDULED, JobState.CANCELLED}),
-    JobState.LEASED: frozenset(
-        {
-            JobState.SCHEDULED,
-            JobState.AWAITING,
-            JobState.SUCCEEDED,
-            JobState.DEAD_LETTERED,
-            JobState.QUARANTINED,
-            JobState.CANCELLED,
-        }
-    ),
-    # Only a workflow's retry in place may run a success again, with all its descendants.
-    JobState.SUCCEEDED: frozenset({JobState.SCHEDULED, JobState.AWAITING}),
-    JobState.DEAD_LETTERED: frozenset({JobState.SCHEDULED, JobState.AWAITING}),
-    JobState.QUARANTINED: frozenset({JobState.SCHEDULED, JobState.AWAITING}),
-    JobState.EXPIRED: frozenset({JobState.SCHEDULED, JobState.AWAITING}),
-    JobState.CANCELLED: frozenset({JobState.SCHEDULED, JobState.AWAITING}),
-}
-
-
-def is_legal(before: JobState | None, after: JobState) -> bool:
-    """Return whether a job may change from ``before`` (``None`` for a new job) to ``after``."""
-    return after in TRANSITIONS[before]

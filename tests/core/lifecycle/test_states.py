@@ -4,11 +4,10 @@ from backwave_django.core.lifecycle.states import (
     CANCELLABLE,
     REQUEUEABLE,
     TERMINAL,
-    TRANSITIONS,
     Cause,
     JobState,
-    is_legal,
 )
+from tests.transitions import TRANSITIONS, is_legal
 
 S, A, L = JobState.SCHEDULED, JobState.AWAITING, JobState.LEASED
 OK, DEAD, QUAR = JobState.SUCCEEDED, JobState.DEAD_LETTERED, JobState.QUARANTINED

@@ -8,8 +8,8 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure
 from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.models import FailureGroup
-from backwave_django.monitor import worst_failures
 from backwave_django.store import PumpStore, default_store
+from tests.failures import worst_failures
 from tests.store.conftest import OpenStore
 from tests.support.builders import (
     ACTOR,

@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 
 from backwave_django.core.lifecycle.outcomes import SPENDING
-from backwave_django.core.lifecycle.states import TERMINAL, JobState, is_legal
+from backwave_django.core.lifecycle.states import TERMINAL, JobState
 from tests.torture.audits.evidence import Evidence, Row, is_over
+from tests.transitions import is_legal
 
 Found = Iterator[tuple[str, str]]
 
