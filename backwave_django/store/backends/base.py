@@ -3,26 +3,22 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
-from datetime import datetime, timedelta, tzinfo
+from datetime import timedelta, tzinfo
 from typing import Any, ClassVar, Final
 
 from django.db import transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.errors import ConfigurationError
-from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.limits.keys import queue_key
 from backwave_django.store import checkpoints, insert
 from backwave_django.store.claim import lease, limited
 from backwave_django.store.report import portable
 from backwave_django.store.sql.executor import Executor
-from backwave_django.store.sql.rows import Applied
-from backwave_django.store.sql.session import Operations, Session
-from backwave_django.store.sql.statements import Statement, Word
+from backwave_django.store.sql.session import Operations
+from backwave_django.store.sql.statements import Word
 from backwave_django.store.sql.transactions import atomic_keeping_error
 from backwave_django.store.sql.values import Values
 
@@ -41,7 +37,6 @@ COMMON_WORDS: Final = {
     "length": "length",
     "note_server": "",  # more for a heartbeat to set, where several servers may accept writes
 }
-_TRY_LOCKS: Final = Statement("SELECT k.key FROM {locked:keys}")
 
 
 class Database(Operations):
@@ -67,21 +62,6 @@ class Database(Operations):
     def end_session(self, raw: Any) -> None:
         """Close a driver's connection before Django does, if the server's side takes a while."""
 
-    def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
-        """Do nothing, because unique indexes keep keys apart."""
-
-    def lock_gathers(self, executor: Executor) -> None:
-        """Wait until no other transaction lets a job wait for jobs that existed before."""
-        self.lock_keys(executor, ["ctx.gather"])
-
-    def hold_keys(self, executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:  # noqa: ARG002 - MySQL needs them
-        """Hold none, because an enqueue can try again after a holder has changed."""
-        return set()
-
-    def try_locks(self, executor: Executor, keys: Sequence[str]) -> set[str]:
-        """Return those limit keys that this transaction has to itself until it ends."""
-        return {key for (key,) in executor.fetch(_TRY_LOCKS, {"keys": keys})}
-
     def job_transaction(
         self, connection: BaseDatabaseWrapper, *, durable: bool
     ) -> AbstractContextManager[None]:
@@ -106,16 +86,6 @@ class Database(Operations):
     def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:  # noqa: ARG002 - MySQL needs it.
         """Return the error for settings under which the store would give wrong results."""
         return None
-
-    def claim_known(
-        self, session: Session, request: ClaimRequest, *, now: datetime
-    ) -> list[LeasedJob] | None:
-        """Lease due jobs, if it is known where they are: here it never is."""
-
-    def turn(
-        self, session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
-    ) -> tuple[list[Applied], list[LeasedJob]] | None:
-        """Apply outcomes and lease jobs at one commit, if it is known where they are."""
 
     @abstractmethod
     def time_limit(

@@ -35,10 +35,14 @@ class _Clock(NamedTuple):
 
 
 _CLOCK: Final = Statement("SELECT {clock} AS clock", _Clock)
+_TRY_LOCKS: Final = Statement("SELECT k.key FROM {locked:keys}")
 
 
 class Operations(Dialect, ABC):
-    """The operations that each database may implement differently, in ``store.backends``."""
+    """The operations that each database may implement differently, in ``store.backends``.
+
+    Those with a default are for databases that need locks of their own, or have a shortcut.
+    """
 
     @abstractmethod
     def insert(
@@ -46,21 +50,20 @@ class Operations(Dialect, ABC):
     ) -> dict[UUID, datetime]:
         """Insert rows of jobs. Return the creation time of those whose unique keys were free."""
 
-    @abstractmethod
     def lock_gathers(self, executor: Executor) -> None:
         """Wait until no other transaction lets a job wait for jobs that existed before."""
+        self.lock_keys(executor, ["ctx.gather"])
 
-    @abstractmethod
     def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
         """Keep others from inserting these keys until the commit, unless a unique index does."""
 
-    @abstractmethod
-    def hold_keys(self, executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:
+    def hold_keys(self, executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:  # noqa: ARG002 - MySQL needs them
         """Keep the holders of keys from changing, if a retry could deadlock. Return these keys."""
+        return set()
 
-    @abstractmethod
     def try_locks(self, executor: Executor, keys: Sequence[str]) -> set[str]:
         """Return those limit keys that this transaction has to itself until it ends."""
+        return {key for (key,) in executor.fetch(_TRY_LOCKS, {"keys": keys})}
 
     @abstractmethod
     def claim(
@@ -74,11 +77,10 @@ class Operations(Dialect, ABC):
     ) -> list[LeasedJob]:
         """Lease due jobs of lanes that a survey found unlimited, in their order."""
 
-    @abstractmethod
     def claim_known(
         self, session: Session, request: ClaimRequest, *, now: datetime
     ) -> list[LeasedJob] | None:
-        """Lease due jobs without a survey, if their lanes are known."""
+        """Lease due jobs without a survey, if their lanes are known. By default, they never are."""
 
     @abstractmethod
     def lease(
@@ -102,7 +104,6 @@ class Operations(Dialect, ABC):
     ) -> UUID | None:
         """Save a checkpoint under the fence of its lease. Return its job's ID if it was saved."""
 
-    @abstractmethod
     def turn(
         self, session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
     ) -> tuple[list[Applied], list[LeasedJob]] | None:
