@@ -18,17 +18,17 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from backwave_django.conf import Config, get_config
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.observers import observers
+from backwave_django.store.sql.executor import Executor
 
 if TYPE_CHECKING:
     from backwave_django.store.backends.base import Database
-    from backwave_django.store.sql.executor import Executor, Query
     from backwave_django.store.sql.statements import Dialect, Statement
     from backwave_django.store.store import DatabaseStore
 
 R = TypeVar("R", bound=tuple[Any, ...])
 
 
-class DjangoExecutor:
+class DjangoExecutor(Executor):
     """Django's connection of the calling thread, in whatever transaction the caller has begun."""
 
     guards_statements = True
@@ -53,12 +53,6 @@ class DjangoExecutor:
                 self.execute(self.database.read_committed, {})
             yield
 
-    def limit_lock_wait(self, seconds: float | None) -> None:
-        """Do nothing, because the project sets how long its connection waits."""
-
-    def relax(self) -> None:
-        """Do nothing, because no planner setting was made."""
-
     def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
         """Run one statement and return its rows."""
         if statement.steps is not None and self.database.is_stepwise:
@@ -67,11 +61,6 @@ class DjangoExecutor:
             reading = statement.on(self.database)
             cursor.execute(reading.named, self.values.bound(parameters, reading.names))
             return self.values.rows(statement, cursor)
-
-    def fetch_all(self, *queries: Query) -> list[list[Any]]:
-        """Run statements in order and at one commit; return the rows of each."""
-        with self.transaction():
-            return [self.fetch(*query) for query in queries]
 
     def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
         """Run one statement and return how many rows it changed."""
@@ -100,13 +89,6 @@ class DjangoExecutor:
         wrapper = connections[self.using]
         return _watched_cursor(wrapper) if self.database.loses_transactions else wrapper.cursor()
 
-    def try_many(
-        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
-    ) -> bool:
-        """Run one statement for each of ``parameters``, and wait as the project has set it up."""
-        self.execute_many(statement, parameters)
-        return True
-
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Call ``callback`` after the caller's transaction, or now if there is none."""
         wrapper = connections[self.using]
@@ -125,15 +107,11 @@ class DjangoExecutor:
         savepoints, callback, *_ = wrapper.run_on_commit[-1]
         return callback if savepoints == set(wrapper.savepoint_ids) else None
 
-    def close(self) -> None:
+    def drop(self) -> None:
         """Close Django's connection, unless a transaction of the caller's lives on it."""
         wrapper = connections[self.using]
         if not wrapper.in_atomic_block:
             wrapper.close()
-
-    def drop(self) -> None:
-        """Close Django's connection; Django opens a new one when it is next used."""
-        self.close()
 
 
 @contextmanager

@@ -9,17 +9,18 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
-from backwave_django.store.sql.statements import Dialect, Statement
-from backwave_django.store.sql.values import Values
+if TYPE_CHECKING:  # Every process loads this module, and most run no statement.
+    from backwave_django.store.sql.statements import Dialect, Statement
+    from backwave_django.store.sql.values import Values
 
 R = TypeVar("R", bound=tuple[Any, ...])
 Row = tuple[Any, ...]
 Query = tuple["Statement[Any]", "Mapping[str, object]"]
 
 
-class Executor(Protocol):
+class Executor(ABC):
     """Runs statements on one connection. Used by one thread at a time."""
 
     #: The alias of the database.
@@ -32,18 +33,24 @@ class Executor(Protocol):
     values: Values
 
     @property
+    @abstractmethod
     def in_transaction(self) -> bool:
         """Whether a transaction is open."""
 
+    @abstractmethod
     def transaction(self) -> AbstractContextManager[None]:
         """Commit what happens inside, or nothing; inside another one, be a savepoint of it."""
 
-    def relax(self) -> None:
-        """Undo the pump's planner settings until this transaction ends."""
+    def relax(self) -> None:  # noqa: B027 - most need nothing
+        """Undo the pump's planner settings until this transaction ends, if it has made any."""
 
-    def limit_lock_wait(self, seconds: float | None) -> None:
-        """Wait no longer than this for a lock that a job may hold; ``None`` ends the limit."""
+    def limit_lock_wait(self, seconds: float | None) -> None:  # noqa: B027 - most need nothing
+        """Wait no longer than this for a lock that a job may hold; ``None`` ends the limit.
 
+        Pumps skip locked rows, and the project sets how long its own connection waits.
+        """
+
+    @abstractmethod
     def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
         """Run one statement and return its rows."""
 
@@ -52,10 +59,14 @@ class Executor(Protocol):
 
         In one round trip, where the connection can do that.
         """
+        with self.transaction():
+            return [self.fetch(*query) for query in queries]
 
+    @abstractmethod
     def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
         """Run one statement and return how many rows it changed."""
 
+    @abstractmethod
     def execute_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
     ) -> None:
@@ -65,21 +76,27 @@ class Executor(Protocol):
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
     ) -> bool:
         """Like ``execute_many``, but may return false instead of waiting for another writer."""
+        self.execute_many(statement, parameters)
+        return True
 
+    @abstractmethod
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Call ``callback`` once the writes are committed; never after a rollback."""
 
+    @abstractmethod
     def last_commit_callback(self) -> Callable[[], object] | None:
         """Return the last callback that still waits for the commit of this transaction."""
 
     def close(self) -> None:
         """Close the connection for good."""
+        self.drop()
 
+    @abstractmethod
     def drop(self) -> None:
         """Forget a connection that may be broken; the next statement opens a new one."""
 
 
-class OwnConnection(ABC):
+class OwnConnection(Executor):
     """The base class for the connections of pumps, which open on first use.
 
     No other code uses them, so a transaction is ours or there is none.
@@ -109,26 +126,6 @@ class OwnConnection(ABC):
         """Close the connection; the next statement opens a new one."""
         self._inside = False
         self._after.clear()
-
-    @abstractmethod
-    def execute_many(
-        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
-    ) -> None:
-        """Run one statement for each of ``parameters``."""
-
-    def try_many(
-        self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
-    ) -> bool:
-        """Run one statement for each of ``parameters``: writers do not wait for each other."""
-        self.execute_many(statement, parameters)
-        return True
-
-    def close(self) -> None:
-        """Close the connection."""
-        self.drop()
-
-    def limit_lock_wait(self, seconds: float | None) -> None:  # noqa: B027 - most need nothing
-        """Do nothing, because jobs lock only rows, which pumps skip."""
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -162,7 +159,7 @@ class OwnConnection(ABC):
         """Return the last callback that waits for the transaction."""
         return self._after[-1] if self._after else None
 
-    def _on_begin(self) -> None:  # noqa: B027 - most need nothing
+    def _on_begin(self) -> None:
         """Prepare a transaction that has just begun."""
 
     @contextmanager

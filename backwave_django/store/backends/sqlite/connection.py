@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from django.db import connections
 
 from backwave_django.store.sql.connecting import connect_as_django
-from backwave_django.store.sql.executor import OwnConnection, Query
+from backwave_django.store.sql.executor import OwnConnection
 from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.values import TextValues, Values
 
@@ -44,9 +44,6 @@ class SqlitePump(OwnConnection):
         """Run a statement without values and rows, like BEGIN."""
         return self._open().execute(text)
 
-    def relax(self) -> None:
-        """Do nothing, because no planner setting was made."""
-
     def limit_lock_wait(self, seconds: float | None) -> None:
         """Wait no longer than this for the write lock, in steps of half a second."""
         wait = self._max_wait
@@ -64,11 +61,6 @@ class SqlitePump(OwnConnection):
         """Run one statement and return its rows."""
         cursor = self._run(statement, parameters)
         return self.values.rows(statement, cursor)
-
-    def fetch_all(self, *queries: Query) -> list[list[Any]]:
-        """Run statements in order and at one commit; return the rows of each."""
-        with self.transaction():
-            return [self.fetch(*query) for query in queries]
 
     def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
         """Run one statement and return how many rows it changed."""
