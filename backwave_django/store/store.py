@@ -5,16 +5,7 @@ from __future__ import annotations
 from backwave_django.store import checkpoints, pumps, repeats, tenant_jobs
 from backwave_django.store.claim import claim, turn
 from backwave_django.store.enqueue import dependencies, enqueue
-from backwave_django.store.operators import (
-    delete,
-    jobs,
-    limits,
-    move,
-    queues,
-    requeue,
-    steps,
-    workflows,
-)
+from backwave_django.store.operators import delete, jobs, limits, queues, requeue, steps, workflows
 from backwave_django.store.report import atomic, attempt_counts, celery_values, report, unroutable
 from backwave_django.store.schedules import actions, runs
 from backwave_django.store.sql.faults import translate_errors
@@ -66,7 +57,7 @@ class DatabaseStore(Session):
     cancel = translate_errors(jobs.cancel)
     requeue = translate_errors(requeue.requeue)
     run_now = translate_errors(jobs.run_now)
-    move = translate_errors(move.move)
+    move = translate_errors(jobs.move)
     delete = translate_errors(delete.delete)
     cancel_workflow = translate_errors(workflows.cancel_workflow)
     retry_workflow = translate_errors(workflows.retry_workflow)

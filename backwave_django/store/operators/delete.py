@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 from uuid import UUID
@@ -10,13 +11,7 @@ from uuid import UUID
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.states import TERMINAL
 from backwave_django.store.operators.audit import Audit
-from backwave_django.store.operators.jobs import (
-    Locked,
-    answer_not_found,
-    answer_refused,
-    answers_to,
-    lock_jobs,
-)
+from backwave_django.store.operators.jobs import Locked, answer_for, answers_to, lock_jobs
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.upkeep.purge import UNNEEDED, EndedJob, delete_jobs
@@ -54,11 +49,11 @@ def delete(
 
 
 def _answer(job_id: UUID, job: Locked | None, *, unneeded: bool) -> ActionAnswer:
-    if job is None:
-        return answer_not_found(job_id)
     if unneeded:
         return ActionAnswer(job_id=job_id, result=ActionResult.DONE, state=None)
-    result, detail = ActionResult.REFUSED, _NEEDED
-    if job.state not in TERMINAL:
-        result, detail = answer_refused(job.state, "deleted")
-    return ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
+    answer = answer_for(job_id, job, TERMINAL, "deleted")
+    return (
+        replace(answer, result=ActionResult.REFUSED, detail=_NEEDED)
+        if answer.result.changed
+        else answer
+    )

@@ -5,7 +5,8 @@ Unlike a pump, an operator action waits: rows are locked, not skipped.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -37,6 +38,9 @@ _LEASES, _FREE_LEASES = (
 )
 _ASK: Final = Statement("UPDATE {lease} SET cancel_requested = {true} WHERE id {any:leases}")
 _MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(due)s WHERE id = %(job)s")
+_MOVE: Final = Statement(
+    "UPDATE {job} SET queue = %(queue)s, priority = %(priority)s WHERE id = %(job)s"
+)
 
 
 class _ClaimedMeanwhile(Exception):
@@ -76,6 +80,17 @@ def lock_jobs(session: Session, ids: Iterable[UUID]) -> dict[UUID, Locked]:
 def answer_refused(state: JobState, what: str) -> tuple[ActionResult, str]:
     """Return the refusal for an action that does not apply to a state."""
     return ActionResult.REFUSED, f"a job that is {state} cannot be {what}"
+
+
+def answer_for(
+    job_id: UUID, job: Locked | None, states: Container[JobState], what: str
+) -> ActionAnswer:
+    """Return the answer of an action that applies to jobs in ``states``, and keeps their state."""
+    if job is None:
+        return answer_not_found(job_id)
+    done = ActionResult.DONE, ""
+    result, detail = done if job.state in states else answer_refused(job.state, what)
+    return ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
 
 
 def answers_to(
@@ -156,12 +171,8 @@ def _answer_cancel(job_id: UUID, job: Locked | None, asked: set[UUID]) -> Action
             state=JobState.LEASED,
             detail="it is running, and was asked to stop",
         )
-    if job is None:
-        return answer_not_found(job_id)
-    if job.state in CANCELLABLE:
-        return ActionAnswer(job_id=job_id, result=ActionResult.DONE, state=JobState.CANCELLED)
-    result, detail = answer_refused(job.state, "cancelled")
-    return ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
+    answer = answer_for(job_id, job, CANCELLABLE, "cancelled")
+    return replace(answer, state=JobState.CANCELLED) if answer.result.changed else answer
 
 
 def _state_before(
@@ -182,8 +193,8 @@ def run_now(
         audit = Audit(session, actor, now)
         answers, due = {}, []
         for job_id in dict.fromkeys(job_ids):
-            answers[job_id] = answer = _answer_run_now(job_id, found.get(job_id))
             job = found.get(job_id)
+            answers[job_id] = answer = answer_for(job_id, job, {JobState.SCHEDULED}, "made due")
             at = min(job.due_at, now) if job is not None else now
             if answer.result is ActionResult.DONE:
                 due.append({"job": job_id, "due": at})
@@ -198,16 +209,44 @@ def run_now(
     return answers_to(job_ids, answers)
 
 
-def _answer_run_now(job_id: UUID, job: Locked | None) -> ActionAnswer:
-    if job is None:
-        return answer_not_found(job_id)
-    if job.state is JobState.SCHEDULED:
-        return ActionAnswer(job_id=job_id, result=ActionResult.DONE, state=job.state)
-    result, detail = answer_refused(job.state, "made due")
-    return ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
-
-
 def _due_view(job: Locked | None, due_at: datetime | None) -> dict[str, object]:
     if job is None or due_at is None:
         return {}
     return {"state": str(job.state), "due_at": due_at.isoformat()}
+
+
+def move(
+    session: Session,
+    job_ids: Sequence[UUID],
+    *,
+    queue: str | None,
+    priority: int | None,
+    actor: Actor,
+    now: datetime,
+) -> tuple[ActionAnswer, ...]:
+    """Change the queue or priority of waiting jobs; see ``Store.move``."""
+    with session.executor.transaction():
+        found = lock_jobs(session, job_ids)
+        audit = Audit(session, actor, now)
+        answers, moved = {}, {}
+        for job_id in dict.fromkeys(job_ids):
+            job = found.get(job_id)
+            answers[job_id] = answer = answer_for(job_id, job, CANCELLABLE, "moved")
+            after = job
+            if job is not None and answer.result is ActionResult.DONE:
+                after = moved[job_id] = job._replace(
+                    queue=job.queue if queue is None else queue,
+                    priority=job.priority if priority is None else -priority,
+                )
+            target = ("job", str(job_id))
+            audit.note("move", target, _queue_view(job), _queue_view(after), answer.result)
+        rows = [{"job": j.id, "queue": j.queue, "priority": j.priority} for j in moved.values()]
+        session.executor.execute_many(_MOVE, rows)
+        audit.write()
+        due = [job for job in moved.values() if job.state is JobState.SCHEDULED]
+        announce(session, [(job.queue, -job.priority) for job in due])
+    return answers_to(job_ids, answers)
+
+
+def _queue_view(job: Locked | None) -> dict[str, object]:
+    return {} if job is None else {"queue": job.queue, "priority": -job.priority}

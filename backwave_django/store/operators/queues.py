@@ -22,6 +22,9 @@ class _Pause(NamedTuple):
     paused: bool
     paused_until: datetime | None
 
+    def view(self) -> dict[str, object]:
+        return {"paused": self.paused, "until": self.paused_until and self.paused_until.isoformat()}
+
 
 _QUEUE: Final = Statement(
     "SELECT q.paused, q.paused_until FROM {queue} q WHERE q.name = %(queue)s {lock:q}", _Pause
@@ -62,53 +65,32 @@ def pause(
 ) -> None:
     """Stop claims from ``queue``; see ``Store.pause``."""
     with session.executor.transaction():
-        before = _queue_view(session, queue)
-        ((paused, end),) = session.executor.fetch(_QUEUE, {"queue": queue})
-        if paused and until is not None and (end is None or end > until):
-            audit = Audit(session, actor, now)
-            audit.note("pause", ("queue", queue), before, before, ActionResult.REFUSED)
-            audit.write()
-            return
-        session.executor.execute(
-            _PAUSE,
-            {
-                "queue": queue,
-                "until": until,
-                "who": actor.name,
-                "reason": actor.reason,
-                "now": now,
-            },
-        )
-        _audit_queue(session, "pause", queue, before, actor=actor, now=now)
+        before, audit = _lock_queue(session, queue), Audit(session, actor, now)
+        end = before.paused_until
+        if before.paused and until is not None and (end is None or end > until):
+            audit.note(
+                "pause", ("queue", queue), before.view(), before.view(), ActionResult.REFUSED
+            )
+        else:
+            row = {"queue": queue, "until": until, "who": actor.name, "reason": actor.reason}
+            session.executor.execute(_PAUSE, row | {"now": now})
+            audit.note("pause", ("queue", queue), before.view(), _lock_queue(session, queue).view())
+        audit.write()
 
 
 def resume(session: Session, queue: str, *, actor: Actor, now: datetime) -> None:
     """Let ``queue`` be claimed again; see ``Store.resume``."""
     with session.executor.transaction():
-        before = _queue_view(session, queue)
+        before, audit = _lock_queue(session, queue), Audit(session, actor, now)
         session.executor.execute(_RESUME, {"queue": queue})
-        _audit_queue(session, "resume", queue, before, actor=actor, now=now)
+        audit.note("resume", ("queue", queue), before.view(), _lock_queue(session, queue).view())
+        audit.write()
 
 
-def _audit_queue(
-    session: Session,
-    action: str,
-    queue: str,
-    before: dict[str, object],
-    *,
-    actor: Actor,
-    now: datetime,
-) -> None:
-    audit = Audit(session, actor, now)
-    audit.note(action, ("queue", queue), before, _queue_view(session, queue))
-    audit.write()
-
-
-def _queue_view(session: Session, queue: str) -> dict[str, object]:
+def _lock_queue(session: Session, queue: str) -> _Pause:
     """Return whether the queue is paused. This creates its row if needed, and locks it."""
     session.executor.execute(ADD_QUEUE, {"queue": queue})
-    ((paused, until),) = session.executor.fetch(_QUEUE, {"queue": queue})
-    return {"paused": paused, "until": None if until is None else until.isoformat()}
+    return session.executor.fetch(_QUEUE, {"queue": queue})[0]
 
 
 def request_drain(session: Session, pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
