@@ -46,7 +46,6 @@ from backwave_django.monitor.jobs.checkpoints import (
 )
 from backwave_django.monitor.jobs.details import AttemptDetail, JobDetail, Relative, read_job
 from backwave_django.monitor.jobs.explain import explain, paused_text, why
-from backwave_django.monitor.jobs.graph import MAX_NODES, GraphNode, WorkflowGraph, workflow_graph
 from backwave_django.monitor.jobs.records import (
     DatabaseAncestors,
     progress_of,
@@ -111,19 +110,25 @@ from backwave_django.monitor.stats.attempts import (
     History,
     Runs,
     Span,
+    TypeView,
     attempts_since,
     histories,
     history,
+    type_view,
+    type_views,
 )
 from backwave_django.monitor.stats.counts import CAP, Capped, LaneCounts, job_counts, lane_counts
-from backwave_django.monitor.stats.job_types import TypeView, type_view, type_views
 from backwave_django.monitor.stats.shares import WaitingShare, waiting_shares
 from backwave_django.monitor.workflows import (
+    MAX_NODES,
     Gate,
+    GraphNode,
     Member,
     WorkflowDetail,
+    WorkflowGraph,
     member_counts,
     read_workflow,
     status_label,
     workflow_detail,
+    workflow_graph,
 )

@@ -1,23 +1,23 @@
-"""The current state of workflows: their members by state, from which the status is derived."""
+"""The current state of workflows: their status, their members, and the graph of these."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import Count, Exists, OuterRef
+from django.db.models import Count, Exists, OuterRef, QuerySet
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import REQUEUEABLE, Cause, JobState
-from backwave_django.core.lifecycle.workflows import WorkflowStatus, status_of
+from backwave_django.core.lifecycle.workflows import FAILURES, WorkflowStatus, status_of
 from backwave_django.jobs.ports import WorkflowRecord
-from backwave_django.models import Dependency, Job, OperatorAction, Workflow
+from backwave_django.models import Dependency, Job, OperatorAction, Outcome, Workflow
 from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB
 from backwave_django.store.tenant_jobs import foreign_jobs
 
@@ -27,6 +27,11 @@ if TYPE_CHECKING:
 #: These limits keep the page fast for a workflow of 100,000 jobs.
 MAX_MEMBERS: Final = 200
 MAX_GATES: Final = 1_000
+#: A larger picture would not be more useful.
+MAX_NODES: Final = 5_000
+MAX_EDGES: Final = 10_000
+#: The maximum number of failures that are listed one by one.
+MAX_FAILURES: Final = 3
 
 _LABELS: Final[dict[WorkflowStatus, StrPromise]] = {
     WorkflowStatus.RUNNING: gettext_lazy("running"),
@@ -157,3 +162,73 @@ def _gates(children: Iterable[UUID]) -> Mapping[UUID, list[Gate]]:
 def status_label(status: WorkflowStatus | None) -> str:
     """Return the label of a status."""
     return str(_LABELS[status]) if status is not None else _("empty")
+
+
+class GraphNode(NamedTuple):
+    """One job. ``step`` is its name in the workflow, if it has one."""
+
+    id: UUID
+    wire_name: str
+    state: JobState
+    step: str
+
+    @property
+    def name(self) -> str:
+        """The name to display."""
+        return self.step or self.wire_name
+
+
+class GraphFailure(NamedTuple):
+    """A job that failed, with the error of its last attempt."""
+
+    node: GraphNode
+    error: str
+    message: str
+
+
+class WorkflowGraph(NamedTuple):
+    """The first jobs of a workflow, and the edges between them: a parent and its child."""
+
+    nodes: tuple[GraphNode, ...]
+    edges: tuple[tuple[UUID, UUID], ...]
+    failures: tuple[GraphFailure, ...]
+
+
+def workflow_graph(
+    workflow_id: UUID, steps: Mapping[str, UUID], *, messages: bool
+) -> WorkflowGraph:
+    """Return the graph of a workflow. Messages of errors are read only if asked for."""
+    alias = get_config().database
+    names = {job_id: name for name, job_id in steps.items()}
+    jobs = Job.objects.using(alias).filter(workflow=workflow_id)
+    edges = Dependency.objects.using(alias).filter(child__workflow=workflow_id)
+
+    def read(rows: QuerySet[Job], most: int) -> tuple[GraphNode, ...]:
+        found = rows.values_list("id", "wire_name", "state")[:most]
+        return tuple(
+            GraphNode(pk, name, JobState(state), names.get(pk, "")) for pk, name, state in found
+        )
+
+    nodes = read(jobs.order_by("id"), MAX_NODES)
+    there = {node.id for node in nodes}
+    pairs = edges.order_by("id").values_list("parent_id", "child_id")[:MAX_EDGES]
+    failed = read(jobs.filter(state__in=FAILURES).order_by("terminal_at", "id"), MAX_FAILURES)
+    return WorkflowGraph(
+        nodes=nodes,
+        edges=tuple(pair for pair in pairs if there.issuperset(pair)),
+        failures=_failures(failed, messages=messages),
+    )
+
+
+def _failures(nodes: Sequence[GraphNode], *, messages: bool) -> tuple[GraphFailure, ...]:
+    if not nodes:
+        return ()
+    outcomes = Outcome.objects.using(get_config().database).filter(
+        job_id__in=[node.id for node in nodes]
+    )
+    columns = ("job_id", "error_class", *(("message",) if messages else ()))
+    last = {row[0]: row[1:] for row in outcomes.order_by("id").values_list(*columns)}
+    return tuple(
+        GraphFailure(node, *(text or "" for text in (*last.get(node.id, ("",)), "")[:2]))
+        for node in nodes
+    )

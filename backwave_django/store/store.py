@@ -6,7 +6,7 @@ from backwave_django.store import checkpoints, pumps, repeats, tenant_jobs
 from backwave_django.store.claim import claim, turn
 from backwave_django.store.enqueue import dependencies, enqueue
 from backwave_django.store.operators import delete, jobs, limits, queues, requeue, steps, workflows
-from backwave_django.store.report import atomic, attempt_counts, celery_values, report, unroutable
+from backwave_django.store.report import attempt_counts, celery_values, report, unroutable
 from backwave_django.store.schedules import actions, runs
 from backwave_django.store.sql.faults import translate_errors
 from backwave_django.store.sql.session import Session
@@ -25,10 +25,10 @@ class DatabaseStore(Session):
     start_workflow = translate_errors(workflows.start_workflow)
 
     claim = translate_errors(claim.claim)
-    report = translate_errors(report.report)
     turn = translate_errors(turn.turn)
-    report_inside = translate_errors(atomic.report_inside)
-    is_recorded = translate_errors(atomic.is_recorded)
+    report_inside = translate_errors(report.report_inside)
+    is_recorded = translate_errors(report.is_recorded)
+    report = translate_errors(report.report)
     read_checkpoints = translate_errors(checkpoints.read_checkpoints)
     save_checkpoint = translate_errors(checkpoints.save_checkpoint)
     await_jobs = translate_errors(dependencies.await_jobs)

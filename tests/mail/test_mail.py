@@ -254,7 +254,7 @@ django.setup()
 from django.core.management import call_command
 from django.utils import timezone
 from backwave_django.checks.settings import check_job_options
-from backwave_django.monitor.stats.job_types import type_view
+from backwave_django.monitor.stats.attempts import type_view
 assert check_job_options() == []
 call_command("migrate", verbosity=0)
 assert type_view("backwave.send_mail", clock=timezone.now()).declared.priority == 7

@@ -1,4 +1,4 @@
-"""How attempts ended lately, from the counts that pumps store.
+"""How attempts ended lately, by queue and by job type, from the counts that pumps store.
 
 The counts outlive the jobs, so a requeue or a deletion does not change them.
 """
@@ -6,15 +6,17 @@ The counts outlive the jobs, so a requeue or a deletion does not change them.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from django.db.models import Sum
 from django.utils.translation import gettext_lazy
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, PERIOD, percentile
+from backwave_django.jobs.declare.job_type import JobType
+from backwave_django.jobs.declare.registry import MAIL_TYPE, registry
 from backwave_django.models import AttemptCount
 from backwave_django.monitor.formats import local
 from backwave_django.store import default_store
@@ -174,3 +176,38 @@ def _read(
         each = found[part.name]
         (each.total if part.age < 0 else each.periods[part.age]).add(part)
     return found
+
+
+class TypeView(NamedTuple):
+    """A job type with its attempts."""
+
+    name: str
+    history: History
+
+    @property
+    def declared(self) -> JobType[..., Any] | None:
+        """The job type; ``None`` for one that only other processes know."""
+        return registry.find(self.name) if self.name == MAIL_TYPE else registry.declared(self.name)
+
+    @property
+    def runnable(self) -> JobType[..., Any] | None:
+        """The job type, if users may run jobs of it."""
+        return self.declared if self.declared is not None and self.declared.schedulable else None
+
+
+def type_views(*, clock: datetime, span: Span = DAY) -> Sequence[TypeView]:
+    """Return the job types that ran in a span or that this process knows.
+
+    Those with the most failures come first, then those that ran most often.
+    """
+    found = histories(span, clock=clock, by="wire_name")
+    names = sorted({*found, *(each.wire_name for each in registry.all())})
+    names.sort(key=lambda name: (-found[name].total.failed, -found[name].total.number))
+    return [TypeView(name, found[name]) for name in names]
+
+
+def type_view(name: str, *, clock: datetime, span: Span = DAY) -> TypeView | None:
+    """Return one job type; ``None`` if it neither ran in the last week nor is known here."""
+    view = TypeView(name, history(span, clock=clock, wire_name=name))
+    is_known = view.declared is not None or view.history.total.number
+    return view if is_known or history(WEEK, clock=clock, wire_name=name).total.number else None

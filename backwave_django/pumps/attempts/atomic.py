@@ -9,9 +9,10 @@ each result.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from django.db import connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -23,9 +24,8 @@ from backwave_django.core.errors import StoreError
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.signals import Cancelled
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import SafeLogger, warn_once
 from backwave_django.pumps.attempts.assignment import Assignment
-from backwave_django.pumps.attempts.other_databases import warning_of_other_writes
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.reporting.tracebacks import describe
@@ -194,3 +194,24 @@ def _is_closed_by_job(connection: BaseDatabaseWrapper) -> bool:
 
 def _is_retryable(error: BaseException) -> bool:
     return is_transient(error) and sqlstate(error) != _SERIALIZATION_FAILURE
+
+
+@contextmanager
+def warning_of_other_writes(writer: str, *, wire_name: str, using: str) -> Iterator[None]:
+    """Log a warning if the block writes to any database but ``using``."""
+
+    def watch(execute: Callable[..., Any], sql: object, *rest: Any) -> Any:
+        if str(sql)[:6].upper() in {"INSERT", "UPDATE", "DELETE"}:
+            warn_once(
+                "%s: %s wrote to the database %r, which its commit does not cover: "
+                "an interruption repeats these writes, so make them safe to repeat",
+                wire_name,
+                writer,
+                rest[-1]["connection"].alias,
+            )
+        return execute(sql, *rest)
+
+    with ExitStack() as others:
+        for alias in set(connections) - {using}:
+            others.enter_context(connections[alias].execute_wrapper(watch))
+        yield

@@ -21,8 +21,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     Setbacks,
 )
 from backwave_django.pumps.attempts.assignment import Assignment
-from backwave_django.pumps.attempts.atomic import AtomicRunner
-from backwave_django.pumps.attempts.other_databases import warning_of_other_writes
+from backwave_django.pumps.attempts.atomic import AtomicRunner, warning_of_other_writes
 from backwave_django.store.opening import project_transaction
 from backwave_django.store.sql.faults import is_outage
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final
+from uuid import UUID
 
 from backwave_django.core.contract import ReportAnswer
 from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind, Reported, Verdict
@@ -13,7 +14,6 @@ from backwave_django.core.texts import make_storable
 from backwave_django.logs import SafeLogger
 from backwave_django.store.report.dependents import leave_queue, settle_dependents
 from backwave_django.store.report.failing import remember_failures
-from backwave_django.store.report.holds import write_holds
 from backwave_django.store.report.observers import is_watched, observe_applied
 from backwave_django.store.report.unroutable import notify_other_pumps, resolve_unroutable
 from backwave_django.store.report.waits import resume_or_await
@@ -21,10 +21,23 @@ from backwave_django.store.sql.edits import repair_and_retry
 from backwave_django.store.sql.faults import database_errors, is_refused_data
 from backwave_django.store.sql.rows import ANY_LEASE, Applied, Fence
 from backwave_django.store.sql.session import Session
+from backwave_django.store.sql.statements import Statement
 
 logger = SafeLogger("backwave.store")
 
 _REFUSED: Final = "backwave_django.RefusedByDatabase"
+_RECORDED: Final = Statement(
+    "SELECT o.id FROM {outcome} o"
+    " WHERE o.job_id = %(job)s AND o.run = %(run)s AND o.kind = %(kind)s"
+)
+_HOLD: Final = Statement(
+    """
+INSERT INTO {hold} ({name:key}, job_id, until) VALUES (%(key)s, %(job)s, %(until)s)
+{or_update:key}
+  job_id = CASE WHEN {new:until} > {hold}.until THEN {new:job_id} ELSE {hold}.job_id END,
+  until = CASE WHEN {new:until} > {hold}.until THEN {new:until} ELSE {hold}.until END
+"""
+)
 
 
 def report(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> ReportAnswer:
@@ -93,7 +106,7 @@ def _apply_and_observe(
         return session.database.apply(session, outcomes, fence=fence, now=now)
     with session.executor.transaction():
         answers, clock = session.database.apply(session, outcomes, fence=fence, now=now)
-        write_holds(session, outcomes, answers)
+        _write_holds(session, outcomes, answers)
         observe_applied(session, outcomes, answers, now=now)
         if snoozed:
             back = {one.job_id for one in answers if one.reported.state is JobState.SCHEDULED}
@@ -137,3 +150,34 @@ def _apply_refused(
 
 def _clean_failure(failure: Failure | None) -> Failure | None:
     return None if failure is None else Failure(*map(make_storable, failure))
+
+
+def report_inside(
+    session: Session, outcome: Outcome, *, max_wait: timedelta | None, now: datetime
+) -> Reported:
+    """Apply a success in the open transaction; see ``Store.report_inside``.
+
+    If the database refuses a value, this raises. Unlike ``report``, it does not record a failure
+    instead, because the job function's writes would be committed with that failure.
+    """
+    session.database.lock_lease(session, outcome.lease_id, max_wait=max_wait)
+    (row,), _clock = apply_and_settle(session, [outcome], fence=ANY_LEASE, now=now)
+    return row
+
+
+def is_recorded(session: Session, *, job_id: UUID, run: int) -> bool:
+    """Return whether a run of a job has succeeded."""
+    parameters = {"job": job_id, "run": run, "kind": OutcomeKind.SUCCEEDED.value}
+    return bool(session.executor.fetch(_RECORDED, parameters))
+
+
+def _write_holds(session: Session, outcomes: Sequence[Outcome], answers: Sequence[Applied]) -> None:
+    """Store the holds of applied outcomes, in the order of their keys, which avoids deadlocks."""
+    holds = sorted(
+        (key, outcome.finished_at + delay, outcome.job_id)
+        for outcome, answer in zip(outcomes, answers, strict=True)
+        if answer.reported.verdict is Verdict.APPLIED
+        for key, delay in outcome.holds
+    )
+    for key, until, job_id in holds:
+        session.executor.execute(_HOLD, {"key": key, "until": until, "job": job_id})

@@ -11,7 +11,7 @@ from django.utils import timezone
 from backwave_django import monitor
 from backwave_django.admin.display.graph import MAX_COLUMNS, MAX_ROWS, draw
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.monitor.jobs.graph import GraphNode, WorkflowGraph
+from backwave_django.monitor.workflows import GraphNode, WorkflowGraph
 from tests.admin.conftest import VIEW, text_of
 from tests.support.factories import (
     AttemptCountFactory,
