@@ -44,14 +44,16 @@ PULSE_ICONS: Final[dict[str, str]] = {
 NOTHING: Final = "-"
 
 
-def state_badge(state: str, label: str) -> SafeString:
-    """Return a state as a word with its icon."""
-    return format_html(
-        '<span class="bw-badge bw-{}"><span aria-hidden="true">{}</span> {}</span>',
-        state.replace("_", "-"),
-        STATE_ICONS.get(state, ""),
-        label,
-    )
+def badge(kind: str, icon: str, label: object) -> SafeString:
+    """Return a word with its icon. ``kind`` is the CSS class that gives it a colour."""
+    html = '<span class="bw-badge bw-{}"><span aria-hidden="true">{}</span> {}</span>'
+    return format_html(html, kind, icon, label)
+
+
+def state_badge(state: str, label: str = "") -> SafeString:
+    """Return a state as a word with its icon. ``label`` replaces the state's own word."""
+    word = label or monitor.state_label(state)
+    return badge(state.replace("_", "-"), STATE_ICONS.get(state, ""), word)
 
 
 def job_badge(job: Job, *, now: datetime | None = None, waiting: str = "") -> SafeString:
@@ -62,17 +64,12 @@ def job_badge(job: Job, *, now: datetime | None = None, waiting: str = "") -> Sa
     is_delayed = job.state == JobState.SCHEDULED and job.due_at > (now or timezone.now())
     if is_delayed and job.fingerprint is not None:
         return state_badge(_RETRYING, _("retrying"))
-    return state_badge(job.state, waiting or job.get_state_display())
+    return state_badge(job.state, waiting)
 
 
 def pulse_badge(view: PumpView) -> SafeString:
     """Return a pump's liveness as a word with its icon."""
-    return format_html(
-        '<span class="bw-badge bw-pulse-{}"><span aria-hidden="true">{}</span> {}</span>',
-        view.pulse,
-        PULSE_ICONS[view.pulse],
-        view.label,
-    )
+    return badge(f"pulse-{view.pulse}", PULSE_ICONS[view.pulse], view.label)
 
 
 def instant(at: datetime | None, *, now: datetime | None = None) -> SafeString | str:

@@ -199,7 +199,7 @@ class JobPage:
         return RelativeRow(
             name=f"{each.job.wire_name} {each.id}",
             url=self._admin.row_url(each.id),
-            badge=cells.state_badge(each.job.state, each.job.get_state_display()),
+            badge=cells.state_badge(each.job.state),
             open=not each.settled,
         )
 

@@ -79,7 +79,7 @@ class JobSelection(Struct, frozen=True):
     def facts(self) -> Iterator[object]:
         """Yield how many jobs there are, and of which types; of one job its state."""
         if self.total == 1:
-            yield cells.state_badge(self.jobs[0].state, self.jobs[0].get_state_display())
+            yield cells.state_badge(self.jobs[0].state)
         elif self.total > MAX_AT_ONCE:
             text = _("More than %(most)s jobs match. The action takes the first %(most)s of them.")
             yield text % {"most": f"{MAX_AT_ONCE:,}"}

@@ -80,8 +80,4 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
     def _run(self, run: Run, clock: datetime) -> tuple[object, object, object]:
         url = self.url("change", run.id, model="job")
         link = format_html('<a href="{}">{}</a>', url, cells.exact(run.scheduled_for))
-        return (
-            link,
-            cells.state_badge(run.state, run.label),
-            cells.instant(run.terminal_at, now=clock),
-        )
+        return link, cells.state_badge(run.state), cells.instant(run.terminal_at, now=clock)

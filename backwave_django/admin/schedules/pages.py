@@ -7,7 +7,6 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from django.utils.html import format_html
-from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 from msgspec import Struct
@@ -65,23 +64,23 @@ def row_of(view: ScheduleView, *, clock: datetime) -> ScheduleListRow:
         queue=row.queue,
         rule=view.rule,
         raw=f"{view.raw} {row.timezone}" if row.cron else view.raw,
-        badge=_badge(view),
+        badge=cells.badge(*_ICONS[view.standing], view.label),
         notes=tuple(_notes(view)),
         next_at=_both_zones(view.next_at, row.timezone, clock=clock),
         runs=runs_chart(view.runs),
-        last=_last(view),
+        last=cells.state_badge(view.runs[0].state) if view.runs else cells.NOTHING,
         skipped=_skipped(view),
     )
 
 
 def page_context(view: ScheduleView, *, clock: datetime, sees_arguments: bool) -> dict[str, Any]:
     """Return the template context of a schedule's page."""
-    row = view.schedule
+    row, listed = view.schedule, row_of(view, clock=clock)
     show = redaction.values_of if sees_arguments else redaction.shape_of
     return {
-        "row": row_of(view, clock=clock),
+        "row": listed,
         "view": view,
-        "badge": _badge(view),
+        "badge": listed.badge,
         "facts": tuple(_facts(view, clock)),
         "next_runs": [
             (cells.instant(run_at, now=clock), *_format_instant(run_at, row.timezone))
@@ -90,16 +89,6 @@ def page_context(view: ScheduleView, *, clock: datetime, sees_arguments: bool) -
         "arguments": show(row.payload),
         "sees_arguments": sees_arguments,
     }
-
-
-def _badge(view: ScheduleView) -> SafeString:
-    kind, icon = _ICONS[view.standing]
-    return format_html(
-        '<span class="bw-badge bw-{}"><span aria-hidden="true">{}</span> {}</span>',
-        kind,
-        icon,
-        view.label,
-    )
 
 
 def _notes(view: ScheduleView) -> Iterator[str]:
@@ -138,10 +127,6 @@ def _facts(view: ScheduleView, clock: datetime) -> Iterator[tuple[str, object]]:
         yield _("Share"), row.share
     if row.about:
         yield _("About"), row.about
-
-
-def _last(view: ScheduleView) -> object:
-    return cells.state_badge(view.runs[0].state, view.runs[0].label) if view.runs else cells.NOTHING
 
 
 def _skipped(view: ScheduleView) -> str:

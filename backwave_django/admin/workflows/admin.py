@@ -34,7 +34,6 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import RetryScope, WorkflowStatus, status_of
 from backwave_django.jobs.ids import as_id
 from backwave_django.models import Workflow
-from backwave_django.models.choices import STATE_CHOICES
 
 if TYPE_CHECKING:
     from backwave_django.admin.base.changelist import KeysetChangeList
@@ -141,9 +140,6 @@ ACTIONS: Final[tuple[Action[WorkflowDetail], ...]] = (
 )
 
 
-_STATE_LABELS = dict(STATE_CHOICES)
-
-
 class WorkflowAdmin(ActingAdmin):
     """A list of workflows, and a page for each."""
 
@@ -197,10 +193,7 @@ class WorkflowAdmin(ActingAdmin):
             "live": target.status in LIVE,
             "counts": _badges(record.counts),
             "begun": cells.instant(record.created_at, now=clock),
-            "members": [
-                (member, cells.state_badge(member.job.state, member.job.get_state_display()))
-                for member in target.members
-            ],
+            "members": [(each, cells.state_badge(each.job.state)) for each in target.members],
             "sees_jobs": has_perm(request, "view_job"),
             "log": [(cells.instant(e.at, now=clock), e) for e in target.actions if sees_log],
             "buttons": self.buttons(request, target, _row(target)),
@@ -247,8 +240,5 @@ def _counts(workflow: Workflow) -> Mapping[JobState, int]:
 
 def _badges(counts: Mapping[JobState, int]) -> SafeString:
     """Return each state that has members, with their number."""
-    shown = (
-        (cells.state_badge(state, str(_STATE_LABELS[state])), f"{count:,}")
-        for state, count in counts.items()
-    )
+    shown = ((cells.state_badge(state), f"{count:,}") for state, count in counts.items())
     return format_html_join(" ", "{} {}", shown)
