@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django import forms
 from django.contrib.admin import widgets
@@ -23,9 +23,6 @@ from backwave_django.core import bounds
 from backwave_django.core.actions import Actor
 from backwave_django.core.errors import InvalidOption
 from backwave_django.models import Queue
-
-if TYPE_CHECKING:
-    from backwave_django.monitor import QueueView
 
 UNTIL_TIME: Final = "time"
 _DATE: Final = gettext_lazy("Date")
@@ -85,13 +82,13 @@ class WindowForm(ActionForm):
         ),
     )
 
-    def values_of(self, target: QueueView) -> dict[str, Any]:
+    def values_of(self, target: monitor.QueueView) -> dict[str, Any]:
         """Return the window that an operator chose."""
         return {"window": "" if target.switches is None else target.switches.window or ""}
 
 
 def _pause(
-    queue: QueueView, values: Mapping[str, Any], *, actor: Actor, now: datetime
+    queue: monitor.QueueView, values: Mapping[str, Any], *, actor: Actor, now: datetime
 ) -> ActionMessage:
     length = values["length"]
     until = now + SPANS[length] if length in SPANS else None
@@ -105,17 +102,17 @@ def _pause(
     return ActionMessage(_("Paused queue %(queue)s.") % {"queue": queue.name})
 
 
-def _resume(queue: QueueView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
+def _resume(queue: monitor.QueueView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
     operations.resume(queue.name, **by)
     return ActionMessage(_("Resumed queue %(queue)s.") % {"queue": queue.name})
 
 
-def _open(queue: QueueView, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+def _open(queue: monitor.QueueView, values: Mapping[str, Any], **by: Any) -> ActionMessage:
     operations.open_queue(queue.name, values["window"].strip() or None, **by)
     return ActionMessage(_("Changed the window of queue %(queue)s.") % {"queue": queue.name})
 
 
-ACTIONS: Final[tuple[Action[QueueView], ...]] = (
+ACTIONS: Final[tuple[Action[monitor.QueueView], ...]] = (
     Action(
         name="pause",
         permission="pause_queue",

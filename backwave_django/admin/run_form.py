@@ -8,22 +8,20 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import zip_longest
 from types import NoneType, SimpleNamespace, UnionType
-from typing import TYPE_CHECKING, Any, Final, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Literal, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
 from django import forms
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
+from backwave_django import monitor
 from backwave_django.admin.base.actions import ActionForm
 from backwave_django.core.durations import as_duration
 from backwave_django.core.errors import InvalidOption, UnserializableValue, UsageError
 from backwave_django.core.settings.validators import flag
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.payload.documents import read_json
-
-if TYPE_CHECKING:
-    from backwave_django.monitor import TypeView
 
 Parameter = inspect.Parameter
 
@@ -85,7 +83,7 @@ class RunForm(ActionForm):
     An empty field leaves its argument to the function's default or, without one, passes ``None``.
     """
 
-    def __init__(self, data: Any, *, target: TypeView, **about: Any) -> None:
+    def __init__(self, data: Any, *, target: monitor.TypeView, **about: Any) -> None:
         super().__init__(data, target=target, **about)
         if target.runnable is not None:
             self._job_type = target.runnable

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import Final
 
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
@@ -16,11 +16,7 @@ from backwave_django.models import Job, Outcome
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.formats import format_duration
 
-if TYPE_CHECKING:
-    from django_stubs_ext import StrPromise
-
-
-CAUSE_LABELS: dict[Cause, StrPromise] = {
+CAUSE_LABELS: Final = {
     Cause.SUCCEEDED: gettext_lazy("the job function returned"),
     Cause.FAILED: gettext_lazy("no attempts left"),
     Cause.GAVE_UP: gettext_lazy("failure not retried"),
@@ -38,7 +34,7 @@ CAUSE_LABELS: dict[Cause, StrPromise] = {
     Cause.JOB: gettext_lazy("cancelled by its own code"),
 }
 
-KIND_LABELS: dict[OutcomeKind, StrPromise] = {
+KIND_LABELS: Final = {
     OutcomeKind.SUCCEEDED: gettext_lazy("succeeded"),
     OutcomeKind.FAILED: gettext_lazy("failed"),
     OutcomeKind.TIMED_OUT: gettext_lazy("timed out"),
@@ -56,7 +52,7 @@ KIND_LABELS: dict[OutcomeKind, StrPromise] = {
 
 
 #: Causes that have a sentence of their own, which is clearer than the state and the cause.
-_ENDINGS: dict[Cause, StrPromise] = {
+_ENDINGS: Final = {
     Cause.CRASHED: gettext_lazy(
         "The job is dead-lettered because it killed its own process (%(crashed)d times in a row). "
         "Nothing else was running in that process."

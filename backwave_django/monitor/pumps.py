@@ -7,9 +7,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import StrEnum
 from itertools import permutations
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from uuid import UUID
 
+from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy as _
 
 from backwave_django.conf import get_config
@@ -17,9 +18,6 @@ from backwave_django.core.durations import stored_duration
 from backwave_django.core.lifecycle.leases import DIED, FINISHING, PumpHealth, can_run, is_running
 from backwave_django.logs import warn_once
 from backwave_django.models import Pump
-
-if TYPE_CHECKING:
-    from django_stubs_ext import StrPromise
 
 #: Registry rows of dead pumps are purged after a day; a page shows no more than this anyway.
 MAX_PUMPS = 500
@@ -39,7 +37,7 @@ class PumpLiveness(StrEnum):
     GONE = "gone"
 
 
-LIVENESS_LABELS: dict[PumpLiveness, StrPromise] = {
+LIVENESS_LABELS: Final = {
     PumpLiveness.LIVE: _("running"),
     PumpLiveness.LATE: _("heartbeat late"),
     PumpLiveness.DEGRADED: _("database errors"),
@@ -73,7 +71,7 @@ class PumpView(NamedTuple):
         return self.pump.problem == FINISHING and self.pulse not in ENDED
 
     @property
-    def label(self) -> StrPromise:
+    def label(self) -> Promise:
         """The liveness in words."""
         return LIVENESS_LABELS[self.pulse]
 

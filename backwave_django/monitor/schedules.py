@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import StrEnum
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from django.db.models import QuerySet
@@ -33,10 +33,6 @@ from backwave_django.monitor.labels import state_label
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import for_each
-
-if TYPE_CHECKING:
-    from django_stubs_ext import StrPromise
-
 
 #: Runs that are shown of each schedule.
 MAX_RUNS: Final = 30
@@ -138,7 +134,7 @@ class ScheduleStatus(StrEnum):
     FAILING = "failing"
 
 
-STATUS_LABELS: Final[dict[ScheduleStatus, StrPromise]] = {
+STATUS_LABELS: Final = {
     ScheduleStatus.ACTIVE: gettext_lazy("active"),
     ScheduleStatus.PAUSED: gettext_lazy("paused"),
     ScheduleStatus.RETIRED: gettext_lazy("retired"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from django.db.models import Count, Exists, OuterRef, QuerySet
@@ -21,9 +21,6 @@ from backwave_django.models import Dependency, Job, OperatorAction, Outcome, Wor
 from backwave_django.monitor.jobs.details import MAX_ACTIONS, SENSITIVE_JOB
 from backwave_django.store.tenant_jobs import foreign_jobs
 
-if TYPE_CHECKING:
-    from django_stubs_ext import StrPromise
-
 #: These limits keep the page fast for a workflow of 100,000 jobs.
 MAX_MEMBERS: Final = 200
 MAX_GATES: Final = 1_000
@@ -33,7 +30,7 @@ MAX_EDGES: Final = 10_000
 #: The maximum number of failures that are listed one by one.
 MAX_FAILURES: Final = 3
 
-_LABELS: Final[dict[WorkflowStatus, StrPromise]] = {
+_LABELS: Final = {
     WorkflowStatus.RUNNING: gettext_lazy("running"),
     WorkflowStatus.FAILING: gettext_lazy("failing"),
     WorkflowStatus.SUCCEEDED: gettext_lazy("succeeded"),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.utils import timezone
 from django.utils.formats import date_format
@@ -15,9 +15,6 @@ from backwave_django import monitor
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_distance, format_duration
-
-if TYPE_CHECKING:
-    from backwave_django.monitor import PumpView
 
 _RETRYING: Final = "retrying"
 #: An icon for each state, so that colour is not the only cue.
@@ -67,7 +64,7 @@ def job_badge(job: Job, *, now: datetime | None = None, waiting: str = "") -> Sa
     return state_badge(job.state, waiting)
 
 
-def pulse_badge(view: PumpView) -> SafeString:
+def pulse_badge(view: monitor.PumpView) -> SafeString:
     """Return a pump's liveness as a word with its icon."""
     return badge(f"pulse-{view.pulse}", PULSE_ICONS[view.pulse], view.label)
 

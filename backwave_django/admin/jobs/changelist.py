@@ -6,12 +6,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.contrib.admin.views.main import ORDER_VAR
 from django.db.models import Q, QuerySet
 from django.http import HttpRequest
 from django.utils import timezone
+from django.utils.functional import Promise
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from msgspec import Struct
@@ -36,10 +37,6 @@ from backwave_django.monitor.jobs.search import Sieve
 from backwave_django.monitor.pagination import Cursor, Page, Segment, read_page, search_page
 from backwave_django.monitor.stats.counts import timing_counts
 from backwave_django.store.sql.time_limits import StatementTimeout
-
-if TYPE_CHECKING:
-    from django_stubs_ext import StrPromise
-
 
 _TABS: Final = (selection.STATE, selection.TIMING)
 FILTERED_BY: Final = tuple(name for name in selection.CONDITIONS if name not in _TABS)
@@ -244,7 +241,7 @@ class JobChangeList(KeysetChangeList):
         return self.wanted.texts.get(selection.TIMING)
 
     @property
-    def choices(self) -> list[tuple[str, StrPromise, str, list[str]]]:
+    def choices(self) -> list[tuple[str, Promise, str, list[str]]]:
         """The conditions with known names: parameter, label, chosen name and all names."""
         pumps = monitor.pump_views(clock=self.wanted.now, gone=False)
         known = (
@@ -258,7 +255,7 @@ class JobChangeList(KeysetChangeList):
         ]
 
     @property
-    def texts(self) -> list[tuple[str, StrPromise, str, str]]:
+    def texts(self) -> list[tuple[str, Promise, str, str]]:
         """The other conditions: parameter, label, example and text."""
         return [(*each, self.params.get(each[0], "")) for each in _TYPED]
 

@@ -19,8 +19,6 @@ from backwave_django.jobs.schedules import spec_for_user
 if TYPE_CHECKING:
     from django_stubs_ext import StrPromise
 
-    from backwave_django.monitor import ScheduleView
-
 
 def _describe_result(answer: ScheduleAnswer, done: StrPromise | str) -> ActionMessage:
     if answer.result is ActionResult.DONE:
@@ -33,13 +31,13 @@ def _make_runner(
 ) -> Callable[..., ActionMessage]:
     """Return the ``run`` function for an operation that needs only the schedule's name."""
 
-    def run(view: ScheduleView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
+    def run(view: monitor.ScheduleView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
         return _describe_result(operation(view.schedule.name, **by), done)
 
     return run
 
 
-def _save(view: ScheduleView | None, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+def _save(view: monitor.ScheduleView | None, values: Mapping[str, Any], **by: Any) -> ActionMessage:
     """Create a schedule, or change the one that the form is about."""
     row = None if view is None else view.schedule
     every = values["every"].strip()
@@ -64,7 +62,7 @@ def _save(view: ScheduleView | None, values: Mapping[str, Any], **by: Any) -> Ac
     return _describe_result(operations.save_schedule(spec, **by), _("Saved schedule %(schedule)s."))
 
 
-def _warn_if_none_schedulable(_view: ScheduleView | None) -> list[str]:
+def _warn_if_none_schedulable(_view: monitor.ScheduleView | None) -> list[str]:
     if schedulable_types():
         return []
     return [_("No job type allows this. Declare one with @backwave.job(..., schedulable=True).")]
@@ -79,7 +77,7 @@ ADD: Final[Action[None]] = Action(
     form=ScheduleForm,
     run=_save,
 )
-ACTIONS: Final[tuple[Action[ScheduleView], ...]] = (
+ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
     Action(
         name="pause",
         permission="pause_schedule",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.http import HttpRequest
 from django.utils.html import format_html
@@ -16,9 +16,6 @@ from backwave_django.admin.base.permissions import has_perm, sees_sensitive
 from backwave_django.admin.display import cells
 from backwave_django.admin.schedules.actions import ACTIONS, ADD
 
-if TYPE_CHECKING:
-    from backwave_django.monitor import Run, ScheduleView
-
 IN_CODE: Final = gettext_lazy("This schedule is defined in code. Change it there.")
 
 
@@ -29,11 +26,13 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
     adds = ADD
     kind = "schedule"
 
-    def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> ScheduleView | None:
+    def get_target(
+        self, request: HttpRequest, key: str, *, clock: datetime
+    ) -> monitor.ScheduleView | None:
         """Return a schedule, paused and retired ones included."""
         return monitor.schedule_view(key, clock=clock)
 
-    def about(self, target: ScheduleView, *, clock: datetime) -> About:
+    def about(self, target: monitor.ScheduleView, *, clock: datetime) -> About:
         """Return the state of the schedule, and when it runs."""
         from backwave_django.admin.schedules.pages import row_of  # noqa: PLC0415
 
@@ -61,7 +60,7 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
         }
 
     def details(
-        self, request: HttpRequest, target: ScheduleView, *, clock: datetime
+        self, request: HttpRequest, target: monitor.ScheduleView, *, clock: datetime
     ) -> dict[str, Any]:
         """Return a schedule with its next and its last runs."""
         from backwave_django.admin.schedules.pages import page_context  # noqa: PLC0415
@@ -77,7 +76,7 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
             "sees_jobs": has_perm(request, "view_job"),
         }
 
-    def _run(self, run: Run, clock: datetime) -> tuple[object, object, object]:
+    def _run(self, run: monitor.Run, clock: datetime) -> tuple[object, object, object]:
         url = self.url("change", run.id, model="job")
         link = format_html('<a href="{}">{}</a>', url, cells.exact(run.scheduled_for))
         return link, cells.state_badge(run.state), cells.instant(run.terminal_at, now=clock)

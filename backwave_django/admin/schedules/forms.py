@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django import forms
 from django.conf import settings
@@ -22,9 +22,6 @@ from backwave_django.core.texts import same_word
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.payload.codec import decode_call
 from backwave_django.models import Schedule
-
-if TYPE_CHECKING:
-    from backwave_django.monitor import ScheduleView
 
 #: Options of a declaration by the field of the form, where the names differ.
 _FIELDS: Final = {"": "arguments", "job": "arguments", "wire name": "wire_name"}
@@ -94,7 +91,9 @@ class ScheduleForm(ActionForm):
         ),
     )
 
-    def __init__(self, data: Any, *, target: ScheduleView | None, request: HttpRequest) -> None:
+    def __init__(
+        self, data: Any, *, target: monitor.ScheduleView | None, request: HttpRequest
+    ) -> None:
         super().__init__(data, target=target, request=request)
         choice = self.fields["wire_name"]
         assert isinstance(choice, forms.ChoiceField)
@@ -105,7 +104,7 @@ class ScheduleForm(ActionForm):
                 # Users who may not see the arguments leave them as they are.
                 del self.fields["arguments"]
 
-    def values_of(self, target: ScheduleView | None) -> dict[str, Any]:
+    def values_of(self, target: monitor.ScheduleView | None) -> dict[str, Any]:
         """Return the schedule's values in the form's notation."""
         if target is None:
             return {"timezone": settings.TIME_ZONE}

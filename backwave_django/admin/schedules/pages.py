@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from django.utils.functional import Promise
 from django.utils.html import format_html
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
@@ -20,10 +21,6 @@ from backwave_django.core.limits.keys import own_keys
 from backwave_django.core.schedules.schedule import SkipReason
 from backwave_django.monitor import ScheduleView
 
-if TYPE_CHECKING:
-    from django_stubs_ext import StrPromise
-
-
 _ICONS: Final = {
     "active": ("pulse-live", "▶"),
     "paused": ("paused", "‖"),
@@ -32,7 +29,7 @@ _ICONS: Final = {
     "overdue": ("pulse-late", "◐"),
     "failing": ("pulse-halted", "✖"),
 }
-_SKIPPED: Final[dict[str, StrPromise]] = {
+_SKIPPED: Final[dict[str, Promise]] = {
     SkipReason.MISSED: gettext_lazy("no pump enqueued it in time"),
     SkipReason.CHANGED: gettext_lazy("the rule was changed while it was due"),
     SkipReason.OVERLAP: gettext_lazy("an earlier job was still running"),

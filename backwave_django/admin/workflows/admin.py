@@ -38,7 +38,6 @@ from backwave_django.models import Workflow
 if TYPE_CHECKING:
     from backwave_django.admin.base.changelist import KeysetChangeList
     from backwave_django.admin.display.graph import NodeGroup, Picture
-    from backwave_django.monitor import WorkflowDetail
 
 LIVE: Final = frozenset({WorkflowStatus.RUNNING, WorkflowStatus.FAILING})
 _FAILED: Final = frozenset({WorkflowStatus.FAILED, WorkflowStatus.FAILING})
@@ -73,7 +72,7 @@ def _make_runner(
 ) -> Callable[..., ActionMessage]:
     """Return the ``run`` function for an operation, whose options are the fields but the reason."""
 
-    def run(found: WorkflowDetail, values: Mapping[str, Any], **by: Any) -> ActionMessage:
+    def run(found: monitor.WorkflowDetail, values: Mapping[str, Any], **by: Any) -> ActionMessage:
         options = {name: value for name, value in values.items() if name != "reason"}
         answer = operation(found.record.id, **options, **by)
         if answer.jobs:
@@ -87,7 +86,7 @@ def _make_runner(
     return run
 
 
-ACTIONS: Final[tuple[Action[WorkflowDetail], ...]] = (
+ACTIONS: Final[tuple[Action[monitor.WorkflowDetail], ...]] = (
     Action(
         name="retry",
         permission="retry_workflow",
