@@ -4,7 +4,7 @@
 # mypy: implicit-reexport
 # ruff: noqa: F401 - The imports are the exports.
 
-from backwave_django.jobs.ports import Alert, Reason
+from backwave_django.jobs.ports import Alert
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.failures import (
     MAX_MESSAGES,
@@ -31,7 +31,7 @@ from backwave_django.monitor.health.alerts import alerts, alerts_by_cause
 from backwave_django.monitor.health.doctor import examine
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.overview import Overview, overview
-from backwave_django.monitor.health.preflight import Stranded, find_stranded
+from backwave_django.monitor.health.preflight import find_stranded
 from backwave_django.monitor.health.status import status
 from backwave_django.monitor.jobs.about import JobAbout, jobs_about
 from backwave_django.monitor.jobs.checkpoints import (
@@ -73,20 +73,10 @@ from backwave_django.monitor.limits import (
     known_limits,
     limit_notes,
     limit_views,
-    rate_text,
     read_limit_key,
-    set_by,
 )
 from backwave_django.monitor.messages import commonest_first
-from backwave_django.monitor.pumps import (
-    GroupHealth,
-    PumpLiveness,
-    PumpView,
-    group_health,
-    hide_problems,
-    pump_of,
-    pump_views,
-)
+from backwave_django.monitor.pumps import PumpView, group_health, hide_problems, pump_of, pump_views
 from backwave_django.monitor.queues import (
     QueueView,
     known_queues,
@@ -117,13 +107,11 @@ from backwave_django.monitor.stats.attempts import (
     type_view,
     type_views,
 )
-from backwave_django.monitor.stats.counts import CAP, Capped, LaneCounts, job_counts, lane_counts
-from backwave_django.monitor.stats.shares import WaitingShare, waiting_shares
+from backwave_django.monitor.stats.counts import Capped, job_counts, lane_counts
+from backwave_django.monitor.stats.shares import waiting_shares
 from backwave_django.monitor.workflows import (
     MAX_NODES,
-    Gate,
     GraphNode,
-    Member,
     WorkflowDetail,
     WorkflowGraph,
     member_counts,

@@ -253,21 +253,9 @@ def rule_of(row: Schedule) -> Rule:
 
 def to_schedule_row(row: Schedule) -> ScheduleRow:
     """Return a stored schedule as the core knows it."""
-    spec = ScheduleSpec(
-        name=row.name,
-        rule=rule_of(row),
-        wire_name=row.wire_name,
-        queue=row.queue,
-        payload=row.payload,
-        payload_version=row.payload_version,
-        priority=row.priority,
-        tags=json.dumps(row.tags or {}),
-        limit_key=row.limit_key,
-        share=row.share,
-        about=row.about,
-        catch_up=row.catch_up,
-        no_overlap=row.no_overlap,
-    )
+    columns = {*ScheduleSpec.__struct_fields__} - {"rule", "tags"}
+    values = {name: getattr(row, name) for name in columns}
+    spec = ScheduleSpec(rule=rule_of(row), tags=json.dumps(row.tags or {}), **values)
     return ScheduleRow(
         spec=spec,
         created_at=row.created_at,

@@ -7,9 +7,9 @@ Their labels are names from code and settings: states, queues, groups and job ty
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import Final, NamedTuple
+from typing import Any, Final
 
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, STEPS, UNKNOWN_TYPE
@@ -52,8 +52,16 @@ def _metrics(clock: datetime) -> Iterator[Metric]:
     yield from _jobs(seen.queues, clock)
     yield _types()
     yield from _pump_metrics(seen.pumps)
-    yield _slots_wanted_metric(seen.queues, Movement(seen.queues, seen.pumps, clock=clock))
+    wanted = slots_wanted(seen.queues, Movement(seen.queues, seen.pumps, clock=clock))
+    meaning = "Slots that the group could use now. Incomplete above 10000 jobs in a queue."
+    yield _gauge("slots_wanted", meaning, "group", wanted)
     yield from _attempts()
+
+
+def _gauge(name: str, meaning: str, label: str, values: Mapping[Any, float]) -> Metric:
+    """Return a gauge that has a sample for each value of its one label."""
+    samples = [MetricSample({label: key}, value) for key, value in values.items()]
+    return Metric(f"backwave_{name}", "gauge", meaning, samples)
 
 
 def _health(found: Sequence[Alert]) -> Iterator[Metric]:
@@ -90,18 +98,9 @@ def _is_open(queue: QueueView) -> bool:
     return not queue.paused and queue.opens_at is None
 
 
-def _slots_wanted_metric(queues: Sequence[QueueView], movement: Movement) -> Metric:
-    samples = [
-        MetricSample({"group": name}, number)
-        for name, number in slots_wanted(queues, movement).items()
-    ]
-    meaning = "Slots that the group could use now. Incomplete above 10000 jobs in a queue."
-    return Metric("backwave_slots_wanted", "gauge", meaning, samples)
-
-
 def _jobs(queues: Sequence[QueueView], clock: datetime) -> Iterator[Metric]:
-    states = [MetricSample({"state": state}, count.number) for state, count in job_counts().items()]
-    yield Metric("backwave_jobs", "gauge", "Jobs in each state. Stops at 10000.", states)
+    states = {state: count.number for state, count in job_counts().items()}
+    yield _gauge("jobs", "Jobs in each state. Stops at 10000.", "state", states)
     lanes = [
         MetricSample({"queue": queue.name, "state": state}, getattr(queue.counts, state).number)
         for queue in queues
@@ -109,18 +108,12 @@ def _jobs(queues: Sequence[QueueView], clock: datetime) -> Iterator[Metric]:
     ]
     meaning = "Jobs of each queue that have not ended. Stops at 10000."
     yield Metric("backwave_queue_jobs", "gauge", meaning, lanes)
-    opened = [MetricSample({"queue": queue.name}, int(_is_open(queue))) for queue in queues]
-    meaning = "1 unless the queue is paused or closed."
-    yield Metric("backwave_queue_open", "gauge", meaning, opened)
-    ages = [
-        MetricSample(
-            {"queue": queue.name}, max((clock - oldest).total_seconds(), 0) if oldest else 0
-        )
-        for queue in queues
-        for oldest in [queue.counts.oldest_due]
-    ]
+    opened = {queue.name: int(_is_open(queue)) for queue in queues}
+    yield _gauge("queue_open", "1 unless the queue is paused or closed.", "queue", opened)
+    oldest = {queue.name: queue.counts.oldest_due for queue in queues}
+    ages = {name: max((clock - at).total_seconds(), 0) if at else 0 for name, at in oldest.items()}
     meaning = "How long the oldest due job of each queue has been due."
-    yield Metric("backwave_oldest_due_seconds", "gauge", meaning, ages)
+    yield _gauge("oldest_due_seconds", meaning, "queue", ages)
 
 
 def _pump_metrics(pumps: Iterable[PumpView]) -> Iterator[Metric]:
@@ -136,21 +129,12 @@ def _pump_metrics(pumps: Iterable[PumpView]) -> Iterator[Metric]:
     )
     running = [view.pump for view in pumps if view.pulse not in ENDED]
     groups = sorted({*get_config().groups, *(pump.group for pump in running)})
+    members = {group: [pump for pump in running if pump.group == group] for group in groups}
     for name, meaning, value in _OF_PUMPS:
-        samples = [
-            MetricSample(
-                {"group": group}, sum(value(pump) for pump in running if pump.group == group)
-            )
-            for group in groups
-        ]
-        yield Metric(f"backwave_{name}", "gauge", meaning, samples)
-    sizes = [
-        MetricSample(
-            {"group": group}, max([0, *(p.memory_bytes for p in running if p.group == group)])
-        )
-        for group in groups
-    ]
-    yield Metric("backwave_memory_bytes", "gauge", "Memory of the largest process.", sizes)
+        sums = {group: sum(map(value, own)) for group, own in members.items()}
+        yield _gauge(name, meaning, "group", sums)
+    sizes = {group: max([0, *(p.memory_bytes for p in own)]) for group, own in members.items()}
+    yield _gauge("memory_bytes", "Memory of the largest process.", "group", sizes)
 
 
 def _types() -> Metric:
@@ -176,25 +160,14 @@ class _Durations:
         self.seconds += seconds
 
 
-class _Total(NamedTuple):
-    """A row of the counts of all time."""
-
-    wire_name: str
-    queue: str
-    kind: str
-    wait_step: int
-    run_step: int
-    number: int
-    wait_seconds: float
-    run_seconds: float
-
-
 def _attempts() -> Iterator[Metric]:
     rows = AttemptCount.objects.using(get_config().database).filter(period=ALL_TIME)
     ends: Counter[tuple[str, str, str]] = Counter()
     waits: defaultdict[tuple[str, str], _Durations] = defaultdict(_Durations)
     runs: defaultdict[tuple[str, str], _Durations] = defaultdict(_Durations)
-    for row in map(_Total._make, rows.order_by("wire_name", "queue").values_list(*_Total._fields)):
+    columns = ("kind", "wait_step", "run_step", "number", "wait_seconds", "run_seconds")
+    counts = rows.values_list("wire_name", "queue", *columns, named=True)
+    for row in counts.order_by("wire_name", "queue"):
         place = (row.wire_name, row.queue)
         ends[*place, row.kind] += row.number
         if row.kind not in NOT_STARTED:

@@ -45,15 +45,6 @@ from backwave_django.store.tenant_jobs import foreign_jobs
 
 #: Parents that are named before the rest is summed up.
 MAX_PARENTS = 20
-#: Why a job waits until its due time, by how its last attempt ended.
-_DELAY_CAUSES = {
-    "failed": "failed",
-    "timed_out": "failed",
-    "lapsed": "lost",
-    "crashed": "crashed",
-    "snoozed": "snoozed",
-    "unroutable": "unroutable",
-}
 
 
 def why(job: Job, *, clock: datetime, around: ClaimContext | None = None) -> tuple[Reason, ...]:
@@ -222,17 +213,17 @@ def _explain_scheduled(job: Job, clock: datetime, around: ClaimContext) -> Itera
 
 def _describe_not_due(job: Job, clock: datetime) -> str:
     last = _last_outcome(job) if job.run else None
-    delay_cause = _DELAY_CAUSES.get(last.kind) if last is not None else None
+    ended_as = None if last is None else last.kind
     due = format_instant(job.due_at, now=clock)
-    if last is not None and delay_cause == "failed":
+    if last is not None and ended_as in {"failed", "timed_out"}:
         text = _("Attempt %(attempt)d failed (%(error)s). The next attempt is due %(time)s.")
         error = last.error_class or last.kind
         return text % {"attempt": last.attempt, "error": error, "time": due}
-    if delay_cause in {"lost", "crashed"}:
+    if ended_as in {"lapsed", "crashed"}:
         return _("The next attempt is due %(time)s.") % {"time": due}
-    if delay_cause == "snoozed":
+    if ended_as == "snoozed":
         return _("The job snoozed itself. It is due %(time)s.") % {"time": due}
-    if delay_cause == "unroutable":
+    if ended_as == "unroutable":
         text = _("No pump has been able to run this job yet. The next try is due %(time)s.")
         return text % {"time": due}
     return _("The job is due %(time)s.") % {"time": due}

@@ -45,19 +45,6 @@ NOTHING: Final = LaneCounts(
 )
 
 
-class _States(NamedTuple):
-    """How many jobs are in each state, in the order of ``JobState``."""
-
-    scheduled: int
-    awaiting: int
-    leased: int
-    succeeded: int
-    dead_lettered: int
-    quarantined: int
-    expired: int
-    cancelled: int
-
-
 class _Lane(NamedTuple):
     """The unfinished jobs of one queue, with the oldest due time of each of the ``_HALVES``."""
 
@@ -90,8 +77,7 @@ _STATES: Final = Statement(
     "SELECT "
     + ", ".join(
         f"{_LIVE.get(state) or _count(_ENDED.format(state=state))} AS {state}" for state in JobState
-    ),
-    _States,
+    )
 )
 
 
