@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from functools import partial
-from types import TracebackType
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -120,12 +119,7 @@ class Workflow:
         self._open = True
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._open = False
         if kind is None and self._jobs:
             if self._thread is not None:
@@ -137,13 +131,8 @@ class Workflow:
             self._thread = await sync_to_async(_ThreadValues)(carrier.read(), carrier.read)
         return self.__enter__()
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        await sync_to_async(self.__exit__)(kind, error, trace)
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await sync_to_async(self.__exit__)(kind)
 
     @property
     def handle(self) -> WorkflowHandle:

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from datetime import datetime, timedelta
-from types import TracebackType
 from typing import Any, Final, Self
 from uuid import UUID
 
@@ -109,12 +108,7 @@ class Harness:
             self._exits = exits.pop_all()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         exits, self._exits = self._exits, None
         if exits is not None:
             exits.close()

@@ -7,7 +7,7 @@ import signal
 import threading
 from collections.abc import Callable, Collection
 from datetime import timedelta
-from types import FrameType, TracebackType
+from types import FrameType
 from typing import Final, Self
 
 from backwave_django.core.bounds import EXIT_GRACE
@@ -112,12 +112,7 @@ class StopSignals:
                 self._before[signum] = signal.signal(signum, self._on_signal)
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if self._ends_process and kind is None:
             self.ignore()
             return
