@@ -142,8 +142,9 @@ def schedule(
     ... @backwave.job("reports.nightly")
     ... def nightly(): ...
     """
-    rule = _rule(cron, every, timezone)
-    checked = _validate_schedule(name, catch_up)
+    _rule(cron, every, timezone)  # Wrong arguments raise here, before there is a job type.
+    _validate_schedule(name, catch_up)
+    options: dict[str, Any] = {"every": every, "timezone": timezone, "catch_up": catch_up}
 
     def declare(scheduled: JobOrTask) -> JobOrTask:
         job_type = as_job(scheduled)
@@ -151,18 +152,7 @@ def schedule(
             raise InvalidDeclaration(
                 "@backwave.schedule goes above @backwave.job or @task: it schedules a job type"
             )
-        call: Signature = Signature(job_type.options(), (), {})
-        call.check_schedulable()
-        _declare(
-            DeclaredSchedule(
-                name=checked[0],
-                rule=rule,
-                timezone=timezone,
-                catch_up=checked[1],
-                no_overlap=no_overlap,
-                call=call,
-            )
-        )
+        _declare(describe_schedule(name, cron, job=job_type, no_overlap=no_overlap, **options))
         return scheduled
 
     return declare
@@ -314,7 +304,7 @@ def _check_answer(name: str, answer: ScheduleAnswer) -> None:
 
 
 def describe_schedule(
-    name: str,
+    name: str | None,
     cron: str | None,
     *,
     job: object,
@@ -367,18 +357,13 @@ def _without_arguments(job: object) -> Signature:
 
 def spec_for_user(
     *,
-    name: str,
     wire_name: str,
     arguments: object,
-    cron: str | None = None,
-    every: Duration | None = None,
-    timezone: str = "UTC",
     queue: str | None = None,
     priority: int | None = None,
-    catch_up: str = CatchUp.SKIP,
-    no_overlap: bool = False,
+    **options: Any,
 ) -> ScheduleSpec:
-    """Return the schedule that an operator creates in the admin.
+    """Return the schedule that an operator creates in the admin. See ``spec_of`` for ``options``.
 
     ``arguments`` is a list, or a dictionary of arguments by name. If ``queue`` or ``priority`` is
     ``None``, that of the job type applies. Raises ``UnknownJobType`` if the job type does not exist
@@ -388,15 +373,7 @@ def spec_for_user(
     args, kwargs = _call(arguments)
     call: Signature = Signature(job_type.options(queue=queue, priority=priority), args, kwargs)
     call.check_schedulable()
-    return spec_of(
-        call,
-        name=name,
-        cron=cron,
-        every=every,
-        timezone=timezone,
-        catch_up=catch_up,
-        no_overlap=no_overlap,
-    )
+    return spec_of(call, **options)
 
 
 def spec_of(
