@@ -70,7 +70,7 @@ def insert_plain(session: Session, jobs: Sequence[NewJob]) -> list[datetime]:
     if len(jobs) == 1 and now is None:  # most requests enqueue one job, so this is a shortcut
         row = job_row(jobs[0], now=None)
         return [session.executor.fetch(_alone(_given([row])), row)[0].created_at]
-    created = _insert(session, [job_row(job, now=now) for job in jobs], keyed=False)
+    created = session.database.insert(session, [job_row(job, now=now) for job in jobs], keyed=False)
     return [created[job.id] for job in jobs]
 
 
@@ -99,7 +99,7 @@ def insert_related(
         elif job.parents:
             row["state"] = JobState.AWAITING.value
         rows.append(row)
-    return set(_insert(session, rows, keyed=True))
+    return set(session.database.insert(session, rows, keyed=True))
 
 
 _SUPERSEDED: Final = {
@@ -138,11 +138,6 @@ def job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
         "cause": None,
         "terminal_at": None,
     }
-
-
-def _insert(session: Session, rows: Sequence[NewRow], *, keyed: bool) -> dict[UUID, datetime]:
-    """Insert rows. Return the creation time, by ID, of those whose unique keys were free."""
-    return session.database.insert(session, rows, keyed=keyed)
 
 
 def insert_one_by_one(
