@@ -8,6 +8,8 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from msgspec.structs import asdict
+
 from backwave_django.core.durations import stored_duration
 from backwave_django.core.lifecycle.leases import (
     DIED,
@@ -82,27 +84,15 @@ class RunningPump(NamedTuple):
 
 def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
     """Write the pump's registry row again; see ``Store.register``."""
-    session.executor.execute(
-        _REGISTER,
-        {
-            "id": pump.id,
-            "group": pump.group,
-            "node": pump.node,
-            "hostname": pump.hostname,
-            "pid": pump.pid,
-            "boot_id": pump.boot_id,
-            "pid_namespace": pump.pid_namespace,
-            "version": pump.version,
-            "queues": json.dumps(list(pump.queues)),
-            "wire_names": json.dumps(dict(pump.wire_names)),
-            "settings": json.dumps(dict(pump.settings)),
-            "pool_size": pump.pool_size,
-            "lease_seconds": pump.lease_duration.total_seconds(),
-            "health": PumpHealth.HEALTHY.value,
-            "started_at": pump.started_at,
-            "now": now,
-        },
-    )
+    row = asdict(pump) | {
+        "queues": json.dumps(list(pump.queues)),
+        "wire_names": json.dumps(dict(pump.wire_names)),
+        "settings": json.dumps(dict(pump.settings)),
+        "lease_seconds": pump.lease_duration.total_seconds(),
+        "health": PumpHealth.HEALTHY.value,
+        "now": now,
+    }
+    session.executor.execute(_REGISTER, row)
     return session.clock()
 
 

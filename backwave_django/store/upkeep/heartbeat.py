@@ -11,6 +11,8 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from msgspec.structs import asdict
+
 from backwave_django.core.lifecycle.leases import Beat, BeatAnswer, LeaseHealth, Progress, Renewal
 from backwave_django.core.texts import make_storable
 from backwave_django.store.sql.session import Session
@@ -166,7 +168,7 @@ def _line(progress: Progress, beat: Beat, now: datetime) -> dict[str, object]:
 
 def _parameters(beat: Beat, *, now: datetime) -> dict[str, Any]:
     status = beat.status
-    return {
+    return asdict(status) | {
         "pump": beat.pump_id,
         "leases": list(beat.leases),
         "expires": now + beat.lease_duration,
@@ -174,12 +176,5 @@ def _parameters(beat: Beat, *, now: datetime) -> dict[str, Any]:
         "now": now,
         "health": status.health.value,
         "problem": make_storable(status.problem),
-        "executing": status.executing,
-        "abandoned": status.abandoned,
-        "succeeded": status.succeeded,
-        "failed": status.failed,
         "memory": status.memory_bytes,
-        "call_rate": status.call_rate,
-        "call_share": status.call_share,
-        "hint_rate": status.hint_rate,
     }
