@@ -176,7 +176,7 @@ class Pump:
                 self._halt(client, f"{type(error).__name__}: {error}")
             finally:
                 self._workers.close()
-                client.close()
+                client.store.close()
         except Exception as error:
             logger.exception("%s: halted", self.name)
             self.ending = self.ending or PumpExit(problem=f"{type(error).__name__}: {error}")
@@ -201,7 +201,7 @@ class Pump:
             try:
                 client.start()
             except StoreUnavailable as error:
-                client.drop()
+                client.store.drop()
                 self.vitals.note_fault((beat,), str(error))
             else:
                 self.vitals.note_answer(beat)
@@ -265,7 +265,7 @@ class Pump:
         if self.recorder is not None:
             version = self.info.version
             save_recording(self.recorder, pump=self.name, problem=problem, version=version)
-        client.drop()
+        client.store.drop()
         self._retire(client, problem=problem)
 
     def _retire(self, client: StoreClient, *, problem: str) -> None:
@@ -354,7 +354,8 @@ class _Loop:
         self._workers.watch()
         # A job may hold the lock that the store waits for, and only its timeout would end that.
         timeout_at = self._driver.timeout_at
-        self._client.limit_lock_wait(None if timeout_at is None else self._seconds(timeout_at))
+        seconds = None if timeout_at is None else self._seconds(timeout_at)
+        self._client.store.limit_lock_wait(seconds)
         match command:
             case Turn():
                 first, second = self._client.turn(command)

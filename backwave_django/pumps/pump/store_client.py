@@ -89,7 +89,7 @@ class StoreClient:
         tally: AttemptCounter,
         greeting: Callable[[PumpStore, datetime], object] | None = None,
     ) -> None:
-        self._store = store
+        self.store = store
         self._clock = clock
         self._info = info
         self._vitals = vitals
@@ -104,15 +104,15 @@ class StoreClient:
     def start(self) -> None:
         """Register, and do the startup work once. Raises ``StoreError``."""
         self.register()
-        self._store.retry_unroutable(self._info.queues, now=self._clock.now())
+        self.store.retry_unroutable(self._info.queues, now=self._clock.now())
         if self._on_connect is not None:
-            self._on_connect(self._store, self._clock.now())
+            self._on_connect(self.store, self._clock.now())
             self._on_connect = None
 
     def register(self) -> None:
         """Write the pump's registry row. Raises ``StoreError``."""
         sent_at = self._clock.mark()
-        database_clock = self._store.register(self._info, now=self._clock.now())
+        database_clock = self.store.register(self._info, now=self._clock.now())
         received_at = self._clock.mark()
         if not self._clock.observe(database_clock, sent_at=sent_at, received_at=received_at):
             self._measure()
@@ -134,7 +134,7 @@ class StoreClient:
         try:
             outcomes = self._prepare_report(report.outcomes)
             sent_at, now = self._clock.mark(), self._clock.now()
-            reported, claimed = self._store.turn(outcomes, claim.request, now=now)
+            reported, claimed = self.store.turn(outcomes, claim.request, now=now)
             self._observe_clock(claimed, sent_at=sent_at)
         except TurnFailed as error:
             self._vitals.note_answer(report)
@@ -150,20 +150,8 @@ class StoreClient:
 
     def retire(self, *, problem: str) -> None:
         """Note in the registry that the pump ended. Raises ``StoreError``."""
-        self._store.retire(pump_id=self._info.id, problem=problem, now=self._clock.now())
+        self.store.retire(pump_id=self._info.id, problem=problem, now=self._clock.now())
         self._count_attempts()
-
-    def limit_lock_wait(self, seconds: float | None) -> None:
-        """Let the next commands wait no longer than this for a lock that a job may hold."""
-        self._store.limit_lock_wait(seconds)
-
-    def drop(self) -> None:
-        """Forget the connection; the next command opens a new one."""
-        self._store.drop()
-
-    def close(self) -> None:
-        """Close the connection permanently."""
-        self._store.close()
 
     def _prepare_report(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
         """Store the results of Celery's tasks, and return the outcomes as the store gets them.
@@ -180,7 +168,7 @@ class StoreClient:
         new = self._progress.results or []
         count = len(new)  # Workers may append more meanwhile.
         again = [self._locked[each.lease_id] for each in outcomes if each.lease_id in self._locked]
-        locked = self._store.write_successes([*again, *new[:count]])
+        locked = self.store.write_successes([*again, *new[:count]])
         del new[:count]
         for each in again:
             self._locked.pop(each.lease_id, None)
@@ -198,7 +186,7 @@ class StoreClient:
 
     def _execute(self, command: c.StoreCommand) -> e.Event:
         sent_at, now = self._clock.mark(), self._clock.now()
-        store = self._store
+        store = self.store
         match command:
             case c.Claim():
                 claimed = store.claim(command.request, now=now)
@@ -223,7 +211,7 @@ class StoreClient:
         now: datetime,
         sent_at: float,
     ) -> e.Event:
-        store = self._store
+        store = self.store
         match command:
             case c.Recover():
                 answer = store.recover(pump_id=self._info.id, held=command.held, now=now)
@@ -246,12 +234,12 @@ class StoreClient:
         sent_at: float,
     ) -> e.Event:
         if isinstance(command, c.LoadDueSchedules):
-            due = self._store.load_due_schedules(command.query, now=now)
+            due = self.store.load_due_schedules(command.query, now=now)
             return e.SchedulesLoaded(answer=self._observe_clock(due, sent_at=sent_at))
         if isinstance(command, c.LoadSchedules):
-            loaded = self._store.load_schedules(after=command.after, limit=command.limit)
+            loaded = self.store.load_schedules(after=command.after, limit=command.limit)
             return e.SchedulesLoaded(answer=self._observe_clock(loaded, sent_at=sent_at))
-        enqueued = self._store.enqueue_runs(command.decisions, now=now)
+        enqueued = self.store.enqueue_runs(command.decisions, now=now)
         return e.RunsEnqueued(answer=self._observe_clock(enqueued, sent_at=sent_at))
 
     def _beat(self, command: c.Heartbeat, *, now: datetime, sent_at: float) -> e.Event:
@@ -266,7 +254,7 @@ class StoreClient:
             renews=command.renews,
         )
         try:
-            answer = self._observe_clock(self._store.heartbeat(beat, now=now), sent_at=sent_at)
+            answer = self._observe_clock(self.store.heartbeat(beat, now=now), sent_at=sent_at)
             if not answer.registered:
                 self.register()
         except (StoreUnavailable, StoreBroken):
@@ -287,19 +275,19 @@ class StoreClient:
         if not counts:
             return
         try:
-            self._store.add_attempts(counts)
+            self.store.add_attempts(counts)
         except StoreUnavailable as error:
-            self._store.drop()
+            self.store.drop()
             self._tally.put_back(counts)
             logger.debug("could not store the counts of attempts, retrying: %s", error)
         except StoreBroken:
             logger.exception("could not store the counts of %d attempts", len(counts))
 
     def _dispose(self, command: c.Dispose, *, now: datetime, sent_at: float) -> e.Event:
-        answer = self._store.dispose(pumps=command.pumps, now=now)
+        answer = self.store.dispose(pumps=command.pumps, now=now)
         for pump_id in command.pumps:
             # Retire them last: while their leases exist, the next node must find them too.
-            self._store.retire(pump_id=pump_id, problem=DIED, now=now)
+            self.store.retire(pump_id=pump_id, problem=DIED, now=now)
         return e.Disposed(answer=self._observe_clock(answer, sent_at=sent_at))
 
     def _observe_clock(self, answer: Answer, *, sent_at: float) -> Answer:
@@ -315,7 +303,7 @@ class StoreClient:
         before = self._clock.now()
         for _ in range(_MEASUREMENTS):
             sent_at = self._clock.mark()
-            database_clock = self._store.register(self._info, now=self._clock.now())
+            database_clock = self.store.register(self._info, now=self._clock.now())
             received_at = self._clock.mark()
             self._clock.adopt(database_clock, sent_at=sent_at, received_at=received_at)
             if received_at - sent_at < _QUICK_SECONDS:
@@ -325,7 +313,7 @@ class StoreClient:
     def _fault(self, commands: tuple[c.StoreCommand, ...], error: Exception) -> e.StoreFaulted:
         fatal = not isinstance(error, StoreUnavailable)
         if not fatal:
-            self._store.drop()
+            self.store.drop()
         self._vitals.note_fault(commands, str(error))
         return e.StoreFaulted(commands=commands, problem=str(error), fatal=fatal)
 

@@ -52,7 +52,7 @@ def exchange(pump, transactional_db):
     )
     exchange.start()
     yield exchange
-    exchange.close()
+    store.close()
 
 
 def claim(pump, *, limit=10):
