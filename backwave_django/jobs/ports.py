@@ -30,23 +30,18 @@ class Intake(Protocol):
 
     def clock(self) -> datetime:
         """Return the database's time, or that of an open harness."""
-        ...
 
     def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Insert ``jobs`` on the jobs' database, in the transaction that is open there."""
-        ...
 
     def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Insert a workflow with its jobs, in the same transaction."""
-        ...
 
     def put_schedule(self, spec: ScheduleSpec, *, owner: str, now: datetime) -> ScheduleAnswer:
         """Create or change a schedule, in the same transaction."""
-        ...
 
     def drop_schedule(self, name: str, *, owner: str) -> ScheduleAnswer:
         """Delete a schedule, in the same transaction."""
-        ...
 
 
 class JobProgress(NamedTuple):
@@ -165,23 +160,18 @@ class Ancestors(Protocol):
 
     def parents(self, job_id: UUID) -> tuple[JobRecord, ...]:
         """Return the jobs that this one waited for, in the order in which it named them."""
-        ...
 
     def records(self, job_ids: Sequence[UUID]) -> tuple[JobRecord, ...]:
         """Return those of the jobs that exist, in the same order."""
-        ...
 
     def ancestor(self, job_id: UUID, wanted: UUID) -> JobRecord | None:
         """Return the job ``wanted``, if this one waited for it, directly or through others."""
-        ...
 
     def ancestors_of(self, job_id: UUID, wire_names: Sequence[str]) -> tuple[JobRecord, ...]:
         """Return ancestors of a type, at most two: enough to tell whether there is only one."""
-        ...
 
     def step(self, workflow_id: UUID, name: str) -> UUID | None:
         """Return the job of a named step of a workflow."""
-        ...
 
 
 class WorkflowRecord(Struct, frozen=True, kw_only=True):

@@ -58,7 +58,6 @@ class Callee(Protocol[P, R_co]):
 
     def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R_co]:
         """Return a call to enqueue later."""
-        ...
 
 
 class _ThreadValues:

@@ -72,14 +72,12 @@ class Observers(Protocol):
     @property
     def states(self) -> frozenset[JobState]:
         """The terminal states that have an observer."""
-        ...
 
     def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
         """Return a job for each observer of this end, without unique key and parents.
 
         There is none for the end of an observer's own job.
         """
-        ...
 
 
 class NoObservers:

@@ -20,7 +20,6 @@ class Runnable(Protocol[P, R_co]):
 
     def run(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
         """Run the job function."""
-        ...
 
 
 class JobDecorator(Protocol):

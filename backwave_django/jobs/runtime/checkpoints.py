@@ -48,23 +48,18 @@ class CheckpointStore(Source, Protocol):
 
     def refuse_transaction(self) -> None:
         """Raise ``InsideTransaction`` if the job function has opened one, on any database."""
-        ...
 
     def transaction(self) -> AbstractContextManager[None]:
         """Open a transaction on the jobs' database. Raises ``InsideTransaction`` if nested."""
-        ...
 
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
         """Save a value in the open transaction; false if that must not be committed."""
-        ...
 
     def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:
         """Save new values after the lease has ended; false if another attempt has begun."""
-        ...
 
     def reconnect(self, error: Exception, *, tries: int) -> bool:
         """Drop a connection that has failed, and pause. Return whether to try again."""
-        ...
 
 
 class NoCheckpointStore:

@@ -26,11 +26,9 @@ class Guard(Protocol):
 
     def run(self, call: Callable[[], T]) -> T:
         """Return what ``call`` returns, on this thread."""
-        ...
 
     async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
         """Await ``call()`` in this task, and return its result."""
-        ...
 
 
 class JobFunction:

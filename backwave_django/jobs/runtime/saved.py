@@ -21,7 +21,6 @@ class Source(Protocol):
 
     def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:
         """Return the named checkpoints, or all of them without their values. Oldest first."""
-        ...
 
 
 class SavedValues:
