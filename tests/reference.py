@@ -158,7 +158,7 @@ def permissions() -> str:
 
 def checks() -> str:
     """Return a list of the system checks with their messages and hints."""
-    from backwave_django.checks import atomic  # noqa: PLC0415 - after Django's setup
+    from backwave_django.checks import declarations  # noqa: PLC0415 - after Django's setup
     from backwave_django.checks.settings import _warn_of_unserved  # noqa: PLC0415 - as above
 
     found = {}
@@ -171,7 +171,7 @@ def checks() -> str:
                     found[number] = [_text(node.args[0]), _text(values.get("hint"))]
     # These texts are not literals in the call.
     found["backwave.I001"][0] = "A setting has a [deprecated form](../how-to/operate/upgrade.md)."
-    found["backwave.E035"][1] = atomic.ONE_PUMP
+    found["backwave.E035"][1] = declarations.ONE_PUMP
     paste = 'In BACKWAVE["GROUPS"]["…"], set "QUEUES": ….'
     for number, user in (("backwave.W001", "…"), ("backwave.W044", "Celery")):
         found[number] = [_warn_of_unserved(["…"], [user]).replace("'…'", "…"), paste]

@@ -5,10 +5,8 @@ of its check; the other ids, and the warnings, belong to the rest of the project
 """
 
 from backwave_django.checks import (  # noqa: F401 - Importing them registers their checks.
-    atomic,
     databases,
     declarations,
-    event_loop,
     mail,
     settings,
     tasks,

@@ -1,20 +1,29 @@
-"""Checks of what code declares: schedules, and job types that need their own process."""
+"""Checks of what code declares: schedules, and what job types need from their pumps."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import Final
 
 from django.core import checks
+from django.db import connections
+from django.utils.module_loading import import_string
 
-from backwave_django.checks.settings import TAG
+from backwave_django import conf
+from backwave_django.checks.settings import TAG, Messages, config_check
 from backwave_django.compat.limits import SameKey
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, UsageError
 from backwave_django.jobs.declare.registry import AnyJobType, registry
 from backwave_django.jobs.schedules import schedules
-from backwave_django.pumps.limitations import CAN_ISOLATE, IS_LINUX
+from backwave_django.pumps.limitations import CAN_ISOLATE, IS_LINUX, ONE_PUMP
+
+#: psycopg's number for READ COMMITTED, PostgreSQL's default; higher ones are stricter.
+READ_COMMITTED = 2
+#: Threads are cheap up to here. PostgreSQL allows 100 connections by default.
+_MAX_THREADS: Final = 200
 
 
 @checks.register(TAG)
@@ -77,3 +86,76 @@ def check_schedules(**_kwargs: object) -> list[checks.CheckMessage]:
             )
         ]
     return []
+
+
+@config_check
+def check_atomic(config: conf.Config) -> Messages:
+    """Report atomic job types that cannot work as the settings are. Opens no connection."""
+    atomic = [job_type.wire_name for job_type in registry.all() if job_type.atomic]
+    if atomic and connections[config.database].vendor == "sqlite":
+        yield from _sqlite_errors(atomic[0], config)
+    elif atomic:
+        yield from _isolation_errors(atomic[0], config)
+
+
+def _sqlite_errors(wire_name: str, config: conf.Config) -> Messages:
+    for group in config.groups.values():
+        if group.pumps > 1:
+            yield checks.Error(
+                f'{wire_name!r} is atomic and jobs are stored in SQLite, but group "{group.name}" '
+                f"has {group.pumps} pumps.",
+                hint=ONE_PUMP,
+                id="backwave.E035",
+            )
+
+
+def _isolation_errors(wire_name: str, config: conf.Config) -> Messages:
+    level = connections[config.database].settings_dict["OPTIONS"].get("isolation_level")
+    if isinstance(level, int) and level > READ_COMMITTED:  # Django refuses other types
+        yield checks.Error(
+            f'{wire_name!r} is atomic, and DATABASES["{config.database}"] has an isolation_level '
+            "above READ COMMITTED. Jobs longer than one heartbeat could never commit.",
+            hint="Remove isolation_level from OPTIONS. Lock rows in jobs that need more isolation.",
+            id="backwave.E036",
+        )
+
+
+@config_check
+def check_event_loop(config: conf.Config) -> Messages:
+    """Warn about settings that make each of very many jobs take a thread."""
+    yield from _sync_middleware_warnings(config)
+    yield from _sync_job_warnings(config)
+
+
+def _sync_middleware_warnings(config: conf.Config) -> Messages:
+    names = [job_type.wire_name for job_type in registry.all() if job_type.is_async]
+    for path in config.middleware if names else ():
+        try:
+            is_capable = getattr(import_string(path), "async_capable", False)
+        except ImportError:
+            continue  # check_paths reports this
+        if not is_capable:
+            yield checks.Warning(
+                f"Middleware {path!r} is for plain functions only, so each running async job, such "
+                f"as one of {names[0]!r}, takes a thread.",
+                hint="Make it wrap async handlers too, and decorate it with Django's "
+                "sync_and_async_middleware.",
+                id="backwave.W010",
+            )
+
+
+def _sync_job_warnings(config: conf.Config) -> Messages:
+    for group in config.groups.values():
+        plain = [
+            job_type.wire_name
+            for job_type in registry.all()
+            if job_type.queue in group.queues and not job_type.is_async
+        ]
+        if plain and group.pool_size > _MAX_THREADS:
+            yield checks.Warning(
+                f'Group "{group.name}" runs up to {group.pool_size} jobs at the same time, and '
+                f"each job of {plain[0]!r} takes a thread, and perhaps a database connection.",
+                hint="Give async jobs a queue and a group of their own, and this group fewer "
+                "slots.",
+                id="backwave.W013",
+            )

@@ -9,8 +9,8 @@ from django.test import override_settings
 from psycopg import IsolationLevel
 
 from backwave_django import conf
-from backwave_django.checks import atomic as atomic_checks
-from backwave_django.checks.atomic import check_atomic
+from backwave_django.checks import declarations
+from backwave_django.checks.declarations import check_atomic
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import Registry
@@ -30,7 +30,7 @@ def body() -> None: ...
 def job_types(monkeypatch):
     """A registry with one atomic job type, and one that is not."""
     registry = Registry()
-    for module in (atomic_checks, sqlite_guard):
+    for module in (declarations, sqlite_guard):
         monkeypatch.setattr(module, "registry", registry)
     registry.add(JobType(body, Declaration(wire_name="shop.plain")))
     registry.add(JobType(body, Declaration(wire_name="shop.pay", atomic=True)))
@@ -45,7 +45,7 @@ def databases(monkeypatch):
         values = copy.deepcopy(settings.DATABASES)
         engine = f"django.db.backends.{engine}"
         values["default"] = {**values["default"], "ENGINE": engine, "OPTIONS": options}
-        monkeypatch.setattr(atomic_checks, "connections", ConnectionHandler(values))
+        monkeypatch.setattr(declarations, "connections", ConnectionHandler(values))
 
     return see
 
@@ -71,7 +71,7 @@ def test_settings_that_suit_atomic_jobs_are_clean(databases, engine):
 
 
 def test_without_atomic_jobs_there_is_nothing_to_say(databases, monkeypatch):
-    monkeypatch.setattr(atomic_checks, "registry", Registry())
+    monkeypatch.setattr(declarations, "registry", Registry())
     databases("sqlite3")
     with override_settings(BACKWAVE=TWO):
         assert check_atomic() == []

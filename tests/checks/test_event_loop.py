@@ -3,8 +3,8 @@
 import pytest
 from django.test import override_settings
 
-from backwave_django.checks import event_loop
-from backwave_django.checks.event_loop import check_event_loop
+from backwave_django.checks import declarations
+from backwave_django.checks.declarations import check_event_loop
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import Registry
 
@@ -24,7 +24,7 @@ async def waiting() -> None: ...
 def job_types(monkeypatch):
     """A registry with one async job type."""
     registry = Registry()
-    monkeypatch.setattr(event_loop, "registry", registry)
+    monkeypatch.setattr(declarations, "registry", registry)
     registry.add(JobType(waiting, Declaration(wire_name="shop.ask", queue="llm")))
     return registry
 
