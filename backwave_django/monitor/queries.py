@@ -30,10 +30,8 @@ from backwave_django.monitor.formats import (
 from backwave_django.monitor.health.alerts import alerts, alerts_by_cause
 from backwave_django.monitor.health.doctor import examine
 from backwave_django.monitor.health.migrations import find_unapplied
-from backwave_django.monitor.health.overview import Overview, overview
+from backwave_django.monitor.health.overview import Overview, overview, status
 from backwave_django.monitor.health.preflight import find_stranded
-from backwave_django.monitor.health.status import status
-from backwave_django.monitor.jobs.about import JobAbout, jobs_about
 from backwave_django.monitor.jobs.checkpoints import (
     Step,
     have_saved,
@@ -44,7 +42,14 @@ from backwave_django.monitor.jobs.checkpoints import (
     waits_of,
     workflows_of,
 )
-from backwave_django.monitor.jobs.details import AttemptDetail, JobDetail, Relative, read_job
+from backwave_django.monitor.jobs.details import (
+    AttemptDetail,
+    JobAbout,
+    JobDetail,
+    Relative,
+    jobs_about,
+    read_job,
+)
 from backwave_django.monitor.jobs.explain import explain, paused_text, why
 from backwave_django.monitor.jobs.records import (
     DatabaseAncestors,

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from backwave_django import monitor
 from backwave_django.models import Job
-from backwave_django.monitor.jobs import about as subjects
+from backwave_django.monitor.jobs import details
 from testproject.shop.models import Customer, Order
 from tests.admin.conftest import text_of
 from tests.support.factories import (
@@ -105,11 +105,11 @@ def test_page_reads_as_much_for_many_jobs_as_for_a_few(supporter, order):
     client, counts = supporter(), []
     client.get(page_of(order))  # Django remembers some of what it has read
     for _ in range(2):
-        for _ in range(subjects.MAX_SHOWN):
+        for _ in range(details.MAX_ABOUT):
             about(order)
         with CaptureQueriesContext(connection) as captured:
             text = text_of(client.get(page_of(order)))
-        assert text.count("shop.send_receipt") == subjects.MAX_SHOWN
+        assert text.count("shop.send_receipt") == details.MAX_ABOUT
         counts.append(len(captured))
     assert counts[0] == counts[1]
 

@@ -1,4 +1,4 @@
-"""Everything about one job that a page or a command shows."""
+"""What pages and commands show of one job, and of the few jobs about one subject."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.ports import Reason
+from backwave_django.jobs.runtime.carried import load_tenants
 from backwave_django.models import (
     Checkpoint,
     Dependency,
@@ -27,13 +28,17 @@ from backwave_django.models import (
 from backwave_django.monitor.jobs.checkpoints import SavedSteps, saved_steps
 from backwave_django.monitor.jobs.claim_context import ClaimContext
 from backwave_django.monitor.jobs.explain import headline, iter_reasons, why
+from backwave_django.monitor.jobs.selection import of_tenant
 from backwave_django.monitor.pumps import PumpView, view
+from backwave_django.store import load_database
 from backwave_django.store.tenant_jobs import foreign_jobs
 
 #: These limits keep the page fast for a job that was requeued for months.
 MAX_OUTCOMES = 100
 MAX_ACTIONS = 50
 MAX_EDGES = 50
+#: Jobs about one subject that are shown. The list of jobs has all of them.
+MAX_ABOUT = 10
 #: Characters of a payload that a list reads.
 SHORT_PAYLOAD = 4_000
 #: Columns that only some users may see.
@@ -175,3 +180,31 @@ def _relatives(job_id: UUID, *, here: str, there: str) -> tuple[Relative, ...]:
         Relative(other, found.get(other), edge.mode, edge.settled)
         for other, edge in zip(ids, edges, strict=True)
     )
+
+
+class JobAbout(NamedTuple):
+    """A job with the one reason to read first; there is none for a job that succeeded."""
+
+    job: Job
+    reason: str
+
+
+def jobs_about(text: str, *, clock: datetime, pauses: bool = True) -> Sequence[JobAbout]:
+    """Return the jobs about a subject that have not ended, then those that ended last."""
+    jobs = of_tenant(Job.objects.using(get_config().database))
+    jobs = jobs.filter(about=text).defer(*SENSITIVE_JOB)
+    if (tenants := load_tenants()) and not tenants.private_schema() and tenants.has_own_rows(text):
+        # In a tenant, the same key names another row than in the public schema.
+        jobs = jobs.exclude(tags__has_key=tenants.KEY)
+    ordered = jobs.order_by("-terminal_at", "-pk")  # the index has this order, also for NULL
+    # Some databases sort if the order names a constant column.
+    newest = jobs.order_by("-pk") if load_database(jobs.db).is_stepwise else ordered
+    alive = list(newest.filter(terminal_at__isnull=True)[:MAX_ABOUT])
+    ended = ordered.filter(terminal_at__isnull=False)
+    found = [*alive, *ended[: MAX_ABOUT - len(alive)]]
+    around = ClaimContext(alive, clock=clock, pauses=pauses)
+
+    def reason(job: Job) -> str:
+        return "" if job.state == JobState.SUCCEEDED else headline(iter_reasons(job, clock, around))
+
+    return [JobAbout(job, reason(job)) for job in found]
