@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import Context
 from datetime import datetime, timedelta
 from functools import partial
@@ -153,7 +153,7 @@ class Workers:
 
     def assignments(self) -> tuple[Assignment, ...]:
         """Return those whose functions still run, even if they have lost their slots."""
-        return tuple(self._all())
+        return (*tuple(self._running.values()), *tuple(self._replaced.values()))
 
     def ended_job(self, lease_id: UUID) -> LeasedJob | None:
         """Return the job that recently ended under a lease, if its result still counted."""
@@ -161,7 +161,7 @@ class Workers:
 
     def stop_all(self, max_wait: timedelta) -> None:
         """Signal the shutdown to all running jobs, which are cancelled after ``max_wait``."""
-        for assignment in self._all():
+        for assignment in self.assignments():
             assignment.signals.stop(max_wait)
         self._work_queue.release()
 
@@ -180,7 +180,7 @@ class Workers:
 
     def cancel_all(self, reason: CancelReason) -> None:
         """Ask every job function to stop."""
-        for assignment in self._all():
+        for assignment in self.assignments():
             assignment.signals.cancel(reason)
 
     def abandon(self, lease_id: UUID) -> None:
@@ -213,16 +213,12 @@ class Workers:
 
     def close(self) -> None:
         """Let all threads end, and wait for those that run no job function."""
-        busy = {assignment.thread for assignment in self._all()}
+        busy = {assignment.thread for assignment in self.assignments()}
         self._work_queue.release()
         self._work_queue.put([None] * len(self._threads))
         for thread in self._threads:
             if thread not in busy:
                 thread.join(_JOIN_SECONDS)
-
-    def _all(self) -> Iterator[Assignment]:
-        yield from tuple(self._running.values())
-        yield from tuple(self._replaced.values())
 
     def _begin_tasks(self, assignments: Sequence[Assignment]) -> None:
         if assignments:
