@@ -48,11 +48,6 @@ DIFFERENCES = (
         changes={r"\d property (body_encoding|delivery_info|delivery_tag)": ""},
     ),
     Difference(
-        "each one gets `worker_init`",
-        ("signal:celeryd_init", "signal:celeryd_after_setup", "signal:worker_init"),
-        changes={"$": " (4 times)"},
-    ),
-    Difference(
         "`worker_before_create_process`",
         ("signal:worker_before_create_process",),
         changes={".+": ""},

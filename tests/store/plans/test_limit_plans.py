@@ -10,9 +10,9 @@ from django.db import connection
 
 from backwave_django import models
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.backends.base import _TRY_LOCKS
 from backwave_django.store.claim.limited import _CHOSEN, _USED, _USED_AND_CHOSEN
 from backwave_django.store.claim.survey import KEYS_AFTER, SHARES_AFTER
+from backwave_django.store.sql.session import _TRY_LOCKS
 from backwave_django.store.sql.statements import Statement
 from tests.store.plans.test_plans import kept_plan, nodes, sqlite_steps
 from tests.support.builders import ACTOR, T0, claim_request, new_job
