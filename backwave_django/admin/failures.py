@@ -67,6 +67,7 @@ class FailureListRow(Struct, frozen=True):
     rest: Job | None
     sample_url: str
     sample: str
+    causes: tuple[str, ...]
     messages: Sequence[MessageRow]
     #: The jobs that have other messages, or whose messages were not read.
     others: monitor.Capped
@@ -184,6 +185,7 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
             rest=None if trial is None else trial.rest,
             sample_url="" if sample is None else self.url("change", sample.job_id, model="job"),
             sample="" if sample is None else excerpt(sample),
+            causes=() if sample is None else sample.causes,
             job_actions=_job_actions(request, row),
             buttons=self.buttons(request, row, name),
         )

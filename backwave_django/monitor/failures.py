@@ -19,7 +19,7 @@ from backwave_django.jobs.runtime.carried import tenant_tags
 from backwave_django.models import Dependency, FailureGroup, Job, OperatorAction, Outcome
 from backwave_django.models.choices import FAILING_STATES
 from backwave_django.monitor.labels import kind_label
-from backwave_django.monitor.messages import MAX_READ, code_of, fold, sum_up
+from backwave_django.monitor.messages import MAX_READ, code_of, fold, raised_in, sum_up
 from backwave_django.monitor.stats.counts import CAP, Capped
 from backwave_django.store import default_store
 from backwave_django.store.sql.executor import Executor
@@ -30,6 +30,8 @@ from backwave_django.store.sql.steps import for_each
 MAX_GROUPS: Final = 200
 #: The maximum number of messages that are shown of one failure.
 MAX_MESSAGES: Final = 5
+#: Of how many attempts with one message the tracebacks are read.
+_SAMPLES: Final = 10
 #: How far back ``FailureRow.hours`` goes.
 HOURS: Final = 24
 #: Jobs that users requeue first, to see whether the rest would succeed.
@@ -83,19 +85,22 @@ class Sample(NamedTuple):
     job_id: UUID
     message: str | None
     traceback: str | None
+    #: The classes of the root causes, among a few attempts with the same message.
+    causes: tuple[str, ...] = ()
 
 
 class FailureMessage(NamedTuple):
     """The jobs of a failure whose messages say the same. ``text`` is sensitive.
 
-    ``code`` selects these jobs, and ``last`` is the ID of their last attempt.
+    ``code`` selects these jobs, and ``attempts`` has the IDs of a few of their attempts, the last
+    one first.
     """
 
     code: str
     text: str
     dead: int
     retrying: int
-    last: int
+    attempts: tuple[int, ...]
 
     @property
     def number(self) -> int:
@@ -265,17 +270,23 @@ def failure_messages(rows: Sequence[FailureRow]) -> dict[str, list[FailureMessag
     for (key, folded), jobs in sorted(alike.items(), key=lambda each: (-len(each[1]), each[0])):
         text = sum_up([said.message for said in jobs])
         dead = sum(said.state in FAILURES for said in jobs)
-        last = max(said.outcome for said in jobs)
-        found[key].append(FailureMessage(code_of(folded), text, dead, len(jobs) - dead, last))
+        attempts = sorted((said.outcome for said in jobs), reverse=True)
+        few = tuple(attempts[:: len(attempts) // _SAMPLES + 1])
+        found[key].append(FailureMessage(code_of(folded), text, dead, len(jobs) - dead, few))
     return found
 
 
 def failure_samples(messages: Mapping[str, Sequence[FailureMessage]]) -> dict[str, Sample]:
     """Return for each failure the last attempt with its commonest message. Sensitive."""
-    keys = {each[0].last: key for key, each in messages.items() if each}
-    attempts = Outcome.objects.using(get_config().database).filter(pk__in=keys)
-    found = attempts.values_list("pk", "job_id", "message", "traceback")
-    return {keys[row[0]]: Sample(*row) for row in found}
+    keys = {pk: key for key, each in messages.items() if each for pk in each[0].attempts}
+    attempts = Outcome.objects.using(get_config().database).filter(pk__in=keys).order_by("pk")
+    found: dict[str, Sample] = {}
+    causes: defaultdict[str, set[str]] = defaultdict(set)
+    for row in attempts.values_list("pk", "job_id", "message", "traceback"):
+        key = keys[row[0]]
+        causes[key].update(line.partition(":")[0] for line in raised_in(row[3])[:1])
+        found[key] = Sample(*row, causes=tuple(sorted(causes[key])))
+    return found
 
 
 def failure_trials(rows: Sequence[FailureRow]) -> dict[str, Trial]:

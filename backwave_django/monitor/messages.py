@@ -29,22 +29,35 @@ _PARTS: Final = re.compile(
     r"""(?<!\w)(?:
     (?P<code>
       (?: (?i:errno|winerror|sqlstate|pgcode|status|status_code|code|error|signal|http/[\d.]+|ora)
-            \W{1,4} \d[\dA-Z]{0,4}
+            \W{1,4} \d[\dA-Z]{0,6}
+        | (?i:http)_?\d{3}
         | ^\('?\d[\dA-Z]{2,4}(?='?,)  # as the drivers of databases begin
         | \d\d[A-Z]\d\d
         | (?:[45][0-5]\d|499) (?!\ ?(?:ms|s|seconds|bytes|rows|items)\b)  # of HTTP or SMTP
       ) (?!\w|[-./:@]\w))
     | (?P<noun>(?:(?i:\w*_id|id|pk|order|invoice|user|customer|account|payment|product|item|row
-        |record|line|job|task|number)[\ =:'"]{1,3}|\#)) \d+ (?![-.:@+]?\w)
+        |record|line|job|task|number|object|column|char)[\ =:'"(]{1,3}|\#)) \d+ (?![-.:@+]?\w)
     | (?:\w+:/)?/[^\s'"<>)]+
     | (?<==)\([^)]*\)  # the value of a key in PostgreSQL
     | (?<![-.+])[-\w.+]+ (?:@[-\w.]+|\.(?:com|net|org|io|dev|app|example|test|de|uk)\b)
+    | (?<=host=')[^']+
+    | (?:Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)[a-z]*(?=\.?\ \d) | [AP]M\b
     | [a-z]{2,5}_(?=\w*[A-Z])\w{8,}
     | (?:Mon|Tue|Wed|Thu|Fri|Sat|Sun),
     | (?<!\w-)(?:[^\W\d]|-(?=\w))* \d (?:[-.:+]{0,2}\w)*
     )""",
     re.VERBOSE,
 )
+
+#: The lines of a traceback with its exceptions, their messages and their notes.
+_RAISED: Final = re.compile(
+    r"(?m)^(?: *\| )?((?!Traceback \(most|The above exception|During handling of)[^\s|].*)$"
+)
+
+
+def raised_in(traceback: str | None) -> list[str]:
+    """Return the lines of a traceback without its frames. The first one names the root cause."""
+    return _RAISED.findall(traceback or "")
 
 
 def fold(message: str | None) -> str:

@@ -22,28 +22,34 @@ from backwave_django.jobs.payload.codec import decode, decode_call
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.models import Job
 from backwave_django.monitor.masks import SECRET_NAMES, kwargsrepr_of, mask_secrets
-from backwave_django.monitor.messages import code_of, failed_attempts, fold, last_error
+from backwave_django.monitor.messages import code_of, failed_attempts, fold, last_error, raised_in
 
 MAX_CHARS: Final = 500
 #: The database does not search a longer payload, because one statement would take too long.
 _SHORT: Final = 4_000
 #: A masked argument, or the undecoded body of a Celery message.
 _MASKED: Final = rf'(?i)({SECRET_NAMES})[^"\\]*":|\\"body\\"'
+_QUOTE: Final = r"""(?:\\?["'])"""
 #: Between a name and its value. The list writes ``a="b"``, and JSON ``"a": "b"``.
-_IS: Final = r"""(?:\\?["'])?\s?[=:]\s?(?:\\?["'])?"""
+_IS: Final = rf"{_QUOTE}?\s?[=:]\s?{_QUOTE}?"
 
 #: What may not stand before and after each kind of text. Actions select jobs by a search, so
 #: ``ORD-41`` must not find ``ORD-410``, nor ``ann@example.com`` find ``joann@example.com``.
 _EDGES: Final = {
-    r"(?i)[0-9a-f-]{8,}": ("", ""),  # the start of an ID
+    r"(?i)(?=.*[a-f])[0-9a-f]{8}[0-9a-f-]*": ("", ""),  # the start of an ID
     r"[\w.+-]+@[\w-]+\.[\w.-]+": (r"(?<![\w.+-])", r"(?![\w-]|\.\w)"),
     r"(?s)\w+\s?=.*\w": (r"(?<!\w)", r"(?![\w@]|[-.]\w)"),
-    r"(?s).*": (r"(?:(?<!\d)|(?!\d))", r"(?:(?<!\d)|(?!\d))"),
+    r"(?s).*": (r"(?:(?<!\d)|(?!\d))", r"(?:(?<!\d)|(?![-.]?\d))"),
 }
 #: A UUID or a hash, in which any short number may occur by chance.
 _RANDOM: Final = re.compile(r"(?i)\b[0-9a-f]{8}-[0-9a-f-]{27}\b|\b(?=\d*[a-f])[0-9a-f]{12,}\b")
-#: The line of a traceback that names an exception, such as the cause of the last one.
-_RAISED: Final = re.compile(r"(?m)^(?: *\| )?[\w.]+(?::.*)?$")
+#: What a search treats alike: the kinds of quotes, of blanks, and of separators between arguments.
+_LOOSE: Final = {
+    rf"{_QUOTE}?,\s*{_QUOTE}?": rf"{_QUOTE}?,\s*{_QUOTE}?",
+    _IS: _IS,
+    _QUOTE: _QUOTE,
+    r"\s+": r"(?:\s|\\[nrt])+",
+}
 
 
 class Sieve:
@@ -92,7 +98,7 @@ class Sieve:
         if not self._forms or job.is_named:
             return True
         error = ": ".join(filter(None, (job.raised, job.said)))
-        return any(map(self._has, [error, *_RAISED.findall(job.traced or ""), _arguments(job)]))
+        return any(map(self._has, [error, *raised_in(job.traced), _arguments(job)]))
 
     def _has(self, text: str) -> bool:
         return bool(self._pattern.search(_RANDOM.sub("…", text) if self._is_number else text))
@@ -115,12 +121,17 @@ def _in_any_case(word: str) -> str:
 
 
 def _pattern(text: str) -> str:
-    """Return the pattern of a text, in which the kind of blanks does not matter."""
-    if text.isdecimal():  # Without this, the status 503 would find order 15034.
-        return rf"(?<!\d)0*{text}(?!\d)"
-    parts = (r"(?:\s|\\[nrt])+".join(map(re.escape, part.split())) for part in re.split(_IS, text))
+    """Return the pattern that finds a text in JSON or in an error."""
+    if (
+        text.isdecimal()
+    ):  # Without this, the status 503 would find order 15034, or a price of 5.503.
+        return rf"(?<!\d)(?<!\d[.:])0*{text}(?![.:]?\d)"
+
+    def loosen(part: re.Match[str]) -> str:
+        return [*_LOOSE.values()][part.lastindex - 1] if part.lastindex else re.escape(part[0])
+
     before, after = next(edges for kind, edges in _EDGES.items() if re.fullmatch(kind, text))
-    return before + _IS.join(parts) + after
+    return before + re.sub("".join(f"({each})|" for each in _LOOSE) + ".", loosen, text) + after
 
 
 def _arguments(job: Any) -> str:

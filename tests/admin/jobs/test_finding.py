@@ -53,6 +53,9 @@ def outage():
         ("cannot reach {}", ("10.0.0.1:443", "a@b.example", "http://x/y?z", "0x7f3a"), 1),
         ("timed out at {}", ("2027-03-01T14:30:00+01:00", "14:30", "503.2"), 1),
         ("the provider said {}", (404, 429, 503), 3),
+        ("{}", ("Error code: 131026", "Error code: 131047", "HTTP503", "http_401"), 4),
+        ("<Order object ({})> is locked", (412, 77), 1),
+        ("host='{0[0]}' on {0[1]}", [("a.fr", "Jan 31, 10:00 AM"), ("b.nl", "Feb 1, 1:00 PM")], 1),
         ("[Errno {}] failed", (104, 111), 2),
         ("SQLSTATE {}", (40001, "40P01", 23505), 3),
         ("({}, 'refused')", (1205, 1213), 2),
@@ -99,6 +102,9 @@ def test_search_finds_what_pages_show_and_no_secret(admin_client):
     [
         ("ORD-41", "ORD-41", ["ORD-410", "ORD-4137"]),
         ("to=ORD-41", "ORD-41", ["ORD-410", "ORD-41-2", "ORD-41b"]),
+        ("2026-0041", "2026-0041", ["2026-00410", "12026-0041"]),
+        ("INV-7-3", "INV-7-3", ["INV-7-3-1"]),
+        ("57", "57", ["9.57", "57.5", "10:57:00"]),
         ("41-B", "41-B", ["141-B"]),
         ("ann@example.com", "<ann@example.com>.", ["joann@example.com", "ann@example.com.au"]),
         ("503", "INV503", ["9f1c2b7e-a503-4d2e-9a3b-0e8d7c6b5a41", "0e8d7c503b5a41"]),
@@ -109,6 +115,22 @@ def test_search_for_one_order_finds_no_other(term, same, others):
     job, *_ = (JobFactory(payload=encode_call((), {"to": each})) for each in (same, *others))
     failed, *_ = (fail(f"to={each}") for each in (same, *others))
     assert set(monitor.find_jobs({"search": term}, now=timezone.now())) == {job.pk, failed.pk}
+
+
+@pytest.mark.parametrize("term", ['n=3, kind="decl"', "kind='decl'", "ids=[9001,9002]", "O'Brien"])
+def test_search_finds_arguments_as_the_list_or_python_writes_them(term):
+    call = {"n": 3, "kind": "decl", "ids": [9001, 9002], "name": "O'Brien"}
+    job = JobFactory(payload=encode_call((), call))
+    assert monitor.find_jobs({"search": term}, now=timezone.now()) == [job.pk]
+
+
+def test_failures_names_the_causes_behind_one_message(admin_client):
+    FailureGroupFactory.create(fingerprint="ab12")
+    for cause in ("TimeoutError: slow", "ValueError: bad") * 2:
+        chain = f"Traceback (most recent call last):\n  File\n{cause}\n\nRuntimeError: sync failed"
+        Outcome.objects.filter(job=fail("sync failed")).update(traceback=chain)
+    assert "among them TimeoutError, ValueError." in text_of(admin_client.get(FAILURES))
+    assert "as one phrase" in text_of(admin_client.post(LIST, {"q": "slow bad"}, follow=True))
 
 
 def test_search_finds_the_cause_of_an_error_but_not_its_code():
