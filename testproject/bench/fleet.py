@@ -10,13 +10,14 @@ import statistics
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 from django.db import connection
 
 from testproject.bench.ledger import START
 from testproject.bench.workers import wait_until
-from testproject.bench.workloads import Bench
+from testproject.bench.workloads import Bench, count_sessions
 
 SINGLE_JOBS, RATE, RATE_JOBS = 80, 5, 100
 #: Each process has connected by then, and has had a second heartbeat.
@@ -35,11 +36,15 @@ def fleet(bench: Bench) -> dict[str, Any]:
     for processes in map(int, os.environ.get("BENCH_FLEET", "1,8,40").split(",")):
         bench.contestant.clear()
         with bench.workers(processes) as workers:
-            wait_until(lambda n=processes: _sessions() >= n, seconds=300, what="start", every=1)  # type: ignore[misc]
+            wait_until(partial(_have_connected, processes), seconds=300, what="start", every=1)
             time.sleep(_SETTLE_SECONDS)
             workers.check()
             found |= {f"{name}_{processes}": value for name, value in _figures(bench).items()}
     return {**found, "single": found[f"single_{processes}"]}
+
+
+def _have_connected(processes: int) -> bool:
+    return (count_sessions() or 0) >= processes
 
 
 def _figures(bench: Bench) -> dict[str, float]:
@@ -108,12 +113,3 @@ def _count(work: Callable[[], object], *, idle: float) -> float:
             for calls, query in [*sorted(rows, reverse=True)[:14], (0, "")]:
                 file.write(f"{calls:7} {' '.join(query.split())[:100]}\n")
     return float(sum(calls for calls, _query in rows) - idle * (time.perf_counter() - began))
-
-
-def _sessions() -> int:
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()"
-            " AND backend_type = 'client backend' AND pid <> pg_backend_pid()"
-        )
-        return int(cursor.fetchone()[0])

@@ -286,7 +286,7 @@ def idle(bench: Bench) -> dict[str, Any]:
         return {
             "statements_per_minute": _rate(before, after, 0, window),
             "transactions_per_minute": _rate(before, after, 1, window),
-            "connections": _sessions(),
+            "connections": count_sessions(),
             "worker_cpu_s_per_minute": (workers.cpu() - cpu) * 60 / window,
             "memory_mib": sum(memory_mib(pid) for pid in workers.pids),
         }
@@ -456,7 +456,7 @@ def _rate(
     return max(0, after[index] - before[index] - 2) * 60 / window
 
 
-def _sessions() -> int | None:
+def count_sessions() -> int | None:
     if connection.vendor != "postgresql":
         return None
     with connection.cursor() as cursor:
