@@ -173,6 +173,16 @@ WHERE j.state <> 'succeeded' AND j.key_has_succeeded IS NULL
 """
 _RANGE: Final = _SAME.replace("= s.unique_key", ">= s.unique_key AND n.unique_key <= s.unique_key")
 _OF_SAME_KEYS: Final = Statement(_RANGE, Id, without_lateral=_SAME)
+_UNLOCKED: Final = Statement(
+    "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} {skip_locked:j}", Id
+)
+_WITH_KEYS_OF: Final = Statement(
+    """
+SELECT s.id FROM {job} s{index:PRIMARY} WHERE s.id {any:jobs}
+  AND s.unique_key IN (SELECT j.unique_key FROM {job} j{index:PRIMARY} WHERE j.id {any:ids})
+""",
+    Id,
+)
 _MARK: Final = Statement("UPDATE {job} SET key_has_succeeded = {true} WHERE id {any:jobs}")
 
 _DELETE_WITH_RELATED: Final = (
@@ -313,8 +323,8 @@ def _purge_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime)
     locked = session.executor.fetch(_LOCK, {"jobs": chosen})
     if kept := _find_needed(session, locked, now=now):
         session.executor.execute(_KEEP, {"jobs": sorted(kept), "until": now + timedelta(days=1)})
-    delete_jobs(session, [job for job in locked if job.id not in kept])
-    return len(locked) - len(kept), len(kept)
+    unneeded = [job for job in locked if job.id not in kept]
+    return delete_jobs(session, unneeded, may_wait=False), len(kept)
 
 
 def _find_needed(session: Session, jobs: Sequence[EndedJob], *, now: datetime) -> set[UUID]:
@@ -337,14 +347,26 @@ def _find_needed(session: Session, jobs: Sequence[EndedJob], *, now: datetime) -
     return {job.id for job in jobs if not needed.isdisjoint(job)}
 
 
-def delete_jobs(session: Session, jobs: Sequence[EndedJob]) -> None:
-    """Delete jobs with their related rows, and their workflows that are empty by then."""
+def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = True) -> int:
+    """Delete jobs with their related rows and their empty workflows. Return how many jobs.
+
+    Without ``may_wait``, a job stays if another transaction has locked a job with the same key.
+    """
+    fetch, ids = session.executor.fetch, [job.id for job in jobs]
     # Keeping a success for these others would keep its key from being used again.
-    others = session.executor.fetch(_OF_SAME_KEYS, {"jobs": [job.id for job in jobs]})
-    if repeats := find_repeats(session, [row.id for row in others]):
-        session.executor.execute(_MARK, {"jobs": sorted(repeats)})
+    repeats = sorted(find_repeats(session, [row.id for row in fetch(_OF_SAME_KEYS, {"jobs": ids})]))
+    if repeats and not may_wait:
+        free = {row.id for row in fetch(_UNLOCKED, {"jobs": repeats})}
+        busy, repeats = sorted(set(repeats) - free), sorted(free)
+        staying = (
+            {row.id for row in fetch(_WITH_KEYS_OF, {"jobs": ids, "ids": busy})} if busy else ()
+        )
+        jobs = [job for job in jobs if job.id not in staying]
+    if repeats:
+        session.executor.execute(_MARK, {"jobs": repeats})
     for statement in _DELETE_WITH_RELATED:
         session.executor.execute(statement, {"jobs": [job.id for job in jobs]})
     workflows = {job.workflow for job in jobs if job.workflow is not None}
     if workflows:
         session.executor.execute(_WORKFLOWS, {"flows": sorted(workflows)})
+    return len(jobs)

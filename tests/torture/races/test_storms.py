@@ -20,8 +20,10 @@ from backwave_django.models import Job, Lease, Outcome
 from backwave_django.monitor import database_clock
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.store import default_store
+from tests.conformance.subjects import held_row
 from tests.pumps.running import RunningNode
 from tests.support.builders import ACTOR, claim_request, failed, new_job, succeeded
+from tests.support.factories import JobFactory
 from tests.support.scale import SCALE
 from tests.support.waiting import until
 from tests.torture.actors.loops import Random, stream
@@ -126,6 +128,20 @@ def test_enqueuers_operators_pumps_and_purges_never_deadlock(
     # What a pump's store can leave to the sweep, it does not raise.
     assert [record.getMessage() for record in caplog.records] == []
     assert all(storm.counts.values()), storm.counts
+
+
+@pytest.mark.vendor("postgresql", "mysql")
+def test_a_purge_does_not_wait_for_a_locked_job_with_the_key_of_a_success() -> None:
+    now, keyed = database_clock(), {"unique_key": "order-7", "if_duplicate": "allow"}
+    dead = JobFactory(state="dead_lettered", terminal_at=now - timedelta(minutes=2), **keyed)
+    done = JobFactory(state="succeeded", terminal_at=now - timedelta(minutes=1), **keyed)
+    JobFactory(state="succeeded", terminal_at=now - timedelta(minutes=1))
+    with own_store(StoreSettings(retention=Retention(succeeded=timedelta(0)))) as store:
+        with held_row(Job, id=dead.pk):
+            store.purge(limit=10, now=now)
+            assert set(Job.objects.all()) == {dead, done}
+        store.purge(limit=10, now=now)
+    assert list(Job.objects.values_list("pk", "key_has_succeeded")) == [(dead.pk, True)]
 
 
 RAN: list[int] = []
