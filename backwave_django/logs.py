@@ -1,7 +1,5 @@
 """Loggers that never raise, and whose values cannot forge a line."""
 
-from __future__ import annotations
-
 import logging
 import traceback
 from contextlib import suppress

@@ -4,8 +4,6 @@
 default site.
 """
 
-from __future__ import annotations
-
 from django.contrib import admin
 
 from backwave_django.admin.failures import FailureGroupAdmin

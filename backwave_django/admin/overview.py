@@ -1,7 +1,5 @@
 """The overview page: alerts with their actions, and current activity."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import Any, Final

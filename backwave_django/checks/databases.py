@@ -1,7 +1,5 @@
 """Checks of the databases that store jobs and that job functions use."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Checks of what code declares: schedules, and what job types need from their pumps."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

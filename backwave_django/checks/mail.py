@@ -1,7 +1,5 @@
 """Checks of mail through jobs, and of the recipients of alerts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Checks of a MySQL or MariaDB database that stores jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Checks that Django 5.2 is set up for tasks, and Celery for us. Backends check themselves."""
 
-from __future__ import annotations
-
 import sys
 
 import django

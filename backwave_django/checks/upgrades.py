@@ -1,7 +1,5 @@
 """Notes for projects that were written against an earlier release."""
 
-from __future__ import annotations
-
 from django.core import checks
 
 from backwave_django import conf

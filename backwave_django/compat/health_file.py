@@ -1,7 +1,5 @@
 """``runpumps --health-file``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from backwave_django.logs import SafeLogger

@@ -1,7 +1,5 @@
 """``BACKWAVE["HISTORY"]``, which keeps details of failures out of the database."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from backwave_django.core.lifecycle.outcomes import Outcome

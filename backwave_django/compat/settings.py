@@ -1,7 +1,5 @@
 """Keys of ``BACKWAVE`` that earlier releases had."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final

@@ -6,8 +6,6 @@ those of the project in ``conf.config``, those of a worker group in ``GroupSetti
 that a store obeys in ``StoreSettings``.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import cache
 from typing import Final

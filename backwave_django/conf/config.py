@@ -1,7 +1,5 @@
 """The project's settings as frozen values."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

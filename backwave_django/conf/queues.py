@@ -1,7 +1,5 @@
 """Readers of the settings for single queues: their limits, windows and waits."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Final

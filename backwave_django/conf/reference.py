@@ -1,7 +1,5 @@
 """The documentation of the settings, for the reference and the help of ``runpumps``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import timedelta

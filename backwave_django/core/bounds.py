@@ -3,8 +3,6 @@
 Sizes are bytes of UTF-8 unless the name says otherwise.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 #: A payload refers to the work and does not contain it. A megabyte holds any sensible list of keys.

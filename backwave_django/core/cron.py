@@ -11,8 +11,6 @@ wall clock time means where clocks are changed is decided here:
 Scheduled times are strictly increasing in UTC, whatever the zone does.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator, Iterator
 from datetime import UTC, datetime, timedelta, tzinfo

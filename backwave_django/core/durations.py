@@ -3,8 +3,6 @@
 Settings, options, commands and forms all read them here, so the same values work everywhere.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from math import inf

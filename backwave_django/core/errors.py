@@ -36,8 +36,6 @@
 function does not catch them, and the function stops.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Exceptions by which a job function ends its attempt, and reasons why it is asked to."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from enum import StrEnum
 from typing import Protocol

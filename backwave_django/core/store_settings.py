@@ -1,7 +1,5 @@
 """The settings of a store. Every process loads them, but only a few need the store's contract."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

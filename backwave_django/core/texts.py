@@ -3,8 +3,6 @@
 PostgreSQL refuses a NUL, and half of a surrogate pair is no text in any encoding.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ Apart from the pumps' clock, only this module reads the wall clock. It is also t
 uses entropy.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -1,7 +1,5 @@
 """What operators do, from code: find jobs, pause and limit queues, and read the status."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime, timedelta
 from types import EllipsisType

@@ -1,7 +1,5 @@
 """Tags: small facts about a job, for people and for filters."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable, Mapping, Sequence

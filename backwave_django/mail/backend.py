@@ -1,7 +1,5 @@
 """The backend that enqueues messages, and the job type that hands them to the real backend."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Messages as plain values, and back. Fields are kept, not MIME, because API backends read them."""
 
-from __future__ import annotations
-
 import email
 import email.policy
 import sys

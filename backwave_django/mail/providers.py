@@ -1,7 +1,5 @@
 """Delivery through other backends than SMTP. Those of Anymail say what became of the recipients."""
 
-from __future__ import annotations
-
 import sys
 from http import HTTPStatus
 from typing import Any, Final

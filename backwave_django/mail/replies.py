@@ -1,7 +1,5 @@
 """What has become of each recipient of a mail, over all attempts of its job."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Django drops the replies to ``RCPT`` unless all are refusals. So this listens on
 that the backend opens by itself, because a subclass may choose its server for each message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from functools import partial
 from smtplib import SMTP, SMTPDataError, SMTPRecipientsRefused, SMTPSenderRefused

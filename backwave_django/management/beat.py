@@ -1,7 +1,5 @@
 """The schedules of django-celery-beat, read from its tables. The package need not be installed."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 

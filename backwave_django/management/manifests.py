@@ -1,7 +1,5 @@
 """Reading and printing the job manifest, for the commands that use it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Long work of a command: a counter on the terminal, and an orderly end on Ctrl-C or SIGTERM."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Iterable, Iterator

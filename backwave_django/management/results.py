@@ -1,7 +1,5 @@
 """Running an action on jobs from a command, and printing its results."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Escaping of command output, so that stored texts can neither move the cursor nor forge a line."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

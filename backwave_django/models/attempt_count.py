@@ -1,7 +1,5 @@
 """How many attempts ended, for metrics and charts: rows outlive the jobs they count."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 

@@ -1,7 +1,5 @@
 """The results and chords of Celery's tasks. The tables stay empty in projects without Celery."""
 
-from __future__ import annotations
-
 from django.db import models
 
 

@@ -1,7 +1,5 @@
 """The values that jobs save to continue later."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 

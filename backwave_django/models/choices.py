@@ -4,8 +4,6 @@ The values are plain strings, not enum members, because Django copies them into 
 migration must not depend on Backwave's names.
 """
 
-from __future__ import annotations
-
 from django.utils.translation import gettext_lazy as _
 
 STATE_CHOICES = [

@@ -1,7 +1,5 @@
 """Groups of similar failures, which are kept longer than their jobs."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 

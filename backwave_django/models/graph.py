@@ -1,7 +1,5 @@
 """Dependencies between jobs, the queue of parents whose edges wait for a sweep, and workflows."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 

@@ -1,7 +1,5 @@
 """The wide row of a job. Heartbeats update the lease instead, and never touch it."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.db.models import F, Q
 from django.utils.translation import gettext_lazy as _

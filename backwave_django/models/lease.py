@@ -1,7 +1,5 @@
 """Leases: one narrow row for each running job, which fences its writes."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 

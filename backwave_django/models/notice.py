@@ -1,7 +1,5 @@
 """The problems that people were told about."""
 
-from __future__ import annotations
-
 from django.db import models
 
 

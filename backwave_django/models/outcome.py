@@ -1,7 +1,5 @@
 """The append-only record of how attempts, and jobs without one, ended."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 

@@ -1,7 +1,5 @@
 """The registry of pumps, with their hosts, queues and job types."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 

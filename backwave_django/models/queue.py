@@ -1,7 +1,5 @@
 """Operators' settings for queues and limit keys, and what pumps note about each key."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.db.models import Q
 from django.utils.translation import gettext_lazy as _

@@ -1,7 +1,5 @@
 """Schedules, which enqueue jobs as time passes."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from django.core.exceptions import ValidationError

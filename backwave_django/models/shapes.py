@@ -4,8 +4,6 @@ A row may have been edited outside Backwave. A value of another type reads as em
 and pumps need no check of their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Only jobs that fail are in the index that this reads, and of each group it count
 ``CAP``. So it costs the same with any number of jobs that succeed.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """States, causes and retry policies in words."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The concurrency limits, rate limits and windows of queues and keys, with sources and usage."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The next instant at which something is due, and the waiting jobs. For tests in virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Commands and advice that several alerts and reasons print. Users copy them as they are."""
 
-from __future__ import annotations
-
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config

@@ -1,7 +1,5 @@
 """The schedules with their rules in words, their next runs, and how their last runs ended."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence

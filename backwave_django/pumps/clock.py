@@ -5,8 +5,6 @@ machine's time since boot. Setting the node's wall clock changes nothing. The pu
 change of the database's clock.
 """
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 from typing import Final, Protocol

@@ -4,8 +4,6 @@ A task group wraps every exception of its tasks, including the exceptions that d
 ends.
 """
 
-from __future__ import annotations
-
 from asyncio import CancelledError
 from collections.abc import Iterator
 

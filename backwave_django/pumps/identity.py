@@ -1,7 +1,5 @@
 """The identity of this process, and which processes of this host have died."""
 
-from __future__ import annotations
-
 import os
 import socket
 from importlib import metadata

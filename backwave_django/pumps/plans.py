@@ -1,7 +1,5 @@
 """The plan of one process, built from the settings and the command line."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The results, marks and chords of Celery's tasks, on Django's connection."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Checkpoints: saved values commit with the job's own writes, under the fence of its lease."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta

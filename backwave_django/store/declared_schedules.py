@@ -1,7 +1,5 @@
 """The schedules that this process's code declares, brought into the database."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from backwave_django.conf import get_config

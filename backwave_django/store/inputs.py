@@ -1,7 +1,5 @@
 """Values that are too large for a job's arguments, such as the parts of a mail."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from uuid import UUID

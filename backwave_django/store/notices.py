@@ -1,7 +1,5 @@
 """The memory of the checks for alerts: who checks next, and which problems were reported."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta

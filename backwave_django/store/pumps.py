@@ -1,7 +1,5 @@
 """The registry of pumps: which are running, and the job types that each can run."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The storage contract over Django, as a table of contents: one module implements each method."""
 
-from __future__ import annotations
-
 from backwave_django.store import checkpoints, pumps, repeats, tenant_jobs
 from backwave_django.store.claim import claim, turn
 from backwave_django.store.enqueue import dependencies, enqueue

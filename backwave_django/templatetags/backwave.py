@@ -1,7 +1,5 @@
 """``{% load backwave %}``: what a project's own pages of the admin may show."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django import template

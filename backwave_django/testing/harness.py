@@ -5,8 +5,6 @@ connection of the test, and runs one job function after the other on the calling
 inside ``TestCase``, and a test of a job that is due in two days takes milliseconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Schedules in a harness: which of them run, and from when they count."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A ChangeList that reads pages by key: no COUNT, no OFFSET, no DISTINCT."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Permission checks of the admin. Every action has a permission of its own."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.apps import apps

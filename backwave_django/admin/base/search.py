@@ -3,8 +3,6 @@
 Names come from the settings, the registry and the pumps, never from a scan of the jobs.
 """
 
-from __future__ import annotations
-
 from functools import reduce
 from operator import or_
 from secrets import token_hex

@@ -3,8 +3,6 @@
 Nothing in here is HTML: templates escape what these functions return.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import date, time, timedelta

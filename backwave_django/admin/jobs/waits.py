@@ -1,7 +1,5 @@
 """The admin's actions on a job that waits: send its event, or end its wait."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The list of the operator log, which is loaded when it is shown."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.db.models import QuerySet

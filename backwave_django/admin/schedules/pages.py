@@ -1,7 +1,5 @@
 """The context of one schedule, for the list and for its own page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The list of workflows, which is loaded when it is shown."""
 
-from __future__ import annotations
-
 from django.http import HttpRequest
 
 from backwave_django import monitor

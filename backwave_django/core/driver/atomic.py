@@ -5,8 +5,6 @@ lease still exists (the fence). If the result of a commit is unknown, reporting 
 safe, because a release is refused once the lease is gone.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from uuid import UUID
 

@@ -6,8 +6,6 @@ jobs are held back, the pump has no use for new ones. It therefore delays its re
 claim, and each round trip carries a fuller batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Final

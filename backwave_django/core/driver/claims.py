@@ -5,8 +5,6 @@ credit. The queue with the most credit takes the slot, and pays the sum of all w
 of slots the shares follow the weights, and no queue waits longer than one round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple

@@ -7,8 +7,6 @@ renewed first. One ``StoreFaulted`` then names the failed and the skipped comman
 The other commands are local and have no answer. Nothing runs after ``Exit`` or ``Halt``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import TypeAlias

@@ -4,8 +4,6 @@ Sans I/O: the driver never waits, reads no clock and touches no thread. The pump
 and the test harness are its callers, and obey the same commands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from uuid import UUID

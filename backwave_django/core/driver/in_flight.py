@@ -1,7 +1,5 @@
 """Store commands that were issued and not yet answered."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """When to poll for jobs again, and when to report outcomes again whose rows were locked."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from backwave_django.core.bounds import (

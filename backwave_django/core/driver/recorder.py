@@ -5,8 +5,6 @@ reproduce whatever it did. A step costs one entry in a list. Nothing is converte
 asks for the recording.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import fields, is_dataclass

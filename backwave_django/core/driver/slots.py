@@ -1,7 +1,5 @@
 """The slots of a pump: running attempts, their timeouts, and outcomes that wait for the store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from itertools import islice

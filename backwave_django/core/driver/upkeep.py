@@ -1,7 +1,5 @@
 """Contact with the store, and the work that is due from time to time: sweeps and schedules."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta

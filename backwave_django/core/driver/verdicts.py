@@ -1,7 +1,5 @@
 """The outcome of a job for each way in which its attempt can end."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import TypeAlias
 

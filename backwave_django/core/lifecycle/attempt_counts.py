@@ -5,8 +5,6 @@ purged, but metrics need totals that never fall. Waiting and running times are c
 ranges (``STEPS``), so that the counts of different pumps can be added.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta

@@ -10,8 +10,6 @@ Async jobs become suspects only at their second loss in a row. One dead process 
 of them, and a pump cannot start a process for each.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 from uuid import UUID

@@ -4,8 +4,6 @@ Both the reference store and the databases' stores use these functions, so that 
 does not depend on where it is kept. ``None`` as a parent's state means that the parent is gone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from graphlib import CycleError, TopologicalSorter

@@ -1,7 +1,5 @@
 """Rules for when a kind of failure counts as new, as known, and as recurring."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 

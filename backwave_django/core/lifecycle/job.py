@@ -3,8 +3,6 @@
 Payloads, outputs and tags are JSON texts here: the core never looks inside them.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Heartbeats: the leases and status that a pump sends, and the store's answer."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from datetime import datetime, timedelta

@@ -4,8 +4,6 @@ An observer is a job that the store inserts in the transaction that records the 
 never change the outcome, and it exists if and only if the outcome was committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

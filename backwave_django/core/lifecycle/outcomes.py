@@ -5,8 +5,6 @@ that: see ``Store.report``. Two such rules are defined here for every store: a r
 cancellation wins, and an unroutable job is quarantined after its grace period.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from enum import Enum, StrEnum, auto
 from typing import Final, NamedTuple

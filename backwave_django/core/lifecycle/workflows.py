@@ -4,8 +4,6 @@ A workflow is a named set of jobs, its *members*, which may depend on each other
 inserted together, and none is added later. The workflow's status follows from their states.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple

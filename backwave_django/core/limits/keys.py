@@ -15,8 +15,6 @@ Several limit keys of one job are stored *joined*: ``backwave.keys|FAMILY|stripe
 in all collations, so a family is one range of an index, and a claim can step over it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache
 from typing import Final, NamedTuple, TypedDict

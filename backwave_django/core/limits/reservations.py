@@ -9,8 +9,6 @@ a job uses a reservation, all jobs with its keys begin to wait again. So a backl
 place. Reservations only change the order of starts: no limit depends on them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple

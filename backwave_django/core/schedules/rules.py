@@ -1,7 +1,5 @@
 """When a schedule runs: a cron expression read in a time zone, or an interval."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import TypeAlias

@@ -6,8 +6,6 @@ the same instant make the same decision. The store applies it only if the row ha
 each run is enqueued once.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Changes to the row of a schedule. A store locks a row, calls these, and writes the result."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime

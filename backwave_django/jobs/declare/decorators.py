@@ -1,7 +1,5 @@
 """The ``@backwave.job`` decorator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 

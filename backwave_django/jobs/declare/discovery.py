@@ -1,7 +1,5 @@
 """Finds job types in the ``jobs`` and ``tasks`` modules of a project's apps."""
 
-from __future__ import annotations
-
 from importlib import import_module
 
 from django.apps import AppConfig, apps

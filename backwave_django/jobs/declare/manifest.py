@@ -4,8 +4,6 @@ A change that affects waiting jobs then shows in a diff, and a change that would
 refused before the release.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 from collections.abc import Iterable, Iterator, Mapping, Set

@@ -1,7 +1,5 @@
 """``BACKWAVE["JOB_OPTIONS"]``: options for job types whose code the project cannot change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import Any

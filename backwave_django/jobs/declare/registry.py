@@ -1,7 +1,5 @@
 """The registry of job types: lookup by wire name, declared limits, and routing of calls."""
 
-from __future__ import annotations
-
 import difflib
 import inspect
 import threading

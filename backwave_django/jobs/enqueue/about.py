@@ -1,7 +1,5 @@
 """The subject of a job: a row of the project, from which people can find its jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeAlias
 

@@ -1,7 +1,5 @@
 """Limits in code: how many jobs run at the same time, and how many start in a period."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Shares in code: the groups of a queue's jobs that take turns."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias

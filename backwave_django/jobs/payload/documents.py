@@ -1,7 +1,5 @@
 """JSON as people type it into a form or an option, and as their editors save it."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from math import isfinite

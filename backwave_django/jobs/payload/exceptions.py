@@ -6,8 +6,6 @@ as exceptions and HTTP headers. Only subclasses of ``Exception`` and ``Enum``, a
 ``_UNPACK``, are ever made from it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from email.message import Message

@@ -8,8 +8,6 @@ call from another place in the code is saved after it. A loop that only collects
 its calls has not handled them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ A step is a remembered call or a wait. Each attempt runs the job function from t
 saved result of each step that an earlier attempt has finished. That is a replay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from itertools import chain

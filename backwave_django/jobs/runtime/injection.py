@@ -1,7 +1,5 @@
 """Parameters of a job function that the attempt fills in, not the caller."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import types

@@ -1,7 +1,5 @@
 """What earlier attempts of a job have saved, read in few statements and with bounded memory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 from itertools import islice

@@ -1,7 +1,5 @@
 """What the source of a decorator's wrapper says about the arguments that it passes on."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import sys

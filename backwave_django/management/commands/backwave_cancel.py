@@ -1,7 +1,5 @@
 """``manage.py backwave_cancel``, by id or ``--queue mail --state scheduled``."""
 
-from __future__ import annotations
-
 from argparse import ArgumentParser
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``manage.py backwave_delete``, by id or ``--tag customer=42 --number 37``."""
 
-from __future__ import annotations
-
 from argparse import ArgumentParser
 from typing import Any
 

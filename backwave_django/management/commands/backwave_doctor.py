@@ -1,7 +1,5 @@
 """``manage.py backwave_doctor``."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``manage.py backwave_enqueue WIRE_NAME``."""
 
-from __future__ import annotations
-
 from argparse import ArgumentParser, ArgumentTypeError
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``manage.py backwave_limit --queue NAME LIMIT --rate RATE``."""
 
-from __future__ import annotations
-
 from argparse import ArgumentParser, ArgumentTypeError
 from typing import Any, Final
 

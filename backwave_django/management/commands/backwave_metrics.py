@@ -1,7 +1,5 @@
 """``manage.py backwave_metrics``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from backwave_django.management.base import DatabaseCommand

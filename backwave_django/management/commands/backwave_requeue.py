@@ -1,7 +1,5 @@
 """``manage.py backwave_requeue``, by id or ``--type mail.* --state dead-lettered --since 2h``."""
 
-from __future__ import annotations
-
 from argparse import ArgumentParser
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``manage.py backwave_sync_schedules``."""
 
-from __future__ import annotations
-
 import sys
 from argparse import ArgumentParser
 from typing import Any

@@ -1,7 +1,5 @@
 """``manage.py backwave_why JOB_ID``."""
 
-from __future__ import annotations
-
 from argparse import ArgumentParser
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``manage.py backwave_window QUEUE WINDOW``."""
 
-from __future__ import annotations
-
 from argparse import ArgumentParser
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Problems that need an operator, each with what to do about it."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime, timedelta

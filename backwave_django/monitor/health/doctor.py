@@ -1,7 +1,5 @@
 """A thorough check for problems, which is slower than the alerts and runs on demand."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 

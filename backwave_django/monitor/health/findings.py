@@ -1,7 +1,5 @@
 """The table of findings: the order, severity and audience of each code that an alert can have."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final, NamedTuple
 

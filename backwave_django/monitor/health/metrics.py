@@ -4,8 +4,6 @@ All numbers come from the database, so that any process answers for all pumps, a
 Their labels are names from code and settings: states, queues, groups and job types.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime

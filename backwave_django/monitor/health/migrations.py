@@ -1,7 +1,5 @@
 """Which of our migrations a database lacks."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from pkgutil import iter_modules
 

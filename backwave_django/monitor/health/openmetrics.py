@@ -1,7 +1,5 @@
 """The text form in which Prometheus and others read metrics: OpenMetrics 1.0."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 It is read in a bounded number of bounded statements.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Whether this code can run the jobs and schedules that a database holds, before it is deployed."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """The alerts about work that stands still although pumps run, and about processes that die."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime

@@ -5,8 +5,6 @@ fault. A queue gets one finding at most. Most facts are read only once some job 
 for long.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The steps, waits and positions that a job has saved, for display."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence

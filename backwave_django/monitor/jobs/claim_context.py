@@ -1,7 +1,5 @@
 """The queues, limits and pumps that decide when some jobs can start."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from functools import cache, cached_property

@@ -4,8 +4,6 @@ The first reason that blocks is the decisive one. The others are listed too, so 
 fix them all together. A job that nothing blocks has one reason, which says what happens next.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from uuid import UUID

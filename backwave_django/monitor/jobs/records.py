@@ -1,7 +1,5 @@
 """Jobs as handles and job functions read them: the record, the history and the ancestors."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Final

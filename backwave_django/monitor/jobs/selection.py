@@ -4,8 +4,6 @@ Users write a condition as text, in a URL or as an option. The same text selects
 everywhere.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -3,8 +3,6 @@
 Each count walks one index and stops at ``CAP``, so that it costs the same on any table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The shares that have due jobs, and how long they have been waiting."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from itertools import islice

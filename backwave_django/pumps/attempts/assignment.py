@@ -1,7 +1,5 @@
 """A claimed job that a worker runs, and the state that its pump shares with it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 from threading import Thread

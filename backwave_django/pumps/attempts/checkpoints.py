@@ -1,7 +1,5 @@
 """A job's checkpoints, fenced by its lease, on Django's connection of the job's thread."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime

@@ -24,8 +24,6 @@ after a lock is acquired. The exception is set at most once. So it may leave ``r
 instruction, and no other follows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import signal

@@ -9,8 +9,6 @@ Workers do this, and not the claim, because the limit's ``by`` function is the a
 be slow.
 """
 
-from __future__ import annotations
-
 import threading
 from contextlib import nullcontext
 from typing import Final

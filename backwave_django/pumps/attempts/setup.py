@@ -1,7 +1,5 @@
 """The setup of each process before it runs attempts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any

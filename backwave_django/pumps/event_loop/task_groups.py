@@ -1,7 +1,5 @@
 """The tasks of an attempt: the one that runs it, and those that its job function starts."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

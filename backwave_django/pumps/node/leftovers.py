@@ -1,7 +1,5 @@
 """What ``runpumps --drain`` says about the due jobs that it leaves for its next run."""
 
-from __future__ import annotations
-
 from django.db import connections
 from django.db.utils import Error as DatabaseError
 

@@ -1,7 +1,5 @@
 """A node: one process and its pumps, from their registration to the exit code."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack
 from dataclasses import replace

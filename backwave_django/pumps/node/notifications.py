@@ -5,8 +5,6 @@ three ways: from this process, without the database; from other processes throug
 NOTIFY, on a dedicated connection; or, on SQLite, by watching the file's version.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, Self

@@ -1,7 +1,5 @@
 """How often something that breaks is started again, and after how long."""
 
-from __future__ import annotations
-
 from collections import deque
 
 

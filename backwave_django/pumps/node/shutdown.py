@@ -1,7 +1,5 @@
 """How a process ends: SIGTERM and SIGINT begin a graceful shutdown, a second one ends it now."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -4,8 +4,6 @@ SQLite lets one transaction write at a time, and an atomic job is one transactio
 Meanwhile no other pump could renew its leases or record an outcome.
 """
 
-from __future__ import annotations
-
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.monitor.database import database_clock

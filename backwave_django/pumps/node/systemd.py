@@ -1,7 +1,5 @@
 """Status reports to systemd, if it started this process. See sd_notify(3)."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress

@@ -4,8 +4,6 @@ If a process is known to be dead, its leases need not expire first. A wrong gues
 lease is the fence, so the outcome of a job that is still running is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from datetime import datetime, timedelta

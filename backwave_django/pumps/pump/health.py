@@ -1,7 +1,5 @@
 """The health of this process's pumps, for their heartbeats and for a supervisor."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """The queue through which other threads send events to a pump."""
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from queue import Empty, SimpleQueue

@@ -1,7 +1,5 @@
 """Measures which job types mostly compute. ``core.driver.batching`` decides what follows."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

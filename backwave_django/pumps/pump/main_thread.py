@@ -5,8 +5,6 @@ sleeps and reads. But this thread cannot be replaced, so a job that times out or
 ends the process. The supervisor then starts another.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import threading
 from collections.abc import Callable

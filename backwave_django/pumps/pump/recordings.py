@@ -1,7 +1,5 @@
 """The recording of a halted pump, as a file for a bug report."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

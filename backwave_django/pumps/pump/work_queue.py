@@ -7,8 +7,6 @@ each job took half of a short job's processor time.
 A *held-back* piece waits until few enough threads run such pieces; see ``core.driver.batching``.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Iterable

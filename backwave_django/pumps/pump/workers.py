@@ -1,7 +1,5 @@
 """The slots of a pump: threads that run plain job functions, and tasks for async ones."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """Counts the attempts of one pump in memory, until a heartbeat stores the counts."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable
 

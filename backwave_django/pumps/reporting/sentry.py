@@ -3,8 +3,6 @@
 The project decides what is sent, as ``docs/how-to/operate/monitor.md`` shows.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext

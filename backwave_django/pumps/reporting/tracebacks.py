@@ -3,8 +3,6 @@
 Every exception gives a readable result. No function here raises.
 """
 
-from __future__ import annotations
-
 import traceback
 from functools import lru_cache
 from hashlib import blake2b

@@ -4,8 +4,6 @@ Django's error mail and error trackers do that. ``@sensitive_variables`` is not 
 the decorated function and what that calls, but its callers hold the same arguments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache

@@ -5,8 +5,6 @@ such as a tenant. The server session below it returns to the pool after each cal
 may get another one.
 """
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from typing import Any

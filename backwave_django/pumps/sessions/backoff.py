@@ -1,7 +1,5 @@
 """Attempts that wait for a connection, because the server has none left."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 By default, TCP gives a connection up after 15 min, and never if it is only waiting for data.
 """
 
-from __future__ import annotations
-
 from django.db import connections
 
 from backwave_django.store.backends import behind

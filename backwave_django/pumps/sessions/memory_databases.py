@@ -3,8 +3,6 @@
 Their connections lock whole tables and never wait for each other, so jobs on threads would fail.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager

@@ -1,7 +1,5 @@
 """The sources of attempts' sessions, and the pool that keeps idle ones."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """The base class of sessions for all databases."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """SQLite connections, which are kept if an attempt has left nothing in them."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import suppress
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Connections of threads that job functions start. Django closes only those of requests."""
 
-from __future__ import annotations
-
 import os
 import threading
 import weakref

@@ -4,8 +4,6 @@
 frequent operations in one statement each. MySQL needs more steps, and locks of its own.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.db import connections

@@ -1,7 +1,5 @@
 """What each database must provide, with defaults in plain SQL that run step by step."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager

@@ -5,8 +5,6 @@ rotation of its own, and steps over the rest. The pump remembers a crowd only wh
 have no room after a claim, so no job that could start is overlooked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -9,8 +9,6 @@ skips the dead versions of claimed rows. Reading those is slow while an open tra
 their cleanup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Leases in plain SQL: due jobs are locked one lane at a time, and then leased step by step."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from functools import partial

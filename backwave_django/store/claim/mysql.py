@@ -1,7 +1,5 @@
 """A claim on MySQL without a survey, which there takes a round trip for each lane."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from backwave_django.core.contract import ClaimRequest

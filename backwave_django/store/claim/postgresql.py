@@ -4,8 +4,6 @@ The same statement leases the jobs. ``LIMIT`` is a parameter, so that claims of 
 plan, which is made once: see ``report/postgresql.py``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """New limit keys for stored jobs, whose type has got its limit after their enqueue."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 from uuid import UUID

@@ -3,8 +3,6 @@
 A claim writes a row only while it has locked the row's key, so it never waits for another claim.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple

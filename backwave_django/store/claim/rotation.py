@@ -5,8 +5,6 @@ not prove that no job can start. The pump remembers its empty claims until they 
 round. Only then does it know that it is idle, and when the next job may start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 

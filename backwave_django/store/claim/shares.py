@@ -4,8 +4,6 @@ A claim locks the due jobs of a lane a few at a time: its limit, divided by the 
 Jobs that are locked but not leased are free again at the commit.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The survey of scheduled jobs: the lanes of the served queues, each with its first due time."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import cache

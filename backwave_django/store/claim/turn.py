@@ -1,7 +1,5 @@
 """A pump's round trip: report outcomes and claim the next jobs at one commit."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Enqueueing jobs with unique keys and parents: keys first, then edges and initial states."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Enqueueing: new jobs go into the caller's transaction, which this code never commits."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from backwave_django.core.lifecycle.job import Enqueued, IfDuplicate, NewJob

@@ -7,8 +7,6 @@ can neither start nor end, and the next enqueue waits: the line has the order of
 The key itself is not locked, because PostgreSQL has room for only a few thousand advisory locks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple

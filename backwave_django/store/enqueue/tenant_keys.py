@@ -4,8 +4,6 @@ Backwave does not add the tenant to a key, because new keys would then not match
 jobs. So two tenants can collide on one key.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext

@@ -15,8 +15,6 @@ order. A second try must therefore release all locks of the first. Two deadlocks
   deadlock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The audit of operator actions: one row each, in the transaction that carried it out."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from datetime import datetime

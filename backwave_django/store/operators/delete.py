@@ -1,7 +1,5 @@
 """The operator action that deletes ended jobs, with everything that belongs to them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime

@@ -3,8 +3,6 @@
 Unlike a pump, an operator action waits: rows are locked, not skipped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime

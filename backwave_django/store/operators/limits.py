@@ -1,7 +1,5 @@
 """Operator actions on limits by key, and on windows of queues."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final, NamedTuple, Unpack
 

@@ -1,7 +1,5 @@
 """Operator actions on queues and pumps: pause, resume, drain."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Requeueing of terminal jobs other than successes, with the dependents that they cancelled."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Actions on the steps of a job: send an event, end a wait, forget steps, find gathered jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ The driver does not use these counts, so they are not part of the storage contra
 the rows. So each transaction here is short, and locks them in sorted order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 from typing import Final

@@ -1,7 +1,5 @@
 """Writes the results of Celery's tasks: one by its task, or many by a pump before its report."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from functools import cache

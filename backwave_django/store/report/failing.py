@@ -1,7 +1,5 @@
 """The record of each kind of failure, written before the jobs that fail that way."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The rows that record how a job or an attempt ended, shared by all code that ends one."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 from uuid import UUID

@@ -1,7 +1,5 @@
 """The jobs of observers, inserted in the transaction that records the observed end."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple

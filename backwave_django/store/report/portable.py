@@ -1,7 +1,5 @@
 """A report in plain SQL: a batch of outcomes is applied step by step, in one transaction."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta

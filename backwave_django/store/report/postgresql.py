@@ -4,8 +4,6 @@ The server plans the statement once, perhaps while the tables are empty, and kee
 each step allows only one plan: for each input row, look up the table's row by its key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Reports: outcomes apply under the fence of their lease, each at most once."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final

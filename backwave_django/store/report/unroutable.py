@@ -1,7 +1,5 @@
 """Unroutable jobs: which pumps may claim them next, and when they are quarantined."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ The report has locked the jobs by then. Its own statement cannot do this, becaus
 the events and edges that were committed between its start and its locks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Declarations of schedules in code, and operator actions on schedules."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from functools import partial

@@ -1,7 +1,5 @@
 """Rows of schedules: read under a lock, written whole. The core decides how they change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Any, Final, NamedTuple

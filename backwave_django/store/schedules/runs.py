@@ -4,8 +4,6 @@ A transaction locks the row of a schedule to enqueue a run or to trigger it. Und
 decision applies only if the row is still as it was seen, and no scheduled time gets a second job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple

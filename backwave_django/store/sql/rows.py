@@ -1,7 +1,5 @@
 """The values that the operations of each database take and return."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID

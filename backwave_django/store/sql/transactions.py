@@ -1,7 +1,5 @@
 """The transaction of a job on Django's connection."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """The settle sweep: edges that were left over, and jobs whose deadline has passed."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID

@@ -3,8 +3,6 @@
 A pump's sweeps run together, and mostly none of them has anything to do.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from enum import Enum, auto
 from typing import Final, NamedTuple

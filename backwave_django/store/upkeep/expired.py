@@ -1,7 +1,5 @@
 """How leases end when no pump reports: recover, dispose and expire."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ A heartbeat never waits for a lock. Leases that another transaction holds are bu
 row, which an operator may hold, is written by the next beat.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from datetime import datetime
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The pumps in the registry that started on this host and never recorded a stop."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from datetime import datetime
 from typing import Any, NamedTuple

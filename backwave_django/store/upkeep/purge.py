@@ -1,7 +1,5 @@
 """The purge: terminal jobs past their retention, with all their related rows."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple

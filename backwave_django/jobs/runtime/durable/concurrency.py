@@ -12,8 +12,6 @@ The attempt ends when nothing can continue, and no call is running. The job then
 its parked waits.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -6,8 +6,6 @@ only if a *key* is unchanged: a field that differs from row to row. A counter su
 ``enumerate`` looks like a key wherever the rows have moved, so it needs more evidence.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Iterable, Mapping, MappingView, Sequence, Set, Sized

@@ -1,7 +1,5 @@
 """The jobs of a gather: the calls that make them, and how they had ended when it returned."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import fields

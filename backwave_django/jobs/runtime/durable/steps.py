@@ -1,7 +1,5 @@
 """The steps of one attempt, and how they change the way in which its function has ended."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import cached_property

@@ -4,8 +4,6 @@ A wait saves what it waits for, and ends the attempt as a snooze. The next attem
 top of the function, and finds each wait by its name. A wait that is found ignores its arguments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from functools import partial

@@ -1,7 +1,5 @@
 """The SQL of MySQL and MariaDB, and the settings that they need."""
 
-from __future__ import annotations
-
 from datetime import timedelta, tzinfo
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """PostgreSQL's SQL, and its own forms of the store's operations."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from datetime import timedelta, tzinfo

@@ -1,7 +1,5 @@
 """A pump's own connection to SQLite."""
 
-from __future__ import annotations
-
 import math
 import sqlite3
 from collections.abc import Mapping, Sequence

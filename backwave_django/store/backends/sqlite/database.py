@@ -1,7 +1,5 @@
 """SQLite's SQL. It uses the plain forms of all operations."""
 
-from __future__ import annotations
-
 from datetime import timedelta, tzinfo
 
 from backwave_django.store.backends.base import COMMON_WORDS, Database
