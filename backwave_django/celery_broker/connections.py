@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
@@ -15,7 +14,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.conf import get_config
 from backwave_django.jobs import ports
-from backwave_django.jobs.runtime.context import current
+from backwave_django.jobs.runtime.context import current, runs_event_loop
 from backwave_django.store.backends import database_of
 from backwave_django.store.sql.faults import is_transient
 
@@ -55,13 +54,7 @@ def in_harness() -> bool:
 
 def here(call: Callable[[], T]) -> T:
     """Call on this thread's connection, or on another thread if this one runs an event loop."""
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        pass
-    else:
-        return _on_thread(call)
-    return call()
+    return _on_thread(call) if runs_event_loop() else call()
 
 
 def reconnecting(call: Callable[[], T]) -> T:

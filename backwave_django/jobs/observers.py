@@ -41,7 +41,6 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-MARK: Final = OBSERVES
 _MESSAGE_CHARS: Final = 1_000
 
 
@@ -70,7 +69,9 @@ class ObserverRegistry:
     def add(self, declared: DeclaredObserver) -> None:
         """Register a declaration. A module that is loaded again replaces its earlier ones."""
         with self._lock:
-            kept = [other for other in self._declared if not _replaces(declared, other)]
+            kept = [
+                old for old in self._declared if not is_reloaded(declared.job_type, old.job_type)
+            ]
             self._declared = (*kept, declared)
             self._states = frozenset(state for each in self._declared for state in each.states)
             self._matching = {}
@@ -89,10 +90,10 @@ class ObserverRegistry:
         if not observers:
             return ()
         tags = object_in(json.loads(ended.tags))
-        if MARK in tags:
+        if OBSERVES in tags:
             return ()
         event = _event(ended, tags)
-        mark = {MARK: str(ended.job_id)}
+        mark = {OBSERVES: str(ended.job_id)}
         wanting = dict.fromkeys(each.job_type for each in observers if each.wants(event))
         others = (one for one in wanting if not _has_caused(one, tags))
         jobs = (one.options().new_job((event,), {}, carries=False) for one in others)
@@ -225,11 +226,6 @@ def _has_caused(observer: JobType[..., Any], tags: dict[str, object]) -> bool:
     """Return whether an observer led to a job. Observing that job could go on without an end."""
     causes = f" {tags.get(CAUSED_BY, '')} "
     return any(f" {name} " in causes for name in (observer.wire_name, *observer.aliases))
-
-
-def _replaces(new: DeclaredObserver, old: DeclaredObserver) -> bool:
-    """Return whether a module was loaded again: the same code under another object."""
-    return is_reloaded(new.job_type, old.job_type)
 
 
 def _event(ended: Ended, tags: dict[str, object]) -> OutcomeEvent:

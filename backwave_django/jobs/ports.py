@@ -184,75 +184,43 @@ class WorkflowRecord(Struct, frozen=True, kw_only=True):
     steps: Mapping[str, UUID]
 
 
-class Monitor(Protocol):
-    """The functions of the package ``monitor`` that handles read with. ``None``: not found."""
+class _Monitor(Protocol):
+    """The functions of the package ``monitor`` that handles call. They are documented there."""
 
     @property
-    def DatabaseAncestors(self) -> Callable[[], Ancestors]:  # noqa: N802 - a class
-        """The lookups of ancestors."""
-
-    def read_record(self, job_id: UUID) -> JobRecord | None:
-        """Return the job as it stands."""
-
-    def read_history(self, job_id: UUID) -> JobHistory | None:
-        """Return the job with its attempts."""
-
-    def read_workflow(self, workflow_id: UUID) -> WorkflowRecord | None:
-        """Return the workflow as it stands."""
-
-    def explain(self, job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
-        """Return why the job is not running; nothing for a job that does not exist."""
-
-    def find_jobs(self, conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
-        """Return the jobs that meet conditions as commands take them."""
-
-    def queue_names(self) -> set[str]:
-        """Return the queues that are in use, or that an operator has changed."""
-
-    def status(self, *, clock: datetime) -> dict[str, Any]:
-        """Return the state of the whole system."""
+    def DatabaseAncestors(self) -> Callable[[], Ancestors]: ...  # noqa: N802 - a class
+    def read_record(self, job_id: UUID) -> JobRecord | None: ...
+    def read_history(self, job_id: UUID) -> JobHistory | None: ...
+    def read_workflow(self, workflow_id: UUID) -> WorkflowRecord | None: ...
+    def explain(self, job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]: ...
+    def find_jobs(self, conditions: Mapping[str, str], *, now: datetime) -> list[UUID]: ...
+    def queue_names(self) -> set[str]: ...
+    def status(self, *, clock: datetime) -> dict[str, Any]: ...
 
 
-class Operations(Protocol):
-    """The functions of the module ``operations`` that handles act with."""
+class _Operations(Protocol):
+    """The functions of the module ``operations`` that handles call. They are documented there."""
 
     def on_jobs(
         self, action: str, job_ids: Iterable[UUID], *, actor: Actor, now: datetime, **options: Any
-    ) -> Iterator[ActionAnswer]:
-        """Cancel, requeue, run or delete jobs."""
-
+    ) -> Iterator[ActionAnswer]: ...
     def end_wait(
         self, job_id: UUID, name: str | None, *, actor: Actor, now: datetime
-    ) -> ActionAnswer:
-        """End a job's sleep, or time its wait for an event out."""
-
+    ) -> ActionAnswer: ...
     def send_event(
         self, job_id: UUID, name: str, value: object, *, actor: Actor | None, now: datetime
-    ) -> ActionAnswer:
-        """Save an event for a job, in the caller's transaction."""
-
-    def find_parts(self, job_ids: Iterable[UUID]) -> list[UUID]:
-        """Return the unfinished jobs that only these jobs gather."""
-
-    def pause(self, queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None:
-        """Pause a queue."""
-
-    def resume(self, queue: str, *, actor: Actor, now: datetime) -> None:
-        """Resume a queue."""
-
+    ) -> ActionAnswer: ...
+    def find_parts(self, job_ids: Iterable[UUID]) -> list[UUID]: ...
+    def pause(self, queue: str, *, until: datetime | None, actor: Actor, now: datetime) -> None: ...
+    def resume(self, queue: str, *, actor: Actor, now: datetime) -> None: ...
     def set_limit(
         self, key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]
-    ) -> None:
-        """Set the operators' limit of a key."""
-
-    def cancel_workflow(self, workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
-        """Cancel the workflow's unfinished jobs."""
-
-    def retry_workflow(self, workflow_id: UUID, *args: Any, **by: Any) -> WorkflowAnswer:
-        """Requeue the workflow's failed jobs in place."""
-
-    def restart_workflow(self, workflow_id: UUID, *args: Any, **by: Any) -> WorkflowAnswer:
-        """Insert a copy of the workflow, with new IDs."""
+    ) -> None: ...
+    def cancel_workflow(
+        self, workflow_id: UUID, *, actor: Actor, now: datetime
+    ) -> WorkflowAnswer: ...
+    def retry_workflow(self, workflow_id: UUID, *args: Any, **by: Any) -> WorkflowAnswer: ...
+    def restart_workflow(self, workflow_id: UUID, *args: Any, **by: Any) -> WorkflowAnswer: ...
 
 
 class Ports(Struct, frozen=True, kw_only=True):
@@ -262,8 +230,8 @@ class Ports(Struct, frozen=True, kw_only=True):
     """
 
     store: Callable[[], Intake]
-    operations: Operations
-    monitor: Monitor
+    operations: _Operations
+    monitor: _Monitor
     advance: Callable[[timedelta, Callable[[], bool]], object] | None = None
 
     @property
@@ -282,10 +250,7 @@ class Ports(Struct, frozen=True, kw_only=True):
 
 
 class _Wiring:
-    """Holds the wiring of this process."""
-
-    def __init__(self) -> None:
-        self.ports: Ports | None = None
+    ports: Ports | None = None
 
 
 _wiring: Final = _Wiring()

@@ -7,7 +7,6 @@ from copy import copy
 from datetime import date, datetime, time
 from email.message import Message, MIMEPart
 from email.mime.base import MIMEBase
-from functools import lru_cache
 from inspect import getattr_static, isroutine
 from typing import Any, Final
 
@@ -18,10 +17,8 @@ from django.utils import timezone
 from backwave_django.core.errors import InvalidOption, PayloadTooLarge, UnserializableValue
 from backwave_django.core.signals import GiveUp
 from backwave_django.jobs.runtime.context import current
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import warn_once
 from backwave_django.mail.values import KIND, pack, unpack
-
-logger = SafeLogger("backwave")
 
 MAX_MAIL_BYTES: Final = 25 * 2**20
 _ADDRESSED: Final = ("subject", "from_email", "to", "cc", "bcc", "reply_to")
@@ -210,7 +207,8 @@ def _other_attributes(message: EmailMessage) -> dict[str, Any]:
                 raise
             lost.append(name)
             if not name.startswith("_"):
-                _warn_of_attribute(type(message).__qualname__, name)
+                text = "sending mail without %s.%s, because jobs cannot store its value"
+                warn_once(text, type(message).__qualname__, name, logger="backwave")
     return {"more": more, "lost": lost}
 
 
@@ -221,8 +219,3 @@ def _aware(send_at: object) -> object:
     if isinstance(send_at, datetime) and timezone.is_naive(send_at):
         return timezone.make_aware(send_at)
     return send_at
-
-
-@lru_cache(maxsize=1_000)  # so that each is logged once
-def _warn_of_attribute(kind: str, name: str) -> None:
-    logger.warning("sending mail without %s.%s, because jobs cannot store its value", kind, name)

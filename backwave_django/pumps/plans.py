@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
@@ -14,8 +14,11 @@ from backwave_django.core.bounds import NEWS_INTERVAL
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.errors import ConfigurationError, JobTimedOut
 from backwave_django.core.groups import StopRule
+from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.jobs.declare.options import has_claim_option
 from backwave_django.jobs.declare.registry import Prefork, declared_limits, registry
+from backwave_django.jobs.ids import new_id
+from backwave_django.pumps.identity import Identity
 
 #: How long a pool of Celery's tasks waits for them at a shutdown. Celery's own has no limit.
 _PREFORK_SHUTDOWN: Final = timedelta(days=7)
@@ -92,6 +95,22 @@ def driver_config(
         news_interval=NEWS_INTERVAL,
         stop=stop,
         **_job_type_tables(group),
+    )
+
+
+def pump_info(group: GroupSettings, identity: Identity, *, now: datetime) -> PumpInfo:
+    """Return the data with which a new pump of ``group`` registers itself."""
+    return PumpInfo(
+        **structs.asdict(identity),
+        id=new_id(),
+        group=group.name,
+        node=identity.node,
+        queues=tuple(group.queues),
+        pool_size=group.pool_size,
+        lease_duration=group.lease_duration,
+        wire_names=registry.known(),
+        settings=group.by_key(changed=True),
+        started_at=now,
     )
 
 

@@ -8,8 +8,7 @@ from __future__ import annotations
 import json
 import re
 from datetime import timedelta
-from functools import lru_cache
-from typing import NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from backwave_django.core.durations import as_wait
 from backwave_django.core.errors import InvalidOption, JobTimedOut
@@ -21,10 +20,15 @@ from backwave_django.jobs.declare.registry import AnyJobType, registry
 from backwave_django.jobs.enqueue.limits import keys_by_limit
 from backwave_django.jobs.runtime.carried import load_tenants
 from backwave_django.jobs.tags import CARRIED
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import SafeLogger, warn_once
 from backwave_django.pumps.exception_groups import leaves
 
 logger = SafeLogger("backwave.job")
+
+_SHARED_KEY: Final = (
+    "%s holds a limit key that does not name its tenant, so it stops all tenants: "
+    "if by= returns a tenant's own ID, add the schema name to it"
+)
 
 
 class RetryDecision(NamedTuple):
@@ -70,7 +74,7 @@ def holds_of(
             if key := keys[signal.hold]:  # Without one, by= has exempted this job.
                 holds.append((key, as_wait(signal.delay, option="delay")))
                 if key not in {limit.key for limit in limits} and _lacks_tenant(key, job.tags):
-                    _warn_of_shared_key(job.wire_name)
+                    warn_once(_SHARED_KEY, job.wire_name)
         elif signal.hold is not None:
             names = ", ".join(repr(limit.key) for limit in limits) or "it has none"
             hint = f"must be the key of a limit of {job.wire_name} ({names}); no key was held"
@@ -84,12 +88,6 @@ def _lacks_tenant(key: str, tags: str) -> bool:
     found = json.loads(tags) if CARRIED in tags and load_tenants() else {}
     values = [re.escape(str(found[name])) for name in found if name.startswith(CARRIED)]
     return bool(values) and not re.search(rf"(?<![^\W_])({'|'.join(values)})(?![^\W_])", key)
-
-
-@lru_cache(maxsize=1_000)  # so that each is logged once
-def _warn_of_shared_key(wire_name: str) -> None:
-    text = "%s holds a limit key that does not name its tenant, so it stops all tenants: %s"
-    logger.warning(text, wire_name, "if by= returns a tenant's own ID, add the schema name to it")
 
 
 def _may_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None) -> bool:

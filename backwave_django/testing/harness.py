@@ -208,7 +208,9 @@ class Harness:
         """Let the next attempt of ``job`` (a job type or wire name) fail with ``error``."""
         self._check_open()
         error = error() if isinstance(error, type) else error
-        self._attempts.fail_next(_wire_name(job), error or RuntimeError("planned by the test"))
+        self._attempts.failures[_wire_name(job)].append(
+            error or RuntimeError("planned by the test")
+        )
 
     def stop_next(self, job: Any, *, after: int = 1) -> None:
         """Let the next attempt of ``job`` stop at a checkpoint, as in a deploy.
@@ -220,7 +222,7 @@ class Harness:
         self._check_open()
         if after < 1:
             raise ValueError(f"after={after}: must be 1 or more")
-        self._attempts.stop_next(_wire_name(job), after=after)
+        self._attempts.stops[_wire_name(job)].append(after)
 
     def crash_pump(self) -> int:
         """Let a pump start all due jobs and die. Return the number of these jobs.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
 from contextvars import copy_context
@@ -47,16 +48,6 @@ if TYPE_CHECKING:
 #: A job function that waits more often polls for something that cannot happen.
 MAX_WAITS: Final = 100_000
 _NOT_WRITES: Final = ("SELECT", "SAVEPOINT", "RELEASE", "ROLLBACK")
-
-
-class TestsConnections:
-    """Leaves database connections alone: they are the test's."""
-
-    def serve(self) -> None:
-        """Change nothing."""
-
-    def end_attempt(self) -> None:
-        """Keep all connections."""
 
 
 class _Errors(AttemptLogger):
@@ -136,7 +127,7 @@ class InlineAttempts:
         self.progress = ProgressBoard()
         self._attempts = AttemptRunner(
             clock=clock,
-            scopes=Scopes(new_container=services.new_container, connections=TestsConnections()),
+            scopes=Scopes(new_container=services.new_container, connections=None),
             progress=self.progress,
             # No other connection holds a lock here, and a lock timeout would outlive the attempt.
             transactions=AtomicRunner(
@@ -146,17 +137,11 @@ class InlineAttempts:
             activity=self._errors,
             new_sync_calls=self._thread.new_sync_calls,
         )
-        self._failures: dict[str, list[BaseException]] = {}
-        self._stops: dict[str, list[int]] = {}
+        #: By wire name, the errors with which the next attempts fail instead of running.
+        self.failures: dict[str, list[BaseException]] = defaultdict(list)
+        #: By wire name, after how many saves a shutdown begins in each of the next attempts.
+        self.stops: dict[str, list[int]] = defaultdict(list)
         self._lost_writes: Exception | None = None
-
-    def fail_next(self, wire_name: str, error: BaseException) -> None:
-        """Let the next attempt of this job type fail with ``error`` instead of running."""
-        self._failures.setdefault(wire_name, []).append(error)
-
-    def stop_next(self, wire_name: str, *, after: int) -> None:
-        """Let a shutdown begin in the next attempt of this job type, at its ``after``-th save."""
-        self._stops.setdefault(wire_name, []).append(after)
 
     def take_errors(self) -> list[BaseException]:
         """Return the exceptions that job functions have raised since the last call."""
@@ -176,11 +161,11 @@ class InlineAttempts:
             return self._run(job, pump_id)
 
     def _run(self, job: LeasedJob, pump_id: UUID) -> tuple[e.Event, ...]:
-        planned = self._failures.get(job.wire_name)
+        planned = self.failures.get(job.wire_name)
         if planned:
             return (self._failed(job, planned.pop(0)),)
         told: list[e.Event] = []
-        stops = self._stops.get(job.wire_name)
+        stops = self.stops.get(job.wire_name)
         assignment = _Assignment(
             job, pump_id=pump_id, tell=told.append, saves_left=stops.pop(0) if stops else None
         )

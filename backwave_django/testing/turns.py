@@ -9,6 +9,8 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, TypeAlias
 from uuid import UUID
 
+from msgspec import structs
+
 from backwave_django.conf import GroupSettings, get_config
 from backwave_django.core.bounds import SWEEP_BATCH
 from backwave_django.core.driver import commands as c
@@ -16,12 +18,10 @@ from backwave_django.core.driver import events as e
 from backwave_django.core.driver.driver import Driver
 from backwave_django.core.groups import StopRule
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.lifecycle.leases import PumpInfo, PumpStatus
+from backwave_django.core.lifecycle.leases import PumpStatus
 from backwave_django.core.lifecycle.retries import Retry
-from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.ids import new_id
 from backwave_django.pumps.identity import this_process
-from backwave_django.pumps.plans import driver_config
+from backwave_django.pumps.plans import driver_config, pump_info
 from backwave_django.pumps.pump.health import HealthTracker
 from backwave_django.pumps.pump.store_client import StoreClient, Turn, merge_turns
 from backwave_django.pumps.reporting.counts import AttemptCounter
@@ -72,7 +72,8 @@ class Round:
         run: Run,
         progress: ProgressBoard,
     ) -> None:
-        info = _info(group, clock=clock)
+        info = pump_info(group, this_process(), now=clock.now())
+        info = structs.replace(info, node="harness", boot_id="", pid_namespace="", settings={})
         config = driver_config(group, pump_id=info.id, stop=StopRule())
         # The driver does not run beside a job function here, so it cannot interrupt one.
         self._driver = Driver(
@@ -154,22 +155,3 @@ class Round:
             else:
                 ended += events
         self._pending.extend(ended)
-
-
-def _info(group: GroupSettings, *, clock: VirtualClock) -> PumpInfo:
-    identity = this_process()
-    return PumpInfo(
-        id=new_id(),
-        group=group.name,
-        node="harness",
-        hostname=identity.hostname,
-        pid=identity.pid,
-        boot_id="",
-        pid_namespace="",
-        version=identity.version,
-        queues=tuple(group.queues),
-        pool_size=group.pool_size,
-        lease_duration=group.lease_duration,
-        wire_names=registry.known(),
-        started_at=clock.now(),
-    )

@@ -11,8 +11,9 @@ import backwave_django as backwave
 from backwave_django.core.lifecycle.observers import Ended
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.declare.registry import registry
-from backwave_django.jobs.observers import MARK, ObserverRegistry, observers
+from backwave_django.jobs.observers import ObserverRegistry, observers
 from backwave_django.jobs.payload.codec import decode, encode
+from backwave_django.jobs.tags import OBSERVES
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from backwave_django.trials import REQUEUE_REST
@@ -72,7 +73,7 @@ def test_a_dead_letter_runs_its_observers_once_each(harness):
     assert event.message == "no such order: 7"
     assert event.tags == {"team": "billing", "order": 7}
     assert event.finished_at == harness.now
-    mark = {MARK: str(handle.id)}
+    mark = {OBSERVES: str(handle.id)}
     assert jobs_of("alerts.note").get().tags == {"team": "billing", "order": 7, **mark}
     assert jobs_of("observed.also").count() == 1
 
@@ -155,7 +156,7 @@ def ended(**options):
 
 def test_an_unknown_observer_of_another_process_is_known_by_its_mark():
     assert len(observers.jobs(ended(wire_name="observed.elsewhere"))) == 1
-    marked = ended(wire_name="observed.elsewhere", tags=f'{{"{MARK}":"x"}}')
+    marked = ended(wire_name="observed.elsewhere", tags=f'{{"{OBSERVES}":"x"}}')
     assert observers.jobs(marked) == ()
 
 

@@ -6,7 +6,13 @@ import django
 
 if TYPE_CHECKING or django.VERSION >= (6, 0):
     from django.tasks import default_task_backend, task, task_backends
-    from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultMismatch
+    from django.tasks.exceptions import (
+        InvalidTask,
+        InvalidTaskBackend,
+        TaskResultDoesNotExist,
+        TaskResultMismatch,
+    )
+    from django.tasks.signals import task_enqueued, task_finished, task_started
 
     LOGGER = "django.tasks"
 else:
@@ -17,7 +23,8 @@ else:
     from django_tasks.exceptions import (
         InvalidTaskError as InvalidTask,
     )
-    from django_tasks.exceptions import TaskResultMismatch
+    from django_tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
+    from django_tasks.signals import task_enqueued, task_finished, task_started
 
     LOGGER = "django_tasks"
 
@@ -25,8 +32,12 @@ __all__ = [
     "LOGGER",
     "InvalidTask",
     "InvalidTaskBackend",
+    "TaskResultDoesNotExist",
     "TaskResultMismatch",
     "default_task_backend",
     "task",
     "task_backends",
+    "task_enqueued",
+    "task_finished",
+    "task_started",
 ]

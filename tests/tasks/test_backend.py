@@ -9,7 +9,7 @@ from django.db import transaction
 from django.test import override_settings
 
 import backwave_django as backwave
-from backwave_django.jobs.framework import TaskResultDoesNotExist, TaskResultStatus, task_enqueued
+from backwave_django.jobs.framework import TaskResultStatus
 from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.tasks import BackwaveBackend, BackwaveTask
@@ -18,10 +18,12 @@ from tests.tasks import declared
 from tests.tasks.framework import (
     InvalidTask,
     InvalidTaskBackend,
+    TaskResultDoesNotExist,
     TaskResultMismatch,
     default_task_backend,
     task,
     task_backends,
+    task_enqueued,
 )
 
 T0 = datetime(2040, 1, 1, tzinfo=UTC)

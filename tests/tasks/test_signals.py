@@ -6,12 +6,12 @@ import pytest
 
 import backwave_django as backwave
 from backwave_django.core.driver.events import AttemptFailed, AttemptSucceeded
-from backwave_django.jobs.framework import task_finished, task_started
 from backwave_django.jobs.ids import new_id
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.tasks import BackwaveBackend
 from tests.pumps.attempting import Bench, leased
 from tests.tasks import declared
+from tests.tasks.framework import task_finished, task_started
 
 PUMP = new_id()
 

@@ -49,59 +49,34 @@ _UNSERVED: Final = (
 )
 
 
-class Target(Protocol):
-    """The parts of a job type that an enqueue needs."""
+class _Target(Protocol):
+    """The members of ``JobType`` that an enqueue needs. That class imports this module."""
 
     @property
-    def wire_name(self) -> str:
-        """The name that the job is stored under."""
-
+    def wire_name(self) -> str: ...
     @property
-    def label(self) -> str:
-        """The dotted path of the code."""
-
+    def label(self) -> str: ...
     @property
-    def version(self) -> int:
-        """The version that the payload is stored under."""
-
+    def version(self) -> int: ...
     @property
-    def queue(self) -> str:
-        """The queue, unless an option names another."""
-
+    def queue(self) -> str: ...
     @property
-    def priority(self) -> int:
-        """The priority, unless an option gives another."""
-
+    def priority(self) -> int: ...
     @property
-    def tags(self) -> Mapping[str, TagValue]:
-        """The tags that every job of the type has."""
-
+    def tags(self) -> Mapping[str, TagValue]: ...
     @property
-    def encoded_tags(self) -> str:
-        """The same, as stored."""
-
+    def encoded_tags(self) -> str: ...
     @property
-    def limits(self) -> tuple[Limit, ...]:
-        """The limits that its jobs count against."""
-
+    def limits(self) -> tuple[Limit, ...]: ...
     @property
-    def share(self) -> Share | None:
-        """The parameter or function that gives the share of a job."""
-
+    def share(self) -> Share | None: ...
     @property
-    def about(self) -> AboutFunction | None:
-        """The function that returns the subject of a job, unless an option sets it."""
-
+    def about(self) -> AboutFunction | None: ...
     @property
-    def unique(self) -> UniqueRule | None:
-        """The unique key of its jobs, unless an option sets it."""
-
+    def unique(self) -> UniqueRule | None: ...
     @property
-    def parameters(self) -> Parameters:
-        """The parameters of the job function."""
-
-    def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
-        """Return the arguments of a call as they are stored."""
+    def parameters(self) -> Parameters: ...
+    def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str: ...
 
 
 @habits.explaining(habits.JOB)
@@ -117,7 +92,7 @@ class BoundOptions(Generic[P, R]):
 
     __slots__ = ("_options", "_target")
 
-    def __init__(self, target: Target, options: Options = NO_OPTIONS) -> None:
+    def __init__(self, target: _Target, options: Options = NO_OPTIONS) -> None:
         self._target = target
         self._options = options
 
@@ -129,7 +104,7 @@ class BoundOptions(Generic[P, R]):
         return BoundOptions(self._target, self._options.with_(given, self._target.unique))
 
     @property
-    def job_type(self) -> Target:
+    def job_type(self) -> _Target:
         """The job type that these are options of."""
         return self._target
 
@@ -288,7 +263,7 @@ class BoundOptions(Generic[P, R]):
             share=share,
             own_retry=None if options.retry is None else options.retry.encode(),
             own_attempts=options.max_attempts,
-            own_timeout_seconds=options.timeout_seconds,
+            own_timeout_seconds=options.timeout.total_seconds() if options.timeout else None,
             about=about,
             unique_key=options.unique or _unique_key(target, args, kwargs),
             if_duplicate=options.policy(rule),
@@ -324,7 +299,7 @@ def warn_of_other_transactions(wire_name: str) -> None:
             warn_once(text, wire_name, alias)
 
 
-def _limit_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
+def _limit_key(target: _Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
     bind = target.parameters.for_function
     return stored_key(
         (limit, limit.key if limit.by is None else limit.key_of(*bind(limit.by, args, kwargs)))
@@ -332,7 +307,7 @@ def _limit_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any])
     )
 
 
-def _unique_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
+def _unique_key(target: _Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
     rule = target.unique
     if rule is None:
         return None
@@ -345,7 +320,7 @@ def _unique_key(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     return None if key is None else check_unique(key)
 
 
-def _tags(target: Target, options: Options, *, carries: bool) -> str:
+def _tags(target: _Target, options: Options, *, carries: bool) -> str:
     """Return a job's tags. With ``carries``, they have the values of ``CARRY`` and ``causes``."""
     carried = carrier.read() if carrier.read is not None and carries else {}
     if carries and causes.get():
@@ -353,7 +328,7 @@ def _tags(target: Target, options: Options, *, carries: bool) -> str:
     return encode_tags({**target.tags, **options.tags, **carried})
 
 
-def _about(target: Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
+def _about(target: _Target, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str | None:
     if target.about is None:
         return None
     call = target.parameters.for_function(target.about, args, kwargs)

@@ -33,19 +33,7 @@ from backwave_django.jobs.validators import (
 
 
 class OptionValues(TypedDict, total=False):
-    """The options of one enqueue. ``None`` means not given. Durations may be seconds.
-
-    ``delay`` or ``due_at`` (aware) sets when the job becomes due, instead of now. ``deadline`` is
-    when it must have started: an aware datetime, or a duration that counts from its due time.
-    ``retry``, ``max_attempts`` and ``timeout`` apply to this job only, and override those of the
-    job type and of the worker group. ``max_attempts`` does not change the retry delays. ``queue``
-    and ``priority`` (-100 to 100, high first) replace the job type's, and ``tags`` are added to its
-    tags. ``unique`` is a key that at most one unfinished job of any type holds. ``if_duplicate``
-    sets what happens if an ended job had the key; with ``wait``, jobs of one key run in order.
-    ``after`` names jobs to wait for, and ``after_mode`` sets whether they must succeed
-    (``on_success``) or only end (``on_any``).
-    ``about`` is the row that the job is about, or a text, instead of the job type's.
-    """
+    """The options of one enqueue, which ``JobType.options`` explains. ``None`` means not given."""
 
     delay: Duration | None
     due_at: datetime | None
@@ -140,11 +128,6 @@ class Options(Struct, frozen=True, kw_only=True):
             "after": self.after,
         }
         return next((name for name, value in given.items() if value), None)
-
-    @property
-    def timeout_seconds(self) -> float | None:
-        """The timeout as it is stored."""
-        return None if self.timeout is None else self.timeout.total_seconds()
 
     def due_at(self, now: Callable[[], datetime]) -> datetime | None:
         """Return when the job becomes due; ``None`` is now, by the database's clock."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import suppress
 from dataclasses import dataclass, field
 from inspect import currentframe
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol
@@ -14,6 +12,7 @@ from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
+from backwave_django.jobs.runtime.context import runs_event_loop
 from backwave_django.jobs.tags import carrier
 
 if TYPE_CHECKING:
@@ -32,34 +31,21 @@ else:
     R_co = TypeVar("R_co", covariant=True)
 
 
-class Caller(Protocol):
-    """A job type with options, which can enqueue jobs."""
+class _Caller(Protocol):
+    """The members of ``BoundOptions`` that a call needs. That class imports this module."""
 
     @property
-    def label(self) -> str:
-        """The dotted path of the code."""
-
+    def label(self) -> str: ...
     @property
-    def wire_name(self) -> str:
-        """The name that its jobs are stored under."""
-
+    def wire_name(self) -> str: ...
     @property
-    def job_type(self) -> object:
-        """The job type itself."""
-
-    def takes(self, parameter: str) -> bool:
-        """Return whether the job function has a parameter of this name."""
-
-    def one_off_option(self) -> str | None:
-        """Return the name of a given option that applies to one job only, or ``None``."""
-
+    def job_type(self) -> object: ...
+    def takes(self, parameter: str) -> bool: ...
+    def one_off_option(self) -> str | None: ...
     def new_job(
         self, args: tuple[Any, ...], kwargs: Mapping[str, Any], *, carries: bool = True
-    ) -> NewJob:
-        """Return the job of a call. Raises what ``enqueue`` raises before it writes."""
-
-    def enqueue(self, *args: Any, **kwargs: Any) -> JobHandle:
-        """Insert the job of a call."""
+    ) -> NewJob: ...
+    def enqueue(self, *args: Any, **kwargs: Any) -> JobHandle: ...
 
 
 def _owner() -> str | None:
@@ -86,7 +72,7 @@ class Signature(Generic[R_co]):
     'add'
     """
 
-    caller: Caller
+    caller: _Caller
     args: tuple[Any, ...] = field(repr=False)
     kwargs: Mapping[str, Any] = field(repr=False)
     _tenant: str | None = field(default_factory=_owner, init=False, repr=False, compare=False)
@@ -110,10 +96,8 @@ class Signature(Generic[R_co]):
         """Refuse a tenant's call in another schema, where its arguments name other rows."""
         if self._tenant is None or (here := carrier.tenant()) == self._tenant:
             return
-        if here is None:
-            with suppress(RuntimeError):
-                asyncio.get_running_loop()  # The connections of an event loop have no tenant.
-                return
+        if here is None and runs_event_loop():  # The connections of an event loop have no tenant.
+            return
         where = "the public schema" if here is None else repr(here)
         hint = (
             f"was made in the tenant {self._tenant!r}, but would run in {where}: "

@@ -2,6 +2,7 @@
 
 import json
 from collections import Counter
+from json import detect_encoding
 from math import isfinite
 from typing import Any
 
@@ -16,7 +17,7 @@ def read_json(document: str | bytes, *, option: str) -> Any:
     misread: a name that an object has twice, and a number that is not finite.
     """
     try:
-        text = document if isinstance(document, str) else _decode(document)
+        text = document if isinstance(document, str) else document.decode(detect_encoding(document))
         if not trim(text):
             raise ValueError("it is empty")  # noqa: TRY301 - a cause like the others
         return json.loads(
@@ -27,10 +28,6 @@ def read_json(document: str | bytes, *, option: str) -> Any:
     except ValueError as error:
         cause = str(error)
     raise InvalidOption(option, document[:40], f"not valid JSON ({cause})")
-
-
-def _decode(data: bytes) -> str:
-    return data.decode(json.detect_encoding(data))
 
 
 def _object(pairs: list[tuple[str, object]]) -> dict[str, object]:

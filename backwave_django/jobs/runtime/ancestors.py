@@ -38,21 +38,32 @@ class OfType(Protocol[R_co]):
         """Run the job function."""
 
 
-class StoredAncestors:
-    """The ancestors of a job that a pump runs. Each lookup takes one or two round trips."""
+class JobAncestors:
+    """Finds the ancestors of a running job. Each lookup takes one or two round trips.
 
-    def __init__(self, job: LeasedJob) -> None:
+    A function that is called directly has no stored job and no parents. It may read any job by ID.
+    """
+
+    def __init__(self, job: LeasedJob, *, is_stored: bool) -> None:
         self._job = job
+        self._is_stored = is_stored
 
     def parents(self) -> tuple[JobHandle, ...]:
         """Return the direct parents, as read now."""
-        found = ports.get_ports().ancestors.parents(self._job.job_id)
+        found = ports.get_ports().ancestors.parents(self._job.job_id) if self._is_stored else ()
         return tuple(set_record(JobHandle(record.id), record) for record in found)
 
     def find(self, wanted: Ancestor) -> JobHandle:
         """Return an ancestor, as read now. Raises ``NotAnAncestor``."""
-        record = self._find(wanted)
-        return set_record(JobHandle(record.id), record)
+        if self._is_stored:
+            record = self._find(wanted)
+            return set_record(JobHandle(record.id), record)
+        if isinstance(wanted, JobHandle | UUID):
+            return JobHandle(wanted.id if isinstance(wanted, JobHandle) else wanted).refresh()
+        raise NotAnAncestor(
+            f"{self._job.wire_name} was called as plain Python and waited for nothing: pass "
+            "output_of the handle of a job"
+        )
 
     def _find(self, wanted: Ancestor) -> JobRecord:
         if isinstance(wanted, JobHandle):
@@ -93,25 +104,4 @@ class StoredAncestors:
         raise NotAnAncestor(
             f"no ancestor of this {self._job.wire_name} job is a step or a job type "
             f"{wire_names[0]!r}; {_HINT}"
-        )
-
-
-class NoAncestors:
-    """The lookups of a job function that is called directly: it may read any job by ID."""
-
-    def __init__(self, job: LeasedJob) -> None:
-        self._job = job
-
-    def parents(self) -> tuple[JobHandle, ...]:
-        """Return nothing, because a direct call has no parents."""
-        return ()
-
-    def find(self, wanted: Ancestor) -> JobHandle:
-        """Return a job by its id, as read now. Raises ``JobGone`` and ``NotAnAncestor``."""
-        if isinstance(wanted, JobHandle | UUID):
-            job_id = wanted.id if isinstance(wanted, JobHandle) else wanted
-            return JobHandle(job_id).refresh()
-        raise NotAnAncestor(
-            f"{self._job.wire_name} was called as plain Python and waited for nothing: pass "
-            "output_of the handle of a job"
         )

@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Si
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from datetime import datetime, timedelta
-from functools import cached_property
 from inspect import currentframe
 from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast, overload
@@ -26,8 +25,7 @@ from backwave_django.core.signals import Cancelled
 from backwave_django.core.texts import object_in
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.codec import encode_output
-from backwave_django.jobs.runtime import ancestors
-from backwave_django.jobs.runtime.ancestors import Ancestor, NoAncestors, OfType, StoredAncestors
+from backwave_django.jobs.runtime.ancestors import Ancestor, JobAncestors, OfType
 from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.jobs.tags import TagValue, encode_tags, validate_tags
 from backwave_django.logs import running_context
@@ -200,7 +198,7 @@ class JobContext:
         using an attempt. In async functions, use ``await ctx.asleep(duration)``.
         """
         seconds = as_timeout(duration, option="duration").total_seconds()
-        if _runs_event_loop():
+        if runs_event_loop():
             warn(
                 "ctx.wait() in an async job, where it blocks all other async jobs,",
                 "use `await ctx.asleep(duration)`",
@@ -347,10 +345,9 @@ class JobContext:
         """``gather`` for async job functions."""
         return list(await self._await(lambda waits: waits.begin_gather(name, calls)))
 
-    @cached_property
-    def _ancestors(self) -> StoredAncestors | NoAncestors:
-        kind = ancestors.StoredAncestors if self._is_stored else ancestors.NoAncestors
-        return kind(self._job)
+    @property
+    def _ancestors(self) -> JobAncestors:
+        return JobAncestors(self._job, is_stored=self._is_stored)
 
     @property
     def _steps(self) -> Steps:
@@ -465,7 +462,7 @@ def _call_site(task: int = 0) -> tuple[int, ...]:
     return task, *reversed([line for _frame, line in walk_stack(currentframe())])
 
 
-def _runs_event_loop() -> bool:
+def runs_event_loop() -> bool:
     """Return whether the calling thread runs an event loop, which a blocking call would stop."""
     try:
         asyncio.get_running_loop()

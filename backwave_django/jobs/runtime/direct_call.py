@@ -39,17 +39,13 @@ def local_attempt(wire_name: str, *, queue: str) -> Iterator[JobContext]:
             max_attempts=1,
             signals=signals,
             services=open_services,
-            progress=_ignore_progress,
+            progress=lambda _done, _total, _message: None,
             stored=False,
             checkpoints=lambda: checkpoints.Checkpoints(checkpoints.NoCheckpointStore(), signals),
         )
     finally:
         for container in opened:
             container.close()
-
-
-def _ignore_progress(_done: int, _total: int | None, _message: str) -> None:
-    """Ignore the progress of a direct call."""
 
 
 def _make_unstored_job(wire_name: str, *, queue: str) -> LeasedJob:

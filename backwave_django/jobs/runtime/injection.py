@@ -5,6 +5,7 @@ import sys
 import types
 import typing
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, TypeVar, cast, overload
 
 from backwave_django.core.errors import InvalidDeclaration
@@ -114,8 +115,7 @@ def injection_of(
     if not isinstance(default, _ServiceDefault):
         return None
     if default.kind is not None:
-        kind = default.kind
-        return Injection(lambda: kind)
+        return Injection(lambda: default.kind)
     return Injection(lambda: _annotated_type(parameter, function, label=label))
 
 
@@ -131,8 +131,9 @@ def constructor_injections(cls: type[Any], *, label: str) -> dict[str, Injection
         injection = injection_of(parameter, cls.__init__, label=label)
         if injection is None and wants_context(parameter):
             injection = Injection(None)
-        if injection is None and parameter.default is Parameter.empty:
-            injection = _by_annotation(parameter, cls.__init__, label=label)
+        is_required = parameter.default is Parameter.empty and parameter.kind not in STARRED
+        if injection is None and is_required:
+            injection = Injection(partial(_annotated_type, parameter, cls.__init__, label=label))
         if injection is not None:
             filled[parameter.name] = injection
     return filled
@@ -151,14 +152,6 @@ def wants_context(parameter: Parameter) -> bool:
 def not_injectable(label: str, parameter: str, problem: str) -> InvalidDeclaration:
     """Return the error for a parameter that no attempt can fill."""
     return InvalidDeclaration(f"parameter {parameter!r} of {label}: {problem}")
-
-
-def _by_annotation(
-    parameter: Parameter, function: Callable[..., Any], *, label: str
-) -> Injection | None:
-    if parameter.kind in STARRED:
-        return None
-    return Injection(lambda: _annotated_type(parameter, function, label=label))
 
 
 def _annotated_type(parameter: Parameter, function: Callable[..., Any], *, label: str) -> Any:

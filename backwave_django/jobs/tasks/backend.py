@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache
 from typing import Any, ParamSpec, TypeVar
-from uuid import UUID
 
 from django.apps import apps
 from django.core import checks
@@ -23,6 +22,7 @@ from backwave_django.jobs.framework import (
     TaskResult,
     framework_of_backend,
 )
+from backwave_django.jobs.ids import as_id
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.runtime.parameters import Call
 from backwave_django.jobs.tasks import results
@@ -151,7 +151,7 @@ class BackwaveBackend(BaseTaskBackend):
 
         Raises ``TaskResultDoesNotExist``, also for a job that is not a task.
         """
-        job_id = _job_id(result_id)
+        job_id = as_id(str(result_id))
         history = None if job_id is None else ports.get_ports().monitor.read_history(job_id)
         found = None if history is None else registry.find(history.record.wire_name)
         if history is None or not isinstance(found, TaskJob):
@@ -183,10 +183,3 @@ class BackwaveBackend(BaseTaskBackend):
                 hint=f'Add "{queue}" to the QUEUES of a group in BACKWAVE["GROUPS"].',
                 id="backwave.W011",
             )
-
-
-def _job_id(result_id: object) -> UUID | None:
-    try:
-        return UUID(str(result_id))
-    except ValueError:
-        return None

@@ -138,14 +138,11 @@ def result_of_attempt(
     )
 
 
-def finish(
-    result: TaskResult[..., Any], *, status: TaskResultStatus, at: datetime
-) -> TaskResult[..., Any]:
-    """Note the end of a running attempt in its result, and return that."""
+def finish(result: TaskResult[..., Any], *, status: TaskResultStatus, at: datetime) -> None:
+    """Set the status and the end time in the result of an attempt."""
     # Results are frozen for their readers. Django's own backends write them this way.
     object.__setattr__(result, "status", type(result.status)(status))
     object.__setattr__(result, "finished_at", at)
-    return result
 
 
 def as_json(value: object) -> Any:

@@ -53,7 +53,7 @@ from backwave_django.pumps.plans import NodePlan, as_prefork, plan_node
 from backwave_django.pumps.pump.dead_pumps import dead_processes, recover_jobs, renew_leases
 from backwave_django.pumps.pump.main_thread import MainThread
 from backwave_django.pumps.reporting import sentry
-from backwave_django.pumps.sessions.keepalives import limit_waits
+from backwave_django.pumps.sessions.connections import limit_waits
 from backwave_django.pumps.sessions.memory_databases import memory_databases_in_files
 from backwave_django.pumps.supervisor.children import CHILD_OPTION, ParentProcess
 from backwave_django.pumps.supervisor.forking import Template

@@ -15,10 +15,6 @@ from backwave_django.jobs.runtime.cancellation import Signals
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 
 
-def _ignore_event(_event: e.ProgressSaved) -> None:
-    """Ignore the event. This is the default for a pump that does not count attempts."""
-
-
 class Assignment(Struct, eq=False):
     """A job that a worker runs, with the state that its pump shares with the job function.
 
@@ -46,7 +42,7 @@ class Assignment(Struct, eq=False):
     is_task: bool = False
     #: Runs the synchronous calls of an attempt on the event loop, once it has begun.
     sync_calls: SyncCallExecutor | None = None
-    tell: Callable[[e.ProgressSaved], object] = _ignore_event
+    tell: Callable[[e.ProgressSaved], object] = lambda _event: None
     #: The pump's config at the time of the claim.
     config: DriverConfig | None = None
 

@@ -13,7 +13,7 @@ import os
 import sys
 from collections.abc import Awaitable, Callable
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
@@ -25,6 +25,7 @@ from backwave_django.pumps.event_loop.executor import SyncCallExecutor
 from backwave_django.pumps.event_loop.task_groups import cancel_leftover_tasks
 from backwave_django.pumps.forks import end_if_forked
 from backwave_django.pumps.reporting import sentry
+from backwave_django.pumps.sessions.connections import AttemptConnections
 
 if TYPE_CHECKING:
     import svcs
@@ -67,24 +68,15 @@ class Services:
             logger.exception("could not close a service")
 
 
-class Connections(Protocol):
-    """The database connections of attempts."""
-
-    def serve(self) -> None:
-        """Prepare the calling thread, which will run attempts."""
-
-    def end_attempt(self) -> None:
-        """Release the connections of the calling thread's attempt. Raises nothing."""
-
-
 class Scopes:
     """Opens a scope per attempt. Used by all workers of a pump.
 
-    ``new_container`` is called in attempts that use services.
+    ``new_container`` is called in attempts that use services. Without ``connections``, attempts
+    leave the database connections alone, as a harness needs.
     """
 
     def __init__(
-        self, *, new_container: Callable[[], svcs.Container], connections: Connections
+        self, *, new_container: Callable[[], svcs.Container], connections: AttemptConnections | None
     ) -> None:
         self._new_container = new_container
         self._connections = connections
@@ -97,7 +89,8 @@ class Scopes:
 
         Cache clients live in context variables; without this each attempt would build its own.
         """
-        self._connections.serve()
+        if self._connections is not None:
+            self._connections.serve()
         for alias in settings.CACHES:
             try:
                 caches[alias]
@@ -134,7 +127,7 @@ class Scopes:
                 await services.aclose()
                 await cancel_leftover_tasks()
                 if _are_caches_open():
-                    await sync_to_async(_close_quietly)("caches", close_caches)
+                    await sync_to_async(_close_caches)()
             finally:
                 await sync_calls.end()
 
@@ -148,16 +141,17 @@ class Scopes:
             end_if_forked(self._pid)
             # A failure to close does not change the outcome.
             services.close()
-            self._connections.end_attempt()
+            if self._connections is not None:
+                self._connections.end_attempt()
             if self._closes_caches:
-                _close_quietly("caches", close_caches)
+                _close_caches()
 
 
-def _close_quietly(what: str, close: Callable[[], object]) -> None:
+def _close_caches() -> None:
     try:
-        close()
+        close_caches()
     except BaseException:
-        logger.exception("could not close the %s of a job", what)
+        logger.exception("could not close the caches of a job")
 
 
 def _are_caches_open() -> bool:

@@ -80,7 +80,7 @@ class EventLoop:
         self._warned_at = ticked_at
         where = f'File "{place.filename}", line {place.lineno}, in {place.name}'
         for tasks_of_attempt in tuple(self._attempts):
-            if task in tasks_of_attempt:
+            if task in tasks_of_attempt.all():
                 text = "has blocked the event loop for %.1f s: %s"
                 tasks_of_attempt.log(logging.WARNING, text, seconds, where)
                 return

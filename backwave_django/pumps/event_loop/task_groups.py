@@ -4,7 +4,6 @@ import asyncio
 import logging
 import sys
 import sysconfig
-from collections.abc import Mapping
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, Final
 
@@ -48,18 +47,11 @@ class AttemptTasks:
         """Return the tasks, of which some may just have ended."""
         return set(self._tasks)
 
-    def __contains__(self, task: object) -> bool:
-        return task in self._tasks
-
     def log(self, level: int, what: str, *values: object) -> None:
         """Log a line about the job that begins with its ID and wire name."""
-        job = self.job
+        job, fields = self.job, fields_of(self.job, pump=self._pump)
         text = f"job %s (%s) {what}"
-        logger.log(level, text, job.job_id, job.wire_name, *values, extra=self.fields())
-
-    def fields(self) -> Mapping[str, object]:
-        """Return the fields for structured logging of a line about the job."""
-        return fields_of(self.job, pump=self._pump)
+        logger.log(level, text, job.job_id, job.wire_name, *values, extra=fields)
 
     async def end(self) -> None:
         """Cancel all tasks but the calling one, and wait for them a moment."""

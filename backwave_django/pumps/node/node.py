@@ -16,9 +16,7 @@ from backwave_django.alerting import checking
 from backwave_django.compat.health_file import HealthFile
 from backwave_django.conf import Config, GroupSettings
 from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
-from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.jobs.declare.registry import Notice, registry
-from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.setup import import_urls, load_middleware, make_attempts
@@ -26,14 +24,14 @@ from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.event_loop.executor import SyncCallExecutor, SyncCallThreads
 from backwave_django.pumps.event_loop.loops import EventLoops
 from backwave_django.pumps.forks import default_sigterm_in_forks
-from backwave_django.pumps.identity import Identity, memory_bytes, this_process
+from backwave_django.pumps.identity import memory_bytes, this_process
 from backwave_django.pumps.joblog import keep_log_lines
-from backwave_django.pumps.node.notifications import HintSource
+from backwave_django.pumps.node.notifications import forwarding_hints
 from backwave_django.pumps.node.restarts import Restarts
 from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, HALTED, Shutdown, StopSignals
 from backwave_django.pumps.node.systemd import Manager, ServiceManager
 from backwave_django.pumps.own_process.client import OwnProcesses
-from backwave_django.pumps.plans import NodePlan, driver_config
+from backwave_django.pumps.plans import NodePlan, driver_config, pump_info
 from backwave_django.pumps.pump.dead_pumps import dead_pumps, has_lost_jobs
 from backwave_django.pumps.pump.inbox import Inbox
 from backwave_django.pumps.pump.main_thread import MainThread, MainThreadWorker
@@ -163,7 +161,7 @@ class Node:
     def _start_threads(self, stack: ExitStack) -> None:
         """Listen for new jobs and check for alerts, as set, until ``stack`` ends."""
         if self._config.hints:
-            stack.enter_context(HintSource(self._config, self.pumps))
+            stack.enter_context(forwarding_hints(self._config, self.pumps))
         if self._config.alerts is not None and self._plan.checks_alerts:
             stack.enter_context(checking())
 
@@ -276,7 +274,7 @@ class Node:
         if self._config.services is not None:
             services.registry()  # an invalid registry ends the command, not the first job
         processes, main = self._own_processes, self._main_thread
-        info = _info(group, self._identity, clock=clock)
+        info = pump_info(group, self._identity, now=clock.now())
         name = f"backwave-{group.name}-{number}"
         attempt_connections = AttemptConnections(
             self._sessions if group.connections == "fresh" else None,
@@ -354,22 +352,3 @@ class Node:
 def _sync_schedules_at_start(store: PumpStore, now: datetime) -> None:
     """Create the declared schedules that are missing from the database."""
     sync_at_start(store, only_missing=not settings.DEBUG, now=now)
-
-
-def _info(group: GroupSettings, identity: Identity, *, clock: SystemClock) -> PumpInfo:
-    return PumpInfo(
-        id=new_id(),
-        group=group.name,
-        node=identity.node,
-        hostname=identity.hostname,
-        pid=identity.pid,
-        boot_id=identity.boot_id,
-        pid_namespace=identity.pid_namespace,
-        version=identity.version,
-        queues=tuple(group.queues),
-        pool_size=group.pool_size,
-        lease_duration=group.lease_duration,
-        wire_names=registry.known(),
-        settings=group.by_key(changed=True),
-        started_at=clock.now(),
-    )

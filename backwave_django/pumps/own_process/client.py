@@ -36,7 +36,7 @@ from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.clock import Clock
 from backwave_django.pumps.limitations import CAN_ISOLATE
-from backwave_django.pumps.own_process.protocol import Channel, job_fields, read_event
+from backwave_django.pumps.own_process.protocol import Channel, read_event
 from backwave_django.pumps.reporting.attempt_log import fields_of
 from backwave_django.pumps.reporting.progress import ProgressBoard
 from backwave_django.pumps.reporting.tracebacks import crash, cut
@@ -163,7 +163,7 @@ class OwnProcesses:
             assert assignment.began is not None, "it wanted a process"
             assignment.began()
             if not Channel(job_socket).send(
-                job=job_fields(assignment.job),
+                job=assignment.job._asdict(),
                 group=config.name,
                 span=telemetry.current() if telemetry.get_tracer() else None,
                 pump_id=assignment.pump_id,

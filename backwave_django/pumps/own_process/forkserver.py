@@ -36,7 +36,7 @@ from backwave_django.pumps.limitations import IS_LINUX
 from backwave_django.pumps.own_process.child import load_project, run_and_exit
 from backwave_django.pumps.own_process.client import ABORT, ATTEMPT_OPTION, kill_group
 from backwave_django.pumps.own_process.protocol import Channel
-from backwave_django.pumps.sessions.keepalives import limit_waits
+from backwave_django.pumps.sessions.connections import limit_waits
 
 logger = SafeLogger("backwave.pump")
 

@@ -86,13 +86,8 @@ class Channel:
                     yield message
 
 
-def job_fields(job: LeasedJob) -> dict[str, object]:
-    """Return a job as the fields of a message."""
-    return job._asdict()
-
-
 def read_job(found: Mapping[str, Any]) -> LeasedJob:
-    """Return the job that ``job_fields`` was given."""
+    """Return the job whose fields a message holds."""
     return LeasedJob(**_read(found))
 
 

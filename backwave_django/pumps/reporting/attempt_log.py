@@ -13,7 +13,7 @@ import time
 from collections.abc import Mapping
 from datetime import datetime
 from traceback import clear_frames
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
@@ -80,7 +80,7 @@ class AttemptEnd(Struct, frozen=True):
         return max((self.finished_at - self.started_at).total_seconds(), 0.0)
 
 
-class AttemptObserver(Protocol):
+class AttemptObserver:
     """Observes each attempt of a pump, on any thread. It must not raise or block.
 
     An observer is not a middleware: a job function is called the same way with and without it, sync
@@ -101,7 +101,7 @@ class AttemptObserver(Protocol):
         """Observe a job function that ended after its lease was lost or its timeout reported."""
 
 
-class AttemptLogger:
+class AttemptLogger(AttemptObserver):
     """Logs the attempts of one pump: one line for each, with fields for structured logging.
 
     Logging takes time from jobs. In each second, a pump logs up to ``MAX_LINES`` failures, and as
@@ -155,9 +155,6 @@ class AttemptLogger:
             why,
             extra=self.fields(job),
         )
-
-    def discarded(self, job: LeasedJob) -> None:
-        """Log nothing: the pump has logged why."""
 
     def failed(
         self,

@@ -4,20 +4,16 @@ import threading
 from collections.abc import Iterable
 
 from backwave_django.core.lifecycle.attempt_counts import UNKNOWN_TYPE, AttemptCount, Counts
-from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
-from backwave_django.pumps.reporting.attempt_log import AttemptEnd
+from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptObserver
 
 
-class AttemptCounter:
+class AttemptCounter(AttemptObserver):
     """Adds up the attempts that end. Workers add, the pump takes; safe from any thread."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._counts = Counts()
-
-    def began(self, job: LeasedJob) -> None:
-        """Count nothing: the attempt may not end."""
 
     def ended(self, end: AttemptEnd) -> None:
         """Count one attempt."""
@@ -32,9 +28,6 @@ class AttemptCounter:
                 started_at=end.started_at,
                 finished_at=end.finished_at,
             )
-
-    def discarded(self, job: LeasedJob) -> None:
-        """Count nothing: if the attempt timed out, it is counted already."""
 
     def put_back(self, counts: Iterable[AttemptCount]) -> None:
         """Restore counts that were taken but could not be stored."""

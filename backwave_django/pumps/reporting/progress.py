@@ -43,12 +43,8 @@ class ProgressBoard:
 
     def take(self) -> tuple[Progress, ...]:
         """Return the progress reported since the last call."""
-        taken = []
-        for lease_id in tuple(self._notes)[:MAX_LOGS]:
-            note = self._notes.pop(lease_id, None)
-            if note is not None:
-                taken.append(note)
-        return tuple(taken)
+        taken = (self._notes.pop(each, None) for each in tuple(self._notes)[:MAX_LOGS])
+        return tuple(note for note in taken if note is not None)
 
     def put_back(self, notes: Sequence[Progress], logs: Sequence[tuple[UUID, str]]) -> None:
         """Restore progress and logs that a heartbeat did not store, unless newer ones exist."""

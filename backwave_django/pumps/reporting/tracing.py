@@ -11,7 +11,7 @@ from uuid import UUID
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.logs import SafeLogger
-from backwave_django.pumps.reporting.attempt_log import AttemptEnd
+from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptObserver
 from backwave_django.telemetry import attributes, context_of, get_tracer, mark_failed
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def _logging_errors() -> Iterator[None]:
         logger.exception("could not trace an attempt")
 
 
-class Tracing:
+class Tracing(AttemptObserver):
     """Traces the attempts of one pump. Spans of a job function are children of its attempt's."""
 
     def __init__(self, *, group: str) -> None:

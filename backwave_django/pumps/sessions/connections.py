@@ -171,6 +171,19 @@ def _end_session(wrapper: BaseDatabaseWrapper) -> None:
     wrapper.close()
 
 
+def limit_waits() -> None:
+    """Give all connections of this process network timeouts, where the project sets none.
+
+    This includes those of Django's pool, and of threads that job functions start. By default, TCP
+    gives a connection up after 15 min, and never if it is only waiting for data.
+    """
+    for alias in connections:
+        wrapper = connections[alias]
+        if database := behind(wrapper):
+            for name, value in database.timeouts.items():
+                wrapper.settings_dict["OPTIONS"].setdefault(name, value)
+
+
 def close_connections() -> None:
     """Close and forget the calling thread's connections. Raises nothing."""
     for wrapper in connections.all(initialized_only=True):

@@ -64,17 +64,19 @@ class Probes:
 
     def answer(self, path: str) -> ProbeResponse:
         """Return the response for a path. Leaves no connection open."""
-        paths = {"/livez": self._alive, "/readyz": self._ready, "/metrics": self._metrics}
+        paths = ("/livez", "/readyz", "/metrics")
         if path not in paths:
             return ProbeResponse(f"use one of: {', '.join(paths)}\n", HTTPStatus.NOT_FOUND)
-        if path == "/livez":
-            return self._alive()
+        if path == "/livez":  # No query, because restarting this process would not fix an outage.
+            return ProbeResponse("ok\n")
         if not self._queries.acquire(blocking=False):
             return ProbeResponse(
                 "too many requests wait for the database\n", HTTPStatus.SERVICE_UNAVAILABLE
             )
         try:
-            return paths[path]()
+            if path == "/readyz":
+                return self._ready()
+            return ProbeResponse(metrics_text(), content_type=CONTENT_TYPE)
         except NO_ANSWER as error:
             reason = " ".join(str(error).split())
             return ProbeResponse(
@@ -83,10 +85,6 @@ class Probes:
         finally:
             self._queries.release()
             connections.close_all()
-
-    def _alive(self) -> ProbeResponse:
-        """Answer without the database, because restarting this process would not fix an outage."""
-        return ProbeResponse("ok\n")
 
     def _ready(self) -> ProbeResponse:
         pids, host = set(self._pids()), self._host
@@ -100,9 +98,6 @@ class Probes:
         is_ready = well >= self._pumps or (self._is_replacing() and well == len(views))
         status = HTTPStatus.OK if is_ready else HTTPStatus.SERVICE_UNAVAILABLE
         return ProbeResponse(f"{well} of {self._pumps} pumps are running\n", status)
-
-    def _metrics(self) -> ProbeResponse:
-        return ProbeResponse(metrics_text(), content_type=CONTENT_TYPE)
 
 
 class _Handler(BaseHTTPRequestHandler):

@@ -1,7 +1,7 @@
 import pytest
 from django.db import connection, connections
 
-from backwave_django.pumps.sessions.keepalives import limit_waits
+from backwave_django.pumps.sessions.connections import limit_waits
 
 
 @pytest.mark.vendor("postgresql")

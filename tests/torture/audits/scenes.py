@@ -5,7 +5,7 @@ from datetime import timedelta
 from typing import Any
 
 from backwave_django.core.lifecycle.states import TERMINAL
-from backwave_django.jobs.observers import MARK
+from backwave_django.jobs.tags import OBSERVES
 from tests.support.builders import SECOND, T0
 from tests.torture.actors.operators import TORTURER
 from tests.torture.audits.evidence import End, Evidence
@@ -100,7 +100,7 @@ class Scene:
     def tell(self, end: End) -> str:
         """Add an observer's job, which has succeeded, for an end."""
         name = f"observer-{len(self.heard)}"
-        self.job(name, wire_name=MOURN, tags={MARK: end.job_id})
+        self.job(name, wire_name=MOURN, tags={OBSERVES: end.job_id})
         del self.entries[-2:]  # nobody asked for it
         self.heard[name] = end
         self.end(name, "succeeded", 1, "succeeded", "succeeded")

@@ -226,7 +226,8 @@ class Waits:
 
     def _start(self, name: str, jobs: Sequence[NewJob]) -> list[UUID]:
         """Enqueue the jobs of a gather, together with the checkpoint that names them."""
-        flow = NewWorkflow(id=new_id(), name=workflow_name(self._wire_name, name), steps={})
+        title = f"{self._wire_name} {name}"[-MAX_WORKFLOW_CHARS:]
+        flow = NewWorkflow(id=new_id(), name=title, steps={})
         start = carrier.guarded(partial(ports.get_ports().intake.start_workflow, flow))
         with self._checkpoints.saving():
             members = [replace(job, workflow=flow.id) for job in jobs]
@@ -260,11 +261,6 @@ class Waits:
         for event in checkpoints.store.read([key]):
             return event.value
         raise checkpoints.end(Released("nothing was saved: the lease is lost"))
-
-
-def workflow_name(wire_name: str, wait: str) -> str:
-    """Return the name of the workflow that holds the jobs of a gather."""
-    return f"{wire_name} {wait}"[-MAX_WORKFLOW_CHARS:]
 
 
 def _read_timed(kind: WaitKind, name: str, saved: SavedValue) -> Wait:
