@@ -33,17 +33,17 @@ def our_apps() -> list[Any]:
 
 
 def main_app() -> Any:
-    """Return the app that decides about a message whose task is not known here."""
+    """Return the first app whose broker is Backwave, or otherwise Celery's current app."""
     return next(iter(our_apps()), None) or _state.get_current_app()
 
 
 def queue_name(app: Any, name: str) -> str:
-    """Return our name of one of Celery's queues."""
+    """Return Backwave's name for a queue of Celery: its default queue is ``default``."""
     return "default" if name == app.conf.task_default_queue else name
 
 
 class NoRedis:
-    """Stands where Celery on Redis has the attribute ``client``, and says why there is none."""
+    """A descriptor for ``client``, which explains in its error that there is no Redis client."""
 
     def __get__(self, _instance: object, _owner: type) -> NoReturn:
         raise AttributeError(NO_REDIS)
@@ -77,6 +77,6 @@ class BrokerOptions(Struct, frozen=True, kw_only=True):
 
 
 def guess_priorities(app: Any) -> str:
-    """Return the order of the former broker. RabbitMQ has priorities only with a maximum."""
+    """Guess the former broker's order of priorities: ``x-max-priority`` means RabbitMQ."""
     arguments = (queue.queue_arguments or {} for queue in app.amqp.queues.values())
     return "high_first" if any("x-max-priority" in each for each in arguments) else "low_first"

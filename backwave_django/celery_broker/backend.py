@@ -30,7 +30,7 @@ _FIRST_POLL_SECONDS: Final = 0.01
 
 
 class Backend(KeyValueStoreBackend):
-    """Results in the jobs' database. Chords work as on Redis: the last member enqueues the body."""
+    """Stores Celery's results in the jobs' database. A chord's last member enqueues its body."""
 
     client = NoRedis()
     is_backwave = True
@@ -67,7 +67,7 @@ class Backend(KeyValueStoreBackend):
         reconnecting(partial(tables.delete, shorten(key)))
 
     def cleanup(self) -> None:
-        """Delete what has expired."""
+        """Delete the results that have expired."""
         here(lambda: tables.purge(now=ports.get_ports().now()))
 
     def _store_result(
@@ -130,22 +130,22 @@ class Backend(KeyValueStoreBackend):
                     yield task_id, meta
 
     def apply_chord(self, header_result_args: Any, *_args: Any, **_options: Any) -> None:
-        """Save the shape of a header with nested groups, because the body gets nested lists."""
+        """Save a chord's header if it has nested groups, because its body gets nested lists."""
         if not isinstance(header_result_args[1], _regen):  # a generator must stay unread
             header = self.app.GroupResult(*header_result_args)
             if any(isinstance(each, GroupResult) for each in header.results):
                 header.save(backend=self)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        """Set how many members the body waits for."""
+        """Set how many members a chord's body waits for."""
         here(partial(tables.size_chord, shorten(group_id), chord_size))
 
     def add_to_chord(self, group_id: str, _result: Any) -> None:
-        """Let the body wait for one more member."""
+        """Make a chord's body wait for one more member."""
         here(partial(tables.grow_chord, shorten(group_id)))
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_options: Any) -> None:
-        """Count the end of a member. The last one enqueues the body, or fails it."""
+        """Count the end of a chord's member. The last one enqueues the body, or fails it."""
         if not (request.group and request.id):
             return
         part = tables.Part(

@@ -32,7 +32,7 @@ _CLEANUP: Final = "celery.backend_cleanup"
 
 
 def entries_of(app: Any) -> dict[str, Any]:
-    """Return the entries that pumps run. There are none if the project names a scheduler."""
+    """Return the entries of ``beat_schedule`` that pumps run: none if a scheduler is set."""
     if app.conf.beat_scheduler != _DEFAULT_SCHEDULER:
         return {}
     entries = dict(app.conf.beat_schedule)
@@ -85,7 +85,7 @@ def publish_entry(name: str) -> None:
 
 
 def declare_schedules(app: Any, publisher: JobType[..., Any]) -> Iterator[tuple[str, str]]:
-    """Declare a schedule for each entry. Yield the name and problem of those that have none."""
+    """Declare a schedule for each beat entry. Yield the name and problem of each that fails."""
     has_zone = app.conf.timezone or app.conf.enable_utc
     for name, entry in entries_of(app).items():
         try:

@@ -36,7 +36,7 @@ _LOOK_SECONDS: Final = 1.0
 
 
 def is_own(method: str) -> bool:
-    """Return whether the project has added a command to those of Celery."""
+    """Return whether ``method`` is a command of the project, and not one of Celery's."""
     if method not in control.Panel.data:
         registry.load()  # Only workers may have imported its module so far.
     handler = control.Panel.data.get(method)
@@ -59,7 +59,7 @@ def broadcast(sent: Message, command: dict[str, Any]) -> None:
 
 @contextmanager
 def listening(app: Any) -> Iterator[None]:
-    """Run the commands that are sent during the block, if the project has any."""
+    """Run the project's control commands that arrive during the block, on a thread."""
     if not any(map(is_own, tuple(control.Panel.data))):
         yield
         return

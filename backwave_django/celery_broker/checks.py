@@ -1,4 +1,4 @@
-"""System checks of what a Celery app asks for, and cannot have from Backwave."""
+"""System checks for the settings and features of a Celery app that Backwave does not support."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from backwave_django.store.backends import behind
 
 #: The tracer is not a public interface, so each of these versions is tested.
 TESTED: Final = ((5, 5), (5, 6), (5, 7))
-#: The settings that pumps ignore, and those among them that pumps obey, with each pool or one.
+#: Pumps ignore the settings in ``_IGNORED``, except ``_OBEYED``, and ``_OF_PREFORK`` in that pool.
 _IGNORED: Final = r"worker_.*|beat_.*remote_control.*|task_send_sent_event|broker_transport"
 _OBEYED: Final = r"worker_(deduplicate_successful_tasks|disable_rate_limits|hijack_root_logger)"
 _OF_PREFORK: Final = r"worker_(concurrency|max_(tasks|memory)_per_child|redirect_stdouts(_level)?)"

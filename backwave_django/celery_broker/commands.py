@@ -1,6 +1,6 @@
-"""The program ``celery``, which imports this module through an entry point.
+"""Adapts the commands of the program ``celery``, which imports this through an entry point.
 
-Only its worker and its beat start Django, but each command on ``backwave://`` needs the tables.
+Celery starts Django only for ``worker`` and ``beat``, but each command on ``backwave://`` needs it.
 Commands of apps with another broker and backend stay as they are.
 """
 

@@ -1,4 +1,4 @@
-"""The choice of a database connection, because Celery's calls also come from async code."""
+"""Chooses the connection and thread for Celery's calls, which also come from async code."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def is_autocommit_off() -> bool:
 
 
 def lacks_table(name: str) -> bool:
-    """Return whether a missing table explains an error. A failed transaction cannot tell."""
+    """Return whether the table ``name`` is missing. Always false inside a transaction."""
     connection = jobs_connection()
     return not (connection.in_atomic_block or name in connection.introspection.table_names())
 
@@ -53,12 +53,12 @@ def in_harness() -> bool:
 
 
 def here(call: Callable[[], T]) -> T:
-    """Call on this thread's connection, or on another thread if this one runs an event loop."""
+    """Return ``call()``, run on this thread, or on another if this one runs an event loop."""
     return _on_thread(call) if runs_event_loop() else call()
 
 
 def reconnecting(call: Callable[[], T]) -> T:
-    """``here`` for a call that may be repeated, because a task may outlive its connection.
+    """Like ``here``, but reconnect and repeat ``call`` if the connection was lost.
 
     A job keeps trying for as long as its lease lasts, so that a restart of the database fails no
     task.
@@ -83,7 +83,7 @@ def reconnecting(call: Callable[[], T]) -> T:
 
 
 def outside_transaction(call: Callable[[], T]) -> T:
-    """Call so that a rollback does not undo it. On SQLite, that would wait for its own caller."""
+    """Run ``call`` outside the caller's transaction, except on SQLite and in a harness."""
     is_possible = not (in_harness() or database_of(get_config().database).has_one_writer)
     is_inside = jobs_connection().in_atomic_block or is_autocommit_off()
     return _on_thread(call) if is_possible and is_inside else here(call)

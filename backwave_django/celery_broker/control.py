@@ -93,7 +93,7 @@ def _number_of(signal: str | int | None) -> int:
 
 
 def _terminate(job_id: UUID, signal: int) -> None:
-    """Cancel a running job, and say which signal its task gets."""
+    """Cancel a running job, and store which signal its task gets."""
     # The ID tells a repeated request from the one before.
     value = f"{signal} {new_id()}".encode()
     tables.write(termination(job_id), value, is_final=False, keep_for=timedelta(hours=1))
@@ -115,7 +115,7 @@ def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:
 
 
 def _revoke(task_id: Any, *, terminate: bool = False, signal: Any = None, **_: object) -> str:
-    """Cancel the jobs of task IDs. The mark also stops a job that is published later."""
+    """Cancel the jobs with these task IDs, and store a mark that also stops a later job."""
     backend, task_ids, signal = main_app().backend, maybe_list(task_id) or [], _number_of(signal)
     # All revocations share this row, so no transaction of the caller may keep it locked.
     hint = partial(tables.write, is_final=False, keep_for=tables.REMEMBERED_FOR)

@@ -67,7 +67,7 @@ def settle(event: OutcomeEvent) -> None:
 def _continuing(
     end: Callable[[Any, OutcomeEvent], None], request: Any, event: OutcomeEvent, message: Message
 ) -> None:
-    """Call ``end``. If Celery retries or requeues the task, a new job continues it, once."""
+    """Call ``end``, and enqueue a new job once if Celery then retries or requeues the task."""
 
     def on_reject(_logger: object, _errors: object, requeue: bool) -> None:  # noqa: FBT001 - Celery's
         if requeue:
@@ -124,7 +124,7 @@ def _time_out(request: Any, _event: OutcomeEvent) -> None:
 
 
 def _fail(request: Any, event: OutcomeEvent) -> None:
-    """Fail a task. If its process has died, a task with ``acks_late`` has run often enough."""
+    """Report a task's failure to Celery. A lost task with ``acks_late`` is not sent again."""
     is_lost = event.cause in {Cause.INTERRUPTED, Cause.LAPSED, Cause.CRASHED}
     task, backend = request.task, request.task.backend
     has_results = not isinstance(backend, DisabledBackend)

@@ -66,7 +66,7 @@ def job_type_of(task_name: str) -> CeleryJob | None:
 
 
 def routed_queue(app: Any, task_name: str, options: dict[str, Any]) -> str:
-    """Return the queue of a task's messages, as far as it does not depend on their arguments."""
+    """Return the queue that Celery's routes give a task, or ``default`` if they need arguments."""
     task = app.tasks.get(task_name)
     own = {} if task is None else task._get_exec_options()  # noqa: SLF001 - as apply_async does
     try:
@@ -77,7 +77,7 @@ def routed_queue(app: Any, task_name: str, options: dict[str, Any]) -> str:
 
 
 def _function(task: Any) -> Callable[..., Any]:
-    """Return the job function, with the name and the parameters of the task's."""
+    """Return a job function that runs ``task``, with the task's name and parameters."""
     tracer = Tracer(task)
 
     def run(message: Message) -> str | None:

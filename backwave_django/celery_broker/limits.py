@@ -1,4 +1,4 @@
-"""The interruption of a task's function: by its soft time limit, and by a request to terminate."""
+"""Interrupts a Celery task at its soft time limit, or after ``revoke(terminate=True)``."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def until_terminated(call: Callable[[], T], ctx: JobContext) -> T:
 
 
 class _Termination:
-    """Does to a running task what the signal of ``revoke(terminate=True)`` does in a worker."""
+    """Interrupts a running task as ``revoke(terminate=True)`` does in a Celery worker."""
 
     def __init__(self, job_id: UUID) -> None:
         self._job_id = job_id
@@ -64,7 +64,7 @@ class _Termination:
             threading.Thread(target=self._follow, name="backwave-terminate", daemon=True).start()
 
     def _follow(self) -> None:
-        """Send each signal that is asked for, because a gentle one may be followed by SIGKILL."""
+        """Send each requested signal until the task ends, because SIGKILL may follow SIGTERM."""
         name, sent, pause = termination(self._job_id), None, threading.Event()
         while not self.is_over:
             asked = sent or b"%d" % signal.SIGTERM
@@ -117,7 +117,7 @@ def _ring(announce: Callable[[], object], interrupt: Callable[[], object]) -> No
 
 
 def _by_signal(call: Callable[[], T], seconds: float, announce: Callable[[], object]) -> T:
-    """Use the signal of Celery's own pool, because tasks may use alarms themselves."""
+    """Enforce a soft limit with SIGUSR1, as Celery does, because tasks may use SIGALRM."""
 
     def exceed(*_: object) -> NoReturn:
         raise SoftTimeLimitExceeded

@@ -48,18 +48,18 @@ class _Mask(str):
 
 
 def default_repr(*args: Any, **kwargs: Any) -> str:
-    """Return Celery's text for arguments, so that it can be told from a caller's own."""
+    """Return Celery's ``saferepr`` of arguments, typed so that a caller's own text differs."""
     return _Shown(saferepr(*args, **kwargs))
 
 
 def wire_name_of(task_name: str) -> str:
-    """Return the wire name of a task. Other characters than a wire name's are escaped."""
+    """Return the wire name of a task, with any invalid characters escaped."""
     text = re.sub(r"[^A-Za-z0-9_.-]", lambda found: f":{ord(found[0]):x}:", task_name)
     return shorten(PREFIX + text, maximum=MAX_WIRE_NAME_CHARS)
 
 
 def shorten(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:
-    """Return a name that fits a column, because callers may choose any text as a task's ID."""
+    """Return ``name`` so that it fits a column, with a digest if it is too long or unstorable."""
     text = name.decode(errors="surrogateescape") if isinstance(name, bytes) else str(name)
     if len(text) <= maximum and is_storable(text):
         return text
@@ -68,17 +68,17 @@ def shorten(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:
 
 
 def revocation(task_id: object, *, is_past: bool = False) -> str:
-    """Return the name of the mark of a revoked task ID. The past mark stays, but stops no job."""
+    """Return the key that marks a task ID as revoked. The ``is_past`` one only causes a warning."""
     return shorten(f"was-revoked:{task_id}" if is_past else f"revoked:{task_id}")
 
 
 def termination(job_id: object) -> str:
-    """Return the name of the value that says which signal terminates a job's task."""
+    """Return the key of the stored signal number with which a job's task is terminated."""
     return f"signal:{job_id}"
 
 
 def stamp_revocations(stamps: dict[str, Any]) -> list[str]:
-    """Return the names of the marks that revoke tasks with one of these stamps."""
+    """Return the keys that mark tasks with one of these stamps as revoked."""
     listed = {
         key: each if isinstance(each, list | tuple) else [each] for key, each in stamps.items()
     }
@@ -129,7 +129,7 @@ class Message(Struct, frozen=True, kw_only=True):
         return not isinstance(self.headers.get(header), _Shown | None)
 
     def with_masks_of(self, earlier: dict[str, Any]) -> Message:
-        """Return a retry with the masks of the ``earlier`` headers, because Celery drops them."""
+        """Return this retry with the custom ``argsrepr`` of ``earlier``, which Celery drops."""
         lost = {k: v for k, v in earlier.items() if isinstance(v, _Mask) and not self._hides(k)}
         return replace(self, headers=self.headers | lost)
 
@@ -175,7 +175,7 @@ class Message(Struct, frozen=True, kw_only=True):
         )
 
     def request(self, task: Any, job_id: object, **headers: object) -> Any:
-        """Return a worker's request for the message. Raises what Celery raises for its body."""
+        """Return Celery's ``Request`` for this message. Raises if its body cannot be decoded."""
         defaults = {"id": str(job_id), "task": task.name}
         message = self.delivered(task.app.conf.accept_content, **defaults | self.headers | headers)
         body = self.body if self.content_type is None else message.payload
@@ -193,7 +193,7 @@ class Message(Struct, frozen=True, kw_only=True):
         return found
 
     def stamp_marks(self) -> list[str]:
-        """Return the names of the marks that revoke this message by its stamps."""
+        """Return the keys that would mark this message as revoked by its stamps."""
         return stamp_revocations(self.headers.get("stamps") or {})
 
     def is_repeated_by(self, retry: Message) -> bool:

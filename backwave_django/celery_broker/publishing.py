@@ -1,4 +1,4 @@
-"""From a task's message to its job."""
+"""Turns the message of a Celery task into a job, and enqueues it."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from backwave_django.logs import warn_once
 
 
 class _Encoded:
-    """A job type whose call is encoded already."""
+    """A job type whose ``encode`` returns a fixed payload."""
 
     def __init__(self, job_type: JobType[..., Any], payload: str) -> None:
         self._job_type = job_type
@@ -129,7 +129,7 @@ def _new_job(
 
 
 def _on_our_clock(instant: datetime | None) -> datetime | None:
-    """Celery counts from the real time, and a harness has its own."""
+    """Convert a time from the real clock, which Celery uses, to a harness's virtual one."""
     if instant is None or not in_harness():
         return instant
     return ports.get_ports().now() + (instant - timezone.now())

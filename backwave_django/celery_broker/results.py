@@ -1,4 +1,4 @@
-"""The additions that each result backend gets, because the broker is a database."""
+"""Adapts any result backend of Celery to the transactions and the harness of Backwave."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _UNSEEN: Final = (
 
 
 def adopt(backend: Any) -> None:
-    """Wrap the methods of one backend object, once. Each thread has its own object."""
+    """Wrap a backend's methods with the functions below, once. Each thread has its own backend."""
     if "mark_as_done" not in vars(backend):
         backend.mark_as_done = partial(_mark_as_done, backend.mark_as_done)
         for name in ("mark_as_done", "mark_as_failure", "mark_as_retry"):
@@ -56,7 +56,7 @@ def adopt(backend: Any) -> None:
 
 
 class _Published:
-    """The tasks of an open transaction. As a commit callback, it is forgotten with that."""
+    """The tasks that an open transaction has published. Django drops this callback at its end."""
 
     def __init__(self) -> None:
         #: When the state of each task was asked for.
@@ -81,7 +81,7 @@ def _published() -> _Published | None:
 
 
 def _poll(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> Any:
-    """Refuse a loop around ``ready()`` that cannot end. A few looks at the state are no loop."""
+    """Read the state of a task. Raises if its own transaction polls it, which can never end."""
     meta, published = original(task_id, *args, **kwargs), _published()
     times = None if published is None or in_harness() else published.asked_at.get(task_id)
     if times is not None and meta["status"] == states.PENDING:
@@ -92,7 +92,7 @@ def _poll(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any)
 
 
 def _mark(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> Any:
-    """Store how a task has ended. In a transaction of its hooks, postpone that."""
+    """Store how a task has ended, or postpone that while its hooks have a transaction open."""
     call, step = partial(original, task_id, *args, **kwargs), step_of(task_id)
     if step is None or step.postponed is None or not (step.awaits_hook or is_autocommit_off()):
         return call()
@@ -148,7 +148,7 @@ def _store_result(
     *args: Any,
     **kwargs: Any,
 ) -> Any:
-    """Show a state of the task's own as the job's progress, and store it immediately."""
+    """Store a state. A custom one is committed immediately, and becomes the job's progress."""
     call, step = partial(original, task_id, result, state, *args, **kwargs), step_of(task_id)
     if step is None or state in states.READY_STATES | {states.RETRY}:
         return call()

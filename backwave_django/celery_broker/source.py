@@ -1,6 +1,6 @@
 """The registration of Celery's tasks and schedules with the registry.
 
-``install`` runs while Django starts, and only names things. Celery's task modules are imported when
+``install`` runs while Django starts, and imports no tasks. Celery's task modules are imported when
 a list of job types is first needed, because they may need all apps to be ready.
 """
 
@@ -144,7 +144,7 @@ class Tasks:
         }
 
     def prepare(self) -> None:
-        """Do what a worker does before it starts its pool."""
+        """Send the signals and load the steps that a Celery worker does before its pool starts."""
         self.load()
         for app in our_apps()[:1]:
             worker.prepare(app)
@@ -155,7 +155,7 @@ class Tasks:
         return next(filter(None, map(worker.prefork_of, our_apps())), None)
 
     def running(self, *, is_main: bool, runs_tasks: bool) -> AbstractContextManager[Notice]:
-        """Return the block in which this process is a worker's main one, runs tasks, or both."""
+        """Return a context manager that sends Celery's signals for this process's start and end."""
         self.load()
         apps = our_apps()
         if not apps:

@@ -1,4 +1,4 @@
-"""The end of a running task: what it publishes last is committed together, and once.
+"""Commits a task's result together with the messages that it publishes last, exactly once.
 
 Celery's tracer publishes the next steps, stores the result and counts the chord, one after the
 other. A kill in between would lose a step, and another attempt would double one. So these messages
@@ -59,7 +59,7 @@ def exists(job_id: UUID | None) -> bool:
 
 
 def end_mark(job_id: UUID) -> str:
-    """Return the name of the mark that a job's task has ended, and its next steps exist."""
+    """Return the key that marks a job's task as ended, with its next steps enqueued."""
     return f"ended:{job_id}"
 
 
@@ -69,7 +69,7 @@ def has_next_steps(request: Any) -> bool:
 
 
 class Step:
-    """One attempt of a task, with the messages that wait for its end."""
+    """One attempt of a Celery task, with the messages that are held back until it ends."""
 
     def __init__(self, ctx: JobContext, request: Any) -> None:
         self.ctx: Final = ctx
@@ -96,7 +96,8 @@ class Step:
     def without_open_transaction(self, call: Callable[[], object]) -> object:
         """Call the task. If it leaves autocommit off, close its connection, as a worker does.
 
-        Nobody would commit the result and the next steps. Raises if this undoes a message.
+        Otherwise, nothing would commit the result and the next steps. Raises if this undoes a
+        message.
         """
         if is_autocommit_off() or len(jobs_connection().atomic_blocks) > self._blocks:
             try:  # A hook has begun a transaction, so another one ends it.
@@ -121,8 +122,8 @@ class Step:
     def after_hooks(self, trace: Callable[[], T]) -> T:
         """Call Celery's tracer, and then the calls that were postponed.
 
-        A hook that begins a transaction leaves it to a later hook. That one may roll back, which
-        must not undo the task's result, its errbacks, its next steps or what later hooks send.
+        A hook may begin a transaction that a later hook rolls back. That must not undo the task's
+        result, its errbacks, its next steps or what later hooks send.
         """
         calls = self.postponed = []
         try:
@@ -141,7 +142,7 @@ class Step:
         return traced
 
     def holds(self, job: NewJob, message: Message) -> bool:
-        """Keep a message until the end if it is a retry or a next step, and return whether."""
+        """Hold a message back if it is a retry or a next step. Return whether it is held."""
         is_retry = message.headers["id"] == self.request.id
         is_held = not self.is_ending and (is_retry or (self.has_returned and self.has_next_steps))
         if is_held:
@@ -179,7 +180,7 @@ current_step: Final[ContextVar[Step | None]] = ContextVar("backwave_celery_step"
 
 
 def step_of(task_id: object) -> Step | None:
-    """Return the attempt that this code runs in, if it is one of this task ID."""
+    """Return the running ``Step`` if it belongs to this task ID, otherwise ``None``."""
     step = current_step.get()
     return step if step is not None and step.request.id == task_id else None
 

@@ -36,7 +36,7 @@ _building: Final = threading.Lock()
 
 
 class Tracer:
-    """Runs the jobs of one task. Used by all workers."""
+    """Runs the jobs of one task with Celery's tracer. All workers share it."""
 
     def __init__(self, task: Any) -> None:
         self._task = task
@@ -64,7 +64,7 @@ class Tracer:
             current_step.reset(token)
 
     def _marks(self, message: Message, task_id: str, ctx: JobContext) -> set[str]:
-        """Return the marks that keep the task from running.
+        """Return the stored keys that mark this task as revoked or as already ended.
 
         Most jobs of a backlog need no query, because a revocation cancels the jobs that it finds.
         """
@@ -83,7 +83,7 @@ class Tracer:
         return marks
 
     def _run_tracer(self, request: Any) -> Any:
-        """Run the task and call the request's hooks. Return ``None``, or how it did not succeed."""
+        """Run the task and its hooks. Return Celery's ``TraceInfo``, or ``None`` for a success."""
         if signals.task_received.receivers:
             signals.task_received.send(sender=Worker(request.app), request=request)
         # For Celery's own class, the hooks of a success only count what a worker shows.
@@ -125,9 +125,9 @@ def _headers_of_retry(message: Message, ctx: JobContext) -> dict[str, object]:
 
 
 def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a task's function, so that only this is interrupted, and its return is noticed.
+    """Wrap a task's function, so that limits interrupt only it, and its return is noted.
 
-    Of a ``__call__`` and the ``run`` inside it, only the outer one is guarded.
+    If a ``__call__`` and the ``run`` inside it are both wrapped, only the outer wrapper acts.
     """
 
     @wraps(run)
@@ -154,7 +154,7 @@ def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _in_one_process(call: Callable[[], Any]) -> Any:
-    """Call a task's function. A fork that leaves it must not store a result or send next steps."""
+    """Call a task's function, and end any fork that returns from it, so that it stores nothing."""
     process = os.getpid()
     try:
         return call()
@@ -163,7 +163,7 @@ def _in_one_process(call: Callable[[], Any]) -> Any:
 
 
 def _replace_later(task: Any, on_replace: Callable[[Any], Any], signature: Any) -> Any:
-    """Let ``replace`` publish at the end of the attempt."""
+    """Call ``on_replace``, but publish the task's replacement only at the end of the attempt."""
     request = task.request
     step = step_of(request.id)
     if step is None or request.is_eager:
@@ -186,7 +186,7 @@ def _replace_later(task: Any, on_replace: Callable[[Any], Any], signature: Any) 
 
 
 def _conclude(step: Step, message: Message, info: Any) -> str | None:
-    """Publish what was held, and return or raise so that the job ends as its task did."""
+    """Publish the held messages, and return or raise so that the job ends as its task did."""
     ctx, state = step.ctx, states.SUCCESS if info is None else info.state
     # After a redelivery, the job's attempts no longer count the task's retries.
     may_repeat = ctx.attempt < ctx.max_attempts and not step.request.delivery_info["redelivered"]

@@ -37,7 +37,7 @@ def _is_json(value: object) -> bool:
 
 
 class _Lengths:
-    """As much of a Redis client as code needs that only counts waiting tasks."""
+    """A stand-in for a Redis client that has only ``llen``, to count waiting tasks."""
 
     def llen(self, name: str) -> int:
         """Return the number of due tasks in a queue."""
@@ -52,7 +52,7 @@ class Channel(virtual.Channel):
 
     @property
     def client(self) -> _Lengths:
-        """Absent by default, because projects that find it take the broker for Redis."""
+        """A client with ``llen``, if that option is set. Projects take a client to mean Redis."""
         if not self._options.llen:
             raise AttributeError(NO_REDIS)
         return _Lengths()
@@ -62,7 +62,7 @@ class Channel(virtual.Channel):
         return BrokerOptions.read(self.connection.client.transport_options)
 
     def basic_publish(self, message: Any, exchange: str, routing_key: str, **_: object) -> None:
-        """Take one message."""
+        """Enqueue a task's message as a job, or answer a command of remote control."""
         # Celery passes on each option that it does not know. AMQP drops those that are objects.
         given = message["properties"].items()
         properties = {key: each for key, each in given if _is_json(each)}
@@ -84,7 +84,7 @@ class Channel(virtual.Channel):
             raise UsageError("backwave:// takes only the messages of tasks, in task_protocol 2")
 
     def _queues(self, exchange: str, routing_key: str) -> list[str]:
-        """Return the queues that are bound to an exchange. No worker has declared them."""
+        """Declare the queues, as a worker would, and return those that a routing key leads to."""
         for queue in tuple(main_app().amqp.queues.values()):
             queue(self).declare()
         if self.typeof(exchange).type == "fanout":
@@ -137,14 +137,14 @@ class Channel(virtual.Channel):
 
 
 class Transport(virtual.Transport):
-    """The transport. It has no connection of its own."""
+    """The Kombu transport for ``backwave://``. It has no connection of its own."""
 
     Channel = Channel
     driver_type = driver_name = SCHEME
     default_connection_params: dict[str, object] = {}  # Kombu would warn of a missing host.
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:  # noqa: ARG002 - Kombu's
-        """Deliver one reply. All of them were there when the question returned."""
+        """Deliver one reply to remote control. Never waits, because all are stored by now."""
         try:
             self.cycle.get(self._deliver)
         except Empty:

@@ -1,4 +1,4 @@
-"""The start and end of a process that runs tasks, as Celery's worker announces them."""
+"""Sends the signals that a Celery worker sends when its processes start and end."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def boot_steps(app: Any) -> list[Any]:
 
 @cache
 def prepare(app: Any) -> Worker:
-    """Do what a worker does before it starts its pool."""
+    """Send the signals and load the steps that a Celery worker does before its pool starts."""
     worker = Worker(app)
     signals.celeryd_init.send(sender=HOSTNAME, instance=worker, conf=app.conf, options={})
     app.loader.init_worker()
@@ -124,7 +124,7 @@ def _number(app: Any, setting: str) -> int:
 
 @contextmanager
 def _surroundings(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[None]:
-    """Arrange what holds for as long as this process is part of a worker."""
+    """During the block, take control commands, deny ``get()`` and log output, as a worker does."""
     with ExitStack() as stack:
         if is_main:
             stack.enter_context(broadcasts.listening(app))

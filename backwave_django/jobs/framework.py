@@ -1,9 +1,10 @@
 """Django's task framework: built in from Django 6.0 on, a backport before.
 
-Import this module only where there are tasks: other projects need neither of the two.
+Import this module only where there are tasks: other projects may have neither framework.
 
 On Django 6, packages such as Wagtail still use the backport. Both then read ``TASKS``, and each has
-its own classes, errors and signals. The names here are those of the first that exists.
+its own classes, errors and signals. This module exports the built-in classes if they exist, and
+otherwise the backport's.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ _FIRST: Final = Task.__module__.removesuffix(".base")
 
 
 class Framework:
-    """The modules of one of the two frameworks."""
+    """The modules of Django's built-in task framework, or those of the backport."""
 
     def __init__(self, package: str) -> None:
         self.base = import_module(f"{package}.base")
@@ -82,7 +83,7 @@ def framework_of_task(task: Task[..., Any]) -> Framework:
 
 
 def framework_of_backend(backend: BaseTaskBackend) -> Framework:
-    """Return the framework that has made ``backend``. Each makes its own from ``TASKS``."""
+    """Return the framework that created ``backend``. Each creates its own from ``TASKS``."""
     handler = getattr(sys.modules.get(_BACKPORT), "task_backends", None)
     is_of_backport = handler is not None and backend in handler.all(initialized_only=True)
     return _framework(_BACKPORT if is_of_backport else _FIRST)

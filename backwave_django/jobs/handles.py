@@ -176,9 +176,9 @@ class JobHandle(Generic[R_co]):
     def cancel(self, *, with_parts: bool = False, actor: str, reason: str = "") -> ActionAnswer:
         """Cancel the job. A running job gets a stop request, and stops when its code next checks.
 
-        ``with_parts`` also cancels the jobs that it gathers. ``actor`` is the name of the person or
-        program that cancels, for the operator log. The ``result`` of the answer is ``done``,
-        ``requested``, ``refused`` or ``gone``.
+        ``with_parts`` also cancels the jobs that it waits for in ``ctx.gather``. ``actor`` is the
+        name of the person or program that cancels, for the operator log. The ``result`` of the
+        answer is ``done``, ``requested``, ``refused`` or ``gone``.
         """
         who, wired = actor_of(actor, reason), ports.get_ports()
         answer = self._act("cancel", who)
@@ -196,9 +196,9 @@ class JobHandle(Generic[R_co]):
     def send(self, name: str, value: object = None) -> ActionAnswer:
         """Send the event ``name`` to the job, in your transaction. See ``JobContext.wait_for``.
 
-        The event is kept until the job asks for it. ``value`` follows the rules for outputs. The
-        ``result`` of the answer is ``done``, ``conflict`` after an earlier event or the timeout,
-        ``refused`` if the job has succeeded, or ``gone``.
+        The event is kept until the job asks for it. ``value`` can be anything that a job can
+        return. The ``result`` of the answer is ``done``, ``conflict`` if the event was sent before
+        or its wait has timed out, ``refused`` if the job has succeeded, or ``gone``.
         """
         wired = ports.get_ports()
         return wired.operations.send_event(self.id, name, value, actor=None, now=wired.now())
@@ -208,10 +208,11 @@ class JobHandle(Generic[R_co]):
         return await sync_to_async(self.send)(name, value)
 
     def end_wait(self, name: str | None = None, *, actor: str, reason: str = "") -> ActionAnswer:
-        """End the job's sleep now, or time its wait for an event out. See ``cancel``.
+        """End the job's ``ctx.snooze`` now, or make its ``ctx.wait_for`` time out now.
 
         Pass the ``name`` of the wait if the job has several. The ``result`` of the answer is
-        ``done``, ``refused`` without such a wait, ``conflict`` if it is over, or ``gone``.
+        ``done``, ``refused`` without such a wait, ``conflict`` if the wait is over, or ``gone``.
+        ``actor`` is as for ``cancel``.
         """
         who, wired = actor_of(actor, reason), ports.get_ports()
         return wired.operations.end_wait(self.id, name, actor=who, now=wired.now())
@@ -227,11 +228,13 @@ class JobHandle(Generic[R_co]):
     ) -> ActionAnswer:
         """Run a job again that has ended without success, with all attempts available.
 
-        It continues from its saved position, unless ``from_beginning``. With ``from_step``, it
-        takes the call or wait of that name again, and all later ones. See ``cancel``.
+        The job continues from its saved position, unless you pass ``from_beginning``. ``from_step``
+        names a remembered call or a wait: the job repeats it and all later ones. ``actor`` is as
+        for ``cancel``.
 
-        If its unique key has succeeded since, this logs a warning. With ``repeat_succeeded=False``,
-        the result is ``conflict`` instead. Such dependents come back only with ``True``.
+        If another job with the same unique key has succeeded since, this logs a warning. With
+        ``repeat_succeeded=False``, the result is ``conflict`` instead. A dependent job whose key
+        has succeeded is requeued only with ``repeat_succeeded=True``.
         """
         start = {"from_beginning": from_beginning, "from_step": from_step}
         who = actor_of(actor, reason)
@@ -242,11 +245,11 @@ class JobHandle(Generic[R_co]):
         return self._act("requeue", who, repeat_succeeded=repeat_succeeded, **start)
 
     def run_now(self, *, actor: str, reason: str = "") -> ActionAnswer:
-        """Make a scheduled job due now. This does not shorten a wait. See ``cancel``."""
+        """Make a scheduled job due now. To end ``ctx.snooze`` or ``wait_for``, use ``end_wait``."""
         return self._act("run_now", actor_of(actor, reason))
 
     def delete(self, *, actor: str, reason: str = "") -> ActionAnswer:
-        """Delete a job that has ended, with its attempts. See ``cancel``."""
+        """Delete a job that has ended, with its attempts. ``actor`` is as for ``cancel``."""
         return self._act("delete", actor_of(actor, reason))
 
     def _act(self, action: str, actor: Actor, **options: Any) -> ActionAnswer:
@@ -386,7 +389,7 @@ class WorkflowHandle:
 
     @property
     def name(self) -> str:
-        """The name. Raises ``WorkflowGone``."""
+        """The workflow's name. Raises ``WorkflowGone``."""
         return self.record.name
 
     @property
@@ -424,8 +427,9 @@ class WorkflowHandle:
     ) -> WorkflowAnswer:
         """Run the failed jobs again, and the jobs that were cancelled because of them.
 
-        With ``failed_and_below``, all jobs that depend on them run again too. A job whose unique
-        key has succeeded since is left out with its dependents, unless ``repeat_succeeded``.
+        With ``scope="failed_and_below"``, all jobs that depend on the failed jobs run again too. A
+        job whose unique key has succeeded since is left out with its dependents, unless
+        ``repeat_succeeded``.
         """
         if scope not in tuple(RetryScope):
             raise InvalidOption("scope", scope, "must be 'failed' or 'failed_and_below'")

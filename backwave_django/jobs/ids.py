@@ -69,7 +69,7 @@ def _assemble(milliseconds: int, counter: int) -> UUID:
 
 
 def as_id(value: object) -> UUID | None:
-    """Return the ID that a UUID or a text is, or ``None``."""
+    """Return a UUID or its text as a ``UUID``, or ``None`` for any other value."""
     if isinstance(value, UUID):
         return value
     try:
@@ -79,7 +79,7 @@ def as_id(value: object) -> UUID | None:
 
 
 def read_id(value: object, *, option: str) -> UUID:
-    """Return the ID that a UUID or a text is. Raises ``InvalidOption``."""
+    """Return a UUID or its text as a ``UUID``. Raises ``InvalidOption`` for any other value."""
     found = as_id(value)
     if found is None:
         raise InvalidOption(option, value, "use all 36 characters, as in the admin or a log line")
@@ -92,12 +92,12 @@ def task_id_of(publisher: UUID) -> str:
 
 
 def first_id_at(at: datetime) -> UUID:
-    """Return an id that sorts before all that are made from an instant on."""
+    """Return an ID that sorts before all IDs that are created at ``at`` or later."""
     return UUID(int=max(int(at.timestamp() * 1000), 0) << 80)
 
 
 def instant_of(made: UUID) -> datetime:
-    """Return when an id of this module was made, to the millisecond."""
+    """Return when ``new_id`` created an ID, to the millisecond."""
     return datetime.fromtimestamp((made.int >> 80) / 1000, tz=UTC)
 
 

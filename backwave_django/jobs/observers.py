@@ -45,12 +45,12 @@ _MESSAGE_CHARS: Final = 1_000
 
 
 class DeclaredObserver(Struct, frozen=True):
-    """One declaration: which ends of which job types a job type observes."""
+    """One ``@on_outcome``: the states and wire names to observe, and the job type to run."""
 
     states: frozenset[JobState]
     patterns: tuple[str, ...]
     job_type: JobType[..., Any]
-    #: Leaves out some of these ends.
+    #: Returns whether to enqueue a job for an event that matches.
     wants: Callable[[OutcomeEvent], bool] = bool
 
 
@@ -82,9 +82,9 @@ class ObserverRegistry:
         return self._states
 
     def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
-        """Return a job for each observer of this end, except those that led to it.
+        """Return a new job for each observer of the job that has ``ended``.
 
-        There is none for an observer's own end.
+        Jobs of observers are not observed, and no observer observes a job that it led to.
         """
         observers = self._observers_of(ended.wire_name, ended.state)
         if not observers:
@@ -223,7 +223,7 @@ def _check(job_type: JobType[..., Any]) -> None:
 
 
 def _has_caused(observer: JobType[..., Any], tags: dict[str, object]) -> bool:
-    """Return whether an observer led to a job. Observing that job could go on without an end."""
+    """Return whether ``observer`` led to the job with ``tags``, so observing it could loop."""
     causes = f" {tags.get(CAUSED_BY, '')} "
     return any(f" {name} " in causes for name in (observer.wire_name, *observer.aliases))
 
@@ -245,10 +245,10 @@ def _event(ended: Ended, tags: dict[str, object]) -> OutcomeEvent:
 
 
 def _with_tags(own: str, tags: dict[str, object]) -> str:
-    """Add the tags of the job that ended, so that a search by tag finds both jobs.
+    """Return an observer's ``own`` tags with the ``tags`` of the job that ended, as JSON.
 
-    An event repeats what its job was about: a deletion by tag must not miss it. Together, they may
-    be larger than what one job may declare.
+    A search or deletion by tag must find both jobs, because the event repeats data of the ended
+    one. The result may exceed the usual size limit of tags.
     """
     return json.dumps({**tags, **json.loads(own)}, ensure_ascii=False, separators=(",", ":"))
 

@@ -1,4 +1,4 @@
-"""What operators do, from code: find jobs, pause and limit queues, and read the status."""
+"""The operators' actions from code: find jobs, pause and limit queues, and read the status."""
 
 import json
 from datetime import datetime, timedelta
@@ -62,7 +62,7 @@ def _as_text(name: str, value: object) -> str:
 
 
 def status() -> dict[str, Any]:
-    """Return the data of ``backwave_status --format json``: ``status()["healthy"]`` and more.
+    """Return the health of the system as a dictionary, as ``backwave_status --format json`` does.
 
     >>> backwave.status()["healthy"]
     True
@@ -106,7 +106,7 @@ class QueueHandle:
         wired.operations.pause(self._known(), until=until, actor=who, now=wired.now())
 
     def resume(self, *, actor: str, reason: str = "") -> None:
-        """End the pause, whoever began it."""
+        """Let jobs of this queue start again, no matter who paused it."""
         wired = ports.get_ports()
         wired.operations.resume(self._known(), actor=actor_of(actor, reason), now=wired.now())
 

@@ -1,6 +1,6 @@
-"""The interfaces that ``jobs`` needs from higher layers. The app's configuration wires them.
+"""The interfaces that ``jobs`` needs from higher layers. Django's startup supplies them.
 
-So decorating and enqueueing import neither models nor store.
+With them, declaring and enqueueing jobs imports neither the models nor the store.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ class Intake(Protocol):
         """Return the database's time, or that of an open harness."""
 
     def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
-        """Insert ``jobs`` on the jobs' database, in the transaction that is open there."""
+        """Insert ``jobs``, in the caller's transaction on the jobs' database."""
 
     def start_workflow(self, workflow: NewWorkflow, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
-        """Insert a workflow with its jobs, in the same transaction."""
+        """Insert a workflow with its jobs, in the caller's transaction."""
 
     def put_schedule(self, spec: ScheduleSpec, *, owner: str, now: datetime) -> ScheduleAnswer:
-        """Create or change a schedule, in the same transaction."""
+        """Create or change a schedule, in the caller's transaction."""
 
     def drop_schedule(self, name: str, *, owner: str) -> ScheduleAnswer:
-        """Delete a schedule, in the same transaction."""
+        """Delete a schedule, in the caller's transaction."""
 
 
 class JobProgress(NamedTuple):
@@ -79,9 +79,9 @@ class JobRecord:
 
 
 class Reason(NamedTuple):
-    """A reason for the state of a job: a ``code`` that stays the same, and a ``text``.
+    """One reason from ``JobHandle.explain``: a stable ``code``, and a ``text`` for people.
 
-    ``blocks`` is true if it keeps the job from running.
+    ``blocks`` is true if this reason keeps the job from running.
 
     >>> add.options(delay=60).enqueue(1, 2).explain()[0].code
     'not_due'
@@ -95,9 +95,9 @@ class Reason(NamedTuple):
 class Alert(NamedTuple):
     """A problem and its remedy. ``severe`` is true if work is not being done.
 
-    ``about`` is the kind and the key of one thing, as in the operator log: a queue, a pump or a
-    schedule; of several queues without a key. For ``jobs``, the key has the conditions that select
-    them, as in a URL.
+    ``about`` names the subject as a kind and a key, such as ``("queue", "mail")``. The kind is
+    ``queue``, ``pump``, ``schedule`` or ``jobs``. The key is empty if there are several subjects.
+    For ``jobs``, it is a query string that selects them.
 
     >>> def notify(alerts):  # BACKWAVE["ALERTS"] names this function.
     ...     return [alert.text for alert in alerts if alert.severe]
@@ -130,7 +130,7 @@ class PastAttempt(NamedTuple):
 class JobHistory:
     """One job with its arguments and attempts, oldest first.
 
-    ``pump_id`` and ``leased_at`` are those of the attempt that is running, if one is.
+    ``pump_id`` and ``leased_at`` describe the running attempt, and are otherwise ``None``.
 
     >>> add.enqueue(1, y=2).history().arguments
     {'x': 1, 'y': 2}
@@ -144,9 +144,9 @@ class JobHistory:
 
     @property
     def arguments(self) -> dict[str, object] | None:
-        """The arguments by name; those without one are a list under ``*``.
+        """The arguments by name. Any that have no name are in a list under ``"*"``.
 
-        ``None`` if they cannot be decoded. ``payload`` has them as they are stored.
+        This is ``None`` if they cannot be decoded. ``payload`` has the stored text.
         """
         try:
             args, kwargs = decode_call(self.payload)
@@ -159,23 +159,23 @@ class Ancestors(Protocol):
     """Looks up the ancestors of a running job."""
 
     def parents(self, job_id: UUID) -> tuple[JobRecord, ...]:
-        """Return the jobs that this one waited for, in the order in which it named them."""
+        """Return the jobs that ``job_id`` waited for, in the order of its ``after=``."""
 
     def records(self, job_ids: Sequence[UUID]) -> tuple[JobRecord, ...]:
-        """Return those of the jobs that exist, in the same order."""
+        """Return the jobs with these IDs, in the same order, without any that were deleted."""
 
     def ancestor(self, job_id: UUID, wanted: UUID) -> JobRecord | None:
-        """Return the job ``wanted``, if this one waited for it, directly or through others."""
+        """Return the job ``wanted``, if ``job_id`` waited for it, even indirectly."""
 
     def ancestors_of(self, job_id: UUID, wire_names: Sequence[str]) -> tuple[JobRecord, ...]:
         """Return ancestors of a type, at most two: enough to tell whether there is only one."""
 
     def step(self, workflow_id: UUID, name: str) -> UUID | None:
-        """Return the job of a named step of a workflow."""
+        """Return the ID of the job that is the step ``name`` of a workflow, or ``None``."""
 
 
 class WorkflowRecord(Struct, frozen=True, kw_only=True):
-    """One workflow as it stands: how many members are in each state, and its named steps."""
+    """A workflow as it was read: the number of its jobs in each state, and its named steps."""
 
     id: UUID
     name: str
@@ -224,7 +224,7 @@ class _Operations(Protocol):
 
 
 class Ports(Struct, frozen=True, kw_only=True):
-    """One complete wiring.
+    """The implementations of these interfaces that a process uses.
 
     Only a harness sets ``advance``. It runs jobs over virtual time, until a condition is true.
     """
@@ -263,7 +263,7 @@ def wire(ports: Ports | None) -> Ports | None:
 
 
 def get_ports() -> Ports:
-    """Return the wiring. Raises ``AppRegistryNotReady`` before ``django.setup()`` has finished."""
+    """Return the installed ``Ports``. Raises ``AppRegistryNotReady`` while Django is starting."""
     ports = _wiring.ports
     if ports is None:
         raise AppRegistryNotReady(

@@ -254,7 +254,7 @@ def delete_schedule(name: str, /) -> bool:
 
 
 def follow_job_type(row: ScheduleRow) -> ScheduleRow:
-    """Give a saved schedule its type's current queue and priority, and drop removed limit keys."""
+    """Update a saved schedule to its job type's queue and priority, and drop removed limits."""
     spec = row.spec
     if not row.shape or (job_type := registry.declared(spec.wire_name)) is None:
         return row
@@ -267,7 +267,7 @@ def follow_job_type(row: ScheduleRow) -> ScheduleRow:
 
 
 def _key_sources(job_type: JobType[..., Any]) -> dict[str, str]:
-    """Map a checksum of each option that makes keys from arguments to a checksum of its value."""
+    """Return checksums of a job type's ``share``, ``unique`` and ``by``, to detect changes."""
     options = {"share": job_type.share, "unique": job_type.unique and "unique"}
     found = {}
     for name, value in (options | {f"by {one.key}": one.by for one in job_type.limits}).items():
@@ -313,7 +313,7 @@ def describe_schedule(
     catch_up: CatchUp | str,
     no_overlap: bool = False,
 ) -> DeclaredSchedule:
-    """Return the checked arguments of ``add_schedule``. Raises ``InvalidOption``."""
+    """Validate the arguments of ``add_schedule``, and return them. Raises ``InvalidOption``."""
     checked = _validate_schedule(name, catch_up)
     call = job if isinstance(job, Signature) else _without_arguments(job)
     call.check_schedulable()
@@ -432,6 +432,6 @@ def _validate_schedule(name: object, catch_up: object) -> tuple[str | None, Catc
 
 
 def _replaces(new: DeclaredSchedule, old: DeclaredSchedule) -> bool:
-    """Return whether a module was loaded again: the same code under another object."""
+    """Return whether ``new`` is the schedule ``old``, declared again by a reloaded module."""
     ours, other = new.call.caller.job_type, old.call.caller.job_type
     return new.name == old.name and isinstance(ours, JobType) and is_reloaded(ours, other)

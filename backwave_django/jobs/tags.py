@@ -1,4 +1,4 @@
-"""Tags: small facts about a job, for people and for filters."""
+"""Tags: names with small values on a job, by which people can filter jobs."""
 
 import json
 import math
@@ -26,21 +26,21 @@ CARRIED: Final = "backwave.carry."
 OBSERVES: Final = "backwave.observes"
 #: The tag that names the observers that led to a job, with blanks between them.
 CAUSED_BY: Final = "backwave.observers"
-#: The beginning of both.
+#: The common prefix of ``OBSERVES`` and ``CAUSED_BY``.
 OBSERVING: Final = "backwave.observe"
 #: The value of ``CAUSED_BY`` for the jobs that are enqueued now.
 causes: Final = ContextVar("backwave_causes", default="")
 
 
 class _Carrier:
-    """Holds the functions that read what a new job carries, if the setting is in use."""
+    """Holds the functions that read the values of ``CARRY`` and the tenant, if they are in use."""
 
     read: Callable[[], dict[str, TagValue]] | None = None
     read_tenant: Callable[[], str | None] | None = None
     guard: Callable[[Insert, Sequence[NewJob]], tuple[Enqueued, ...]] | None = None
 
     def guarded(self, insert: Insert) -> Insert:
-        """Return ``insert`` so that it refuses the unique key of another tenant's job."""
+        """Return ``insert``, wrapped so that it refuses the unique key of another tenant's job."""
         return insert if self.guard is None else partial(self.guard, insert)
 
     def tenant(self) -> str | None:
@@ -52,7 +52,7 @@ carrier: Final = _Carrier()
 
 
 def causes_in(wire_name: str, tags: str) -> str:
-    """Return the value of ``causes`` for an attempt of the job with this name and these tags."""
+    """Return the names of the observers that led to a job, including itself if it is one."""
     stored = object_in(json.loads(tags))
     return f"{stored.get(CAUSED_BY, '')} {wire_name if OBSERVES in stored else ''}".strip()
 

@@ -37,17 +37,17 @@ _LETTERS: Final = "letters, digits, '_', '.', ':' and '-', with a letter, digit 
 
 
 def check_wire_name(name: object) -> str:
-    """Return ``name`` if it can be a wire name; else raise ``InvalidOption``."""
+    """Return ``name`` if it is a valid wire name. Raises ``InvalidOption``."""
     return _validate_name("wire name", name, cap=MAX_WIRE_NAME_CHARS, example="orders.send_receipt")
 
 
 def check_queue(name: object) -> str:
-    """Return ``name`` if it can be a queue's; else raise ``InvalidOption``."""
+    """Return ``name`` if it is a valid queue name. Raises ``InvalidOption``."""
     return _validate_name("queue", name, cap=MAX_QUEUE_CHARS, example="default")
 
 
 def check_key(option: str, key: object, *, cap: int) -> str:
-    """Return ``key`` if it can be a unique key or limit key; else raise ``InvalidOption``."""
+    """Return ``key`` if it is storable text of 1 to ``cap`` characters, or raise an error."""
     if not isinstance(key, str) or not 1 <= len(key) <= cap:
         raise InvalidOption(option, key, f"must be a text of 1 to {cap} characters")
     if not is_storable(key):
@@ -56,7 +56,7 @@ def check_key(option: str, key: object, *, cap: int) -> str:
 
 
 def check_wait_name(name: object) -> str:
-    """Return ``name`` if it can be that of a wait or an event; else raise ``InvalidOption``."""
+    """Return ``name`` if it is a valid name of a wait or an event. Raises ``InvalidOption``."""
     return check_key("name", name, cap=MAX_WAIT_NAME_CHARS)
 
 
@@ -80,7 +80,7 @@ def validate_instant(option: str, value: object) -> datetime:
 
 
 def as_name(option: str, value: object, *, hint: str) -> str | None:
-    """Return a text, number or UUID as a text, and ``None`` as it is; else raise with ``hint``."""
+    """Return a text, number or UUID as a text, and keep ``None``. Raises ``InvalidOption``."""
     if value is None:
         return None
     if isinstance(value, bool) or not isinstance(value, str | int | UUID):
@@ -96,7 +96,7 @@ def _validate_name(what: str, name: object, *, cap: int, example: str) -> str:
 
 
 def is_found(module: str) -> bool:
-    """Return whether every process imports this module, because jobs are looked for there."""
+    """Return whether ``module`` is in an app's ``jobs`` or ``tasks``, which Backwave imports."""
     app = apps.get_containing_app_config(module)
     if app is None:
         return False
@@ -142,7 +142,7 @@ def task_names(task: Task[..., Any]) -> tuple[str, ...]:
 
 
 def check_member(kind: type[Word], value: object, option: str) -> Word:
-    """Return the member of ``kind`` that ``value`` names; else raise ``InvalidOption``."""
+    """Return the member of the enum ``kind`` with this value. Raises ``InvalidOption``."""
     if isinstance(value, str) and value in set(kind):
         return kind(value)
     choices = ", ".join(repr(member.value) for member in kind)
@@ -150,19 +150,19 @@ def check_member(kind: type[Word], value: object, option: str) -> Word:
 
 
 def check_retry(value: object) -> Retry:
-    """Return ``value`` if it is a retry policy; else raise ``InvalidOption``."""
+    """Return ``value`` if it is a ``Retry``. Raises ``InvalidOption``."""
     if isinstance(value, Retry):
         return value
     raise InvalidOption("retry", value, "must be a backwave.Retry(max_attempts=...)")
 
 
 def check_attempts(value: object) -> int:
-    """Return ``value`` if it can be a number of attempts; else raise ``InvalidOption``."""
+    """Return ``value`` if it is a valid number of attempts. Raises ``InvalidOption``."""
     return whole(maximum=MAX_ATTEMPTS)(value, "max_attempts")
 
 
 def check_exceptions(option: str, value: object) -> tuple[type[BaseException], ...]:
-    """Return one exception class, or a sequence of them, as a tuple; else ``InvalidOption``."""
+    """Return one exception class, or a sequence of them, as a tuple. Raises ``InvalidOption``."""
     listed = value if isinstance(value, tuple | list) else (value,)
     if all(isinstance(each, type) and issubclass(each, BaseException) for each in listed):
         return tuple(listed)
@@ -170,7 +170,7 @@ def check_exceptions(option: str, value: object) -> tuple[type[BaseException], .
 
 
 def actor_of(actor: object, reason: object) -> Actor:
-    """Return the actor of a call. Raises ``InvalidOption`` before the call reaches the store."""
+    """Return an ``Actor`` for the operator log. Raises ``InvalidOption`` for invalid texts."""
     if not (isinstance(actor, str) and 1 <= len(actor) <= MAX_ACTOR_CHARS and is_storable(actor)):
         raise InvalidOption("actor", actor, f"must be a name of 1 to {MAX_ACTOR_CHARS} characters")
     if not (isinstance(reason, str) and is_storable(reason)):

@@ -72,7 +72,7 @@ class _ThreadValues:
         self._on_loop, self._values, self._tenant = on_loop, read(), carrier.tenant()
 
     def put_into(self, jobs: Iterable[NewJob]) -> list[NewJob]:
-        """Return the jobs with these values. One that the block has changed on the loop stays."""
+        """Return ``jobs`` with these values as tags, except values that the block has changed."""
         if carrier.tenant() != self._tenant:
             raise UsageError(
                 "the tenant changed inside `async with backwave.workflow(...)`: use a plain `with` "
@@ -140,7 +140,7 @@ class Workflow:
 
     @property
     def steps(self) -> Mapping[str, JobHandle]:
-        """The steps that have a name."""
+        """The handles of the named steps, by name."""
         return dict(self._named)
 
     @overload
@@ -244,9 +244,9 @@ def workflow(name: str) -> Workflow:
 
 @habits.explaining(habits.CALL)
 class Graph:
-    """Calls that run one after the other, or side by side. It may be part of another one.
+    """Calls that run in order or in parallel. ``chain`` and ``parallel`` return one.
 
-    It does not change, and may be enqueued any number of times.
+    A graph is immutable. You can enqueue it many times, and use it inside another graph.
 
     >>> graph = backwave.chain(add.s(1, 2)).then(add.s(3, 4))
     >>> graph.enqueue(name="sums").name
@@ -271,7 +271,7 @@ class Graph:
         return "".join(written)
 
     def then(self, *parts: Part) -> Graph:
-        """Return this, followed by ``parts`` one after the other, each after all before it."""
+        """Return a graph that runs this one, and then each of ``parts`` in order."""
         return Graph((self, *_validate_part(parts)), side_by_side=False)
 
     def place(self, flow: Workflow, after: tuple[JobHandle, ...] = ()) -> tuple[JobHandle, ...]:
@@ -293,7 +293,7 @@ class Graph:
         return after
 
     def _placing(self, after: Handles) -> Generator[tuple[Part, Handles], Handles, Handles]:
-        """Yield each part with its parents, receive its last steps, and return those of all."""
+        """Yield each part with its parents, receive its last steps, and return the graph's."""
         if not self._side_by_side:
             for part in self._parts:
                 after = yield part, after
@@ -304,9 +304,9 @@ class Graph:
         return tuple(dict.fromkeys(ends)) or after
 
     def enqueue(self, *, name: str | None = None) -> WorkflowHandle:
-        """Insert all jobs or none, in the transaction that is open on the jobs' database.
+        """Enqueue all calls as one workflow, in the current transaction, and return its handle.
 
-        ``name`` is for people. Without one, the workflow is named after its first call. A graph
+        The admin shows ``name``. Without one, the workflow is named after its first call. A graph
         without calls inserts nothing.
         """
         with Workflow(name or self._name()) as flow:
@@ -339,7 +339,7 @@ class Graph:
 
 
 def chain(*parts: Part | Iterable[Part]) -> Graph:
-    """Return calls that run one after the other. Each starts when the one before succeeded.
+    """Return a graph whose calls run in order. Each starts when the one before has succeeded.
 
     Outputs are not passed on as arguments. Read them with ``ctx.output_of``. Raises
     ``InvalidOption``.
@@ -352,14 +352,13 @@ def chain(*parts: Part | Iterable[Part]) -> Graph:
 
 
 def parallel(*parts: Part | Iterable[Part]) -> Graph:
-    """Return calls that can run at the same time. ``then`` adds calls that wait for all of them.
+    """Return a graph whose calls can run at the same time. Use ``then`` to wait for all of them.
 
     Raises ``InvalidOption``.
 
     >>> flow = backwave.parallel(add.s(n, n) for n in range(3)).then(add.s(0, 0)).enqueue()
     >>> harness.run_until_idle()
     4
-
     """
     return Graph(_validate_part(parts), side_by_side=True)
 

@@ -42,10 +42,11 @@ _PART_CHARS: Final = 128 * 1024
 
 
 class EmailBackend(BaseEmailBackend):
-    """Enqueues one job for each message, all or none. Delivery is at least once.
+    """An email backend that enqueues one job for each message. Delivery is at least once.
 
-    With ``MAILERS``, ``using`` is the alias that sends the messages, and ``queue`` is that of the
-    jobs. Otherwise, ``BACKWAVE["MAIL"]`` sets them. Mail from logging handlers is sent directly.
+    The messages of one call are enqueued all or none. With ``MAILERS``, ``using`` is the alias that
+    sends the messages, and ``queue`` is that of the jobs. Otherwise, ``BACKWAVE["MAIL"]`` sets
+    them. Mail from logging handlers is sent directly.
 
     >>> from django.core.mail import EmailMessage
     >>> from backwave_django.mail import EmailBackend
@@ -119,7 +120,7 @@ class EmailBackend(BaseEmailBackend):
 
 
 def _is_logging() -> bool:
-    """Return whether a logging handler is sending. A job that failed would log, and mail, again."""
+    """Return whether a logging handler is sending. If its job failed, that would mail again."""
     frame = currentframe()
     while frame is not None:
         if frame.f_code.co_name == "emit" and isinstance(
@@ -131,7 +132,7 @@ def _is_logging() -> bool:
 
 
 def sender(using: str | None) -> BaseEmailBackend:
-    """Return the backend that really sends. Raises ``ConfigurationError`` if it is ours again."""
+    """Return the backend that delivers mail. Raises ``ConfigurationError`` if it is Backwave's."""
     found: BaseEmailBackend
     if django.VERSION >= (6, 1) and hasattr(settings, "MAILERS"):
         found = mail.mailers[using or "default"]

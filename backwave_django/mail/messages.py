@@ -1,4 +1,4 @@
-"""Messages as plain values, and back. Fields are kept, not MIME, because API backends read them."""
+"""Converts messages to storable fields and back. API backends need the fields, not MIME."""
 
 import email
 import email.policy
@@ -89,7 +89,7 @@ def fields_of(message: EmailMessage) -> dict[str, Any]:
 
 
 def suits_old_pumps(fields: dict[str, Any], text: str) -> bool:
-    """Return whether a pump without ``unpack`` builds the same message from ``fields``."""
+    """Return whether a pump of an earlier release builds the same message from ``fields``."""
     has_none = any(fields[name] is None for name in ("from_email", "reply_to", "body"))
     return not (KIND in text or has_none or fields["is_plain"])
 
@@ -179,7 +179,7 @@ def _content(stored: Any) -> Any:
 
 
 def _other_attributes(message: EmailMessage) -> dict[str, Any]:
-    """Return what the message or its class adds, such as ``tags``, and the names of what is lost.
+    """Return a message's extra attributes, such as ``tags``, and the names of unstorable ones.
 
     Raises ``UnserializableValue`` for an attribute that Django or Anymail reads.
     """
@@ -213,7 +213,7 @@ def _other_attributes(message: EmailMessage) -> dict[str, Any]:
 
 
 def _aware(send_at: object) -> object:
-    """Give a time the current zone, as Anymail does. The job has another one."""
+    """Return ``send_at`` in the current time zone if it is naive, because the job has another."""
     if isinstance(send_at, date) and not isinstance(send_at, datetime):
         send_at = datetime.combine(send_at, time())
     if isinstance(send_at, datetime) and timezone.is_naive(send_at):

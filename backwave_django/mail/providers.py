@@ -1,4 +1,4 @@
-"""Delivery through other backends than SMTP. Those of Anymail say what became of the recipients."""
+"""Delivery through backends other than SMTP. Anymail's report a status for each recipient."""
 
 import sys
 from http import HTTPStatus
@@ -33,7 +33,7 @@ _FOR_GOOD: Final = "the mail was refused permanently"
 
 
 def check_payload(backend: Any, message: EmailMessage) -> None:
-    """Raise what Anymail would raise before its request, unless other code may change the mail."""
+    """Raise Anymail's errors about a message now, unless other code may still change it."""
     methods = (getattr(backend, name, None) for name in ("send_messages", "_send"))
     if not all(getattr(each, "__module__", "").startswith("anymail.") for each in methods):
         return
@@ -44,7 +44,7 @@ def check_payload(backend: Any, message: EmailMessage) -> None:
 
 
 def deliver(backend: Any, message: EmailMessage, replies: Replies) -> int:
-    """Hand a mail to a backend, and return 0 if that did not send it."""
+    """Send a mail through ``backend``, unless it is sent already. Return 0 if that failed."""
     if not replies.having("sent"):
         return _send(backend, message, replies)
     if replies.having("waiting"):
@@ -73,7 +73,7 @@ def _send(backend: Any, message: EmailMessage, replies: Replies) -> int:
 
 
 def _replies_in(backend: Any, message: EmailMessage) -> dict[str, Reply]:
-    """Return Anymail's answers. It cannot send to only some, so all are retried, or none."""
+    """Return Anymail's status of each recipient. It can retry only all of them, or none."""
     answer: Any = vars(message).get("anymail_status")
     found = {key: str(each.status) for key, each in getattr(answer, "recipients", {}).items()}
     unsent = {*_REFUSED, "failed"}
@@ -100,7 +100,7 @@ def _means_unsent(backend: Any, response: Any) -> bool:
 
 
 def _http_status(message: EmailMessage) -> int | None:
-    """Return the HTTP status of the answer that Anymail went on to read, if there is one."""
+    """Return the HTTP status of the provider's response, if Anymail has kept that."""
     response = getattr(vars(message).get("anymail_status"), "esp_response", None)
     is_from_ses = isinstance(response, dict) and "ResponseMetadata" in response
     return HTTPStatus.OK if is_from_ses else getattr(response, "status_code", None)

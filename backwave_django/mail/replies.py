@@ -1,4 +1,4 @@
-"""What has become of each recipient of a mail, over all attempts of its job."""
+"""The delivery status of each recipient of a mail, over all attempts of its job."""
 
 import re
 from collections.abc import Collection, Iterator, Mapping
@@ -19,7 +19,7 @@ from backwave_django.store import inputs
 
 logger = SafeLogger("backwave")
 
-#: The output names so many recipients of each kind, so that it stays within its limit.
+#: The output names at most this many recipients of each kind, so that it stays within its limit.
 _MAX_SHOWN: Final = 100
 _REPLY_CHARS: Final = 200
 _ADDRESS: Final = r"\S{1,256}@\S+"
@@ -39,7 +39,7 @@ class Reply(NamedTuple):
 
 
 def hidden(value: object) -> Any:
-    """Return a value encrypted, if the project has keys."""
+    """Return ``value`` encrypted if ``SECRET_KEYS`` is set, and otherwise unchanged."""
     if not get_config().secret_keys:
         return value
     return encrypt(value, where="the mail", limit=MAX_MAIL_BYTES)
@@ -47,7 +47,7 @@ def hidden(value: object) -> Any:
 
 @contextmanager
 def without_addresses(recipients: Collection[object]) -> Iterator[None]:
-    """Replace an error that names an address, if the project has keys. Jobs store their errors."""
+    """Mask addresses in errors of the block if ``SECRET_KEYS`` is set, as jobs store errors."""
     try:
         yield
     except Exception as error:
@@ -86,8 +86,9 @@ class Replies:
     def add(self, replies: Mapping[str, Reply], *, is_complete: bool = False) -> None:
         """Keep replies, and store them unless the job is about to succeed.
 
-        ``is_complete`` means that the backend has offered the mail to all who were waiting. It may
-        name them in another way than before, or not at all.
+        ``is_complete`` means that the backend has offered the mail to all waiting recipients. Their
+        old replies are dropped, because the backend may spell their addresses differently now, or
+        not report them.
         """
         self._last = {**(self.having("sent", "refused") if is_complete else self._last), **replies}
         self._show()

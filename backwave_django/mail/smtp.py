@@ -20,7 +20,8 @@ from backwave_django.mail.replies import Replies, Reply
 
 #: How long a backend without a timeout waits for each answer.
 TIMEOUT_SECONDS: Final = 30
-#: A mail gets one more second for so many bytes, because the timeout also covers its whole upload.
+#: A mail gets one more second for this many bytes, because the timeout also covers its whole
+#: upload.
 _BYTES_PER_SECOND: Final = 50_000
 #: The reply to a client that has not logged in. The settings are wrong then, not the message.
 _LOG_IN_FIRST: Final = 530
@@ -34,7 +35,7 @@ _REFUSALS: Final = (SMTPDataError, SMTPRecipientsRefused, SMTPSenderRefused)
 
 
 def check_addresses(backend: Any, message: EmailMessage) -> None:
-    """Raise what a direct send would raise for an address, unless a subclass may change it."""
+    """Raise Django's error for an invalid address now, unless a subclass may still change it."""
     kind = type(backend)
     if any(getattr(kind, name, None) is not getattr(EmailBackend, name) for name in _SENDS):
         return
@@ -56,7 +57,7 @@ def is_permanent(error: Exception) -> bool:
 
 
 def deliver(backend: Any, message: EmailMessage, replies: Replies) -> int:
-    """Offer a mail to those who still wait for it, and return 0 if the backend did not send it."""
+    """Send a mail to the recipients who still lack it. Return 0 if the backend did not send it."""
     everybody = len(set(map(str, message.recipients())))
     while True:
         dialogue = _Dialogue(backend, settled=replies.having("sent", "refused"))
@@ -139,7 +140,7 @@ class _Dialogue:
 
 
 def _wrap(owner: object, name: str, wrapper: Callable[..., object]) -> None:
-    """Pass an object and its method to ``wrapper`` at each call, in place of an earlier wrapper."""
+    """Replace a method of ``owner`` by ``wrapper(owner, method, ...)``. Wrappers do not nest."""
     own = getattr(owner, name)
     method = own.args[1] if isinstance(own, partial) else own
     setattr(owner, name, partial(wrapper, owner, method))

@@ -29,7 +29,7 @@ _PARTS: Final[dict[str, Any]] = {
 
 
 def pack(value: object, *, where: str, depth: int = 0) -> Any:
-    """Return a value as it is stored. Raises ``UnserializableValue``, which names ``where``."""
+    """Return ``value`` in a storable form. Raises ``UnserializableValue``, naming ``where``."""
     if depth > _MAX_DEPTH:
         raise UnserializableValue(where, "it is nested too deeply, or contains itself")
 
@@ -79,7 +79,7 @@ def unpack(value: Any) -> Any:
 
 
 def _take_apart(part: Message) -> dict[str, object]:
-    """Return the state of a MIME part. Its bytes would have other line ends and other headers."""
+    """Return a MIME part as plain values. As bytes, its line ends and headers would change."""
     headers: Any = part.raw_items()
     return {
         "kind": next(name for name, kind in _PARTS.items() if isinstance(part, kind)),

@@ -30,8 +30,8 @@ class Clock(Protocol):
     def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
         """Adjust to the time in a response, read between ``sent_at`` and ``received_at``.
 
-        Returns false, and changes nothing, if it differs by over a second: the caller then measures
-        again and calls ``adopt``.
+        Returns false, and changes nothing, if the two clocks differ by over a second: the caller
+        then measures again and calls ``adopt``.
         """
 
     def adopt(self, database_clock: datetime, *, sent_at: float, received_at: float) -> None:
@@ -42,7 +42,7 @@ class Clock(Protocol):
 
 
 class SystemClock:
-    """The clock of a process. One thread observes; any thread reads."""
+    """A process's estimate of the database's time. One thread adjusts it, any thread reads it."""
 
     def __init__(self) -> None:
         # A guess until the first response: the wall clock of this machine.

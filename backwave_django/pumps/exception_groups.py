@@ -33,7 +33,7 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
 
 
 def signal_of(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
-    """Return the signal that a group stands for, or ``None`` if one of its tasks has failed."""
+    """Return the ``GiveUp``, ``Snooze`` or the like that decides a group, or ``None`` on errors."""
     found = list(leaves(group))
     if not all(isinstance(each, _SIGNALS) for each in found):
         return None

@@ -1,4 +1,4 @@
-"""Children that a job function forks."""
+"""Makes sure that processes which a job function forks can end."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _running: Final[list[None]] = []
 
 @contextmanager
 def default_sigterm_in_forks() -> Iterator[None]:
-    """Let SIGTERM end the children that are forked inside, as ``multiprocessing`` expects.
+    """Let SIGTERM end processes that are forked in the block, as ``multiprocessing`` expects.
 
     They would inherit the handler of the pump or the web server, which does not end them.
     """

@@ -27,7 +27,7 @@ class Identity(Struct, frozen=True, kw_only=True):
 
     @property
     def node(self) -> str:
-        """The unique name of this process."""
+        """The name of this process: ``hostname:pid``."""
         return f"{self.hostname}:{self.pid}"
 
 

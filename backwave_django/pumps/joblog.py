@@ -1,4 +1,4 @@
-"""Log lines and the attempts they belong to.
+"""Keeps the log lines of a job function with its attempt.
 
 While a job function runs, every record made in its context is kept with the attempt, up to a limit.
 To have the job's fields on records, name ``JobFilter`` in a handler's filters::

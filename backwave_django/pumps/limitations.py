@@ -1,4 +1,4 @@
-"""What pumps cannot do everywhere. System checks read this without loading a pump."""
+"""The limits of pumps on some systems. System checks read them without loading a pump."""
 
 import os
 import sys

@@ -51,7 +51,7 @@ def plan_node(
     queues: Sequence[str] | None = None,
     stop: StopRule | None = None,
 ) -> NodePlan:
-    """Return the plan for ``groups``; with ``queues``, only for those of their queues.
+    """Return the plan for running ``groups``. With ``queues``, they serve only these queues.
 
     Raises ``ConfigurationError`` for a group or queue that does not exist, or a group given twice.
     """
@@ -68,9 +68,9 @@ def plan_node(
 
 
 def as_prefork(plan: NodePlan, pool: Prefork) -> NodePlan:
-    """Return a plan with one slot, which waits for its job at a shutdown.
+    """Return ``plan`` for a process of Celery's pool: one job at a time, and a long shutdown.
 
-    Raises ``ConfigurationError`` for several groups, because each would need a slot.
+    Raises ``ConfigurationError`` for several groups, because each would run a job.
     """
     if len(plan.groups) > 1:
         raise ConfigurationError(
@@ -143,7 +143,7 @@ def _job_type_tables(group: GroupSettings) -> dict[str, Any]:
 
 
 def drain_seconds(plan: NodePlan) -> float:
-    """Return how long a drain may take at most, in seconds."""
+    """Return how many seconds a graceful shutdown may take at most."""
     longest = max((group.shutdown_timeout for group in plan.groups), default=timedelta(0))
     return longest.total_seconds()
 

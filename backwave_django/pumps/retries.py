@@ -62,7 +62,10 @@ def decide(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None)
 def holds_of(
     error: BaseException, *, job: LeasedJob
 ) -> tuple[tuple[tuple[str, timedelta], ...], InvalidOption | None]:
-    """Return the limit keys that ``error`` holds, and the error for a limit that the job lacks."""
+    """Return the limit keys that a ``RetryAfter(hold=...)`` in ``error`` pauses, with delays.
+
+    The second value is an error if ``hold`` names a limit that the job does not have.
+    """
     signals = [each for each in leaves(error) if issubclass(type(each), RetryAfter)]
     job_type = registry.declared(job.wire_name) if signals else None
     limits = () if job_type is None else job_type.limits

@@ -17,7 +17,7 @@ from backwave_django.jobs.ports import JobHistory, JobRecord
 
 
 class NamedCall(NamedTuple):
-    """A wire name with arguments by name. As a text, it masks the secret ones."""
+    """A wire name with arguments by name. ``str()`` masks the secret arguments."""
 
     wire_name: str
     arguments: dict[str, Any]
@@ -36,7 +36,7 @@ class NamedCall(NamedTuple):
 
 
 def expected_call(wire_name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NamedCall:
-    """Return a call, which may be partial. Raises ``TypeError`` if the job cannot take it."""
+    """Return the call that a test expects. Raises ``TypeError`` if the job cannot take it."""
     job_type = registry.get(wire_name)
     if not job_type.parameters.is_guess:
         job_type.parameters.signature.bind_partial(*args, **kwargs)
@@ -73,7 +73,7 @@ def _name_call(job_type: AnyJobType, args: Sequence[Any], kwargs: Mapping[str, A
 
 
 def _is_same(wanted: Any, found: Any) -> bool:
-    """Compare as a job gets its arguments: a row by its key, and in a task, tuples as lists."""
+    """Compare an expected and a stored argument. A model equals its key, and a tuple a list."""
     if isinstance(wanted, Model):
         return found in (wanted.pk, str(wanted.pk))
     if isinstance(wanted, dict) and isinstance(found, dict):

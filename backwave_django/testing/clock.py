@@ -11,7 +11,7 @@ from django.utils import timezone
 
 
 class _LikeDatetime(type):
-    """The type of a stand-in for ``datetime``, of which each ``datetime`` is an instance."""
+    """The metaclass of a stand-in for ``datetime``, so that ``isinstance`` accepts real ones."""
 
     def __instancecheck__(cls, instance: object) -> bool:
         return isinstance(instance, datetime)
@@ -50,11 +50,11 @@ class VirtualClock:
         return (self._now - self._start).total_seconds()
 
     def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
-        """Return true for the same time, as from a store that was given this clock."""
+        """Return whether the store's time equals the virtual time."""
         return database_clock == self._now and sent_at <= received_at
 
     def adopt(self, database_clock: datetime, *, sent_at: float, received_at: float) -> None:
-        """Move to the store's clock, which is this one."""
+        """Move forward to the store's time."""
         if sent_at <= received_at:
             self.move_to(database_clock)
 

@@ -39,13 +39,13 @@ class CommitHooks:
         self._wrappers: list[BaseDatabaseWrapper] = []
 
     def open(self) -> None:
-        """Take the callbacks of each connection that is inside a test's transaction."""
+        """Intercept ``on_commit`` on each connection that is inside a test's transaction."""
         self._wrappers = [each for each in connections.all() if _is_only_in_test(each)]
         for wrapper in self._wrappers:
             vars(wrapper)["on_commit"] = partial(_register, wrapper.on_commit)
 
     def close(self) -> None:
-        """Leave new callbacks to Django again."""
+        """Stop intercepting ``on_commit``."""
         for wrapper in self._wrappers:
             vars(wrapper).pop("on_commit", None)
 
@@ -73,7 +73,7 @@ class CommitHooks:
 
 @contextmanager
 def refusing_bare_locks(wrapper: BaseDatabaseWrapper) -> Iterator[None]:
-    """Refuse ``select_for_update`` outside a transaction, which that of the test would hide."""
+    """Refuse ``select_for_update`` if only the test's transaction is open, as production would."""
     for_update_sql = wrapper.ops.for_update_sql
 
     def checked(*args: Any, **kwargs: Any) -> str:
@@ -100,6 +100,6 @@ def _is_waiting(callback: object) -> bool:
 
 
 def _is_only_in_test(wrapper: BaseDatabaseWrapper) -> bool:
-    """Return whether a transaction is open, and production would have committed it by now."""
+    """Return whether the only open transactions are those of a ``TestCase``."""
     blocks = wrapper.atomic_blocks
     return bool(blocks) and all(getattr(block, "_from_testcase", False) for block in blocks)

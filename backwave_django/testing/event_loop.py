@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @cache
 def _event_loop(_process: int) -> EventLoop:
-    """Return the loop of all harnesses, because a client in a module outlives each test."""
+    """Return the event loop that all harnesses share, because async clients outlive tests."""
     return EventLoop("harness-loop")
 
 
@@ -34,7 +34,7 @@ class CallingThread:
         return SyncCallExecutor(self, self)
 
     def run(self, attempts: AttemptRunner, assignment: Assignment) -> AttemptEnded:
-        """Run an attempt on the loop, and make its calls until it has ended."""
+        """Run an async attempt on the event loop, and its synchronous calls on this thread."""
 
         async def attempt() -> None:
             self._events.put([await attempts.arun(assignment)])

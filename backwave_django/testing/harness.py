@@ -118,7 +118,7 @@ class Harness:
 
     @property
     def schedules(self) -> Iterable[Any] | bool:
-        """The names of the schedules or job types whose schedules run, or ``True`` for all."""
+        """The schedules that run, by their names or job types, or ``True`` for all."""
         return True if self._store.chosen is None else self._store.chosen
 
     @schedules.setter
@@ -205,7 +205,7 @@ class Harness:
             logger.warning("the harness found no job, and %s", _EARLIER_CALLBACKS)
 
     def fail_next(self, job: Any, error: BaseException | type[BaseException] | None = None) -> None:
-        """Let the next attempt of ``job`` (a job type or wire name) fail with ``error``."""
+        """Make the next attempt of ``job``, a job type or wire name, fail with ``error``."""
         self._check_open()
         error = error() if isinstance(error, type) else error
         self._attempts.failures[_wire_name(job)].append(
@@ -225,9 +225,10 @@ class Harness:
         self._attempts.stops[_wire_name(job)].append(after)
 
     def crash_pump(self) -> int:
-        """Let a pump start all due jobs and die. Return the number of these jobs.
+        """Simulate a pump that claims all due jobs and dies. Return the number of these jobs.
 
-        To run them again, ``advance`` by more than ``LEASE_DURATION``. They use no attempt.
+        To run them again, ``advance`` by more than ``LEASE_DURATION``. The crash does not use up an
+        attempt.
         """
         self._commit()
         return self._round(_die)

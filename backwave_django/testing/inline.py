@@ -104,7 +104,7 @@ class _VirtualSignals(Signals):
 
 
 class _Assignment(Assignment, kw_only=True):
-    """An attempt whose shutdown begins after ``saves_left`` saved positions and results."""
+    """An attempt that is asked to shut down after ``saves_left`` checkpoints or answers."""
 
     saves_left: int | None
 
@@ -149,7 +149,7 @@ class InlineAttempts:
         return raised
 
     def take_lost_writes(self) -> Exception | None:
-        """Return an error if a job has lost writes since the last call that a pump would keep."""
+        """Return an error if, since the last call, a job lost writes that a pump would keep."""
         error, self._lost_writes = self._lost_writes, None
         return error
 
@@ -226,7 +226,7 @@ class InlineAttempts:
 
 
 class _Savepoint:
-    """The part of a test's transaction in which one attempt runs. It sees each statement."""
+    """A savepoint around one attempt in a test's transaction. It notes whether the job writes."""
 
     def __init__(self, wrapper: BaseDatabaseWrapper) -> None:
         savepoint = wrapper.savepoint()

@@ -40,7 +40,7 @@ class HarnessStore(DatabaseStore):
                 raise ValueError(f"schedules={name!r}: no such schedule; stored schedules: {known}")
 
     def restart_later_schedules(self) -> None:
-        """Let schedules that were stored after the virtual time count from that time."""
+        """Restart, at the virtual time, the schedules that were stored later than that time."""
         now = self.clock()
         later = read_schedules(self, _LATER, now=now)
         update_schedules(self, [restart(replace(row, created_at=now), now=now) for row in later])

@@ -97,7 +97,7 @@ class Round:
         self._dead = False
 
     def run(self) -> int:
-        """Run all due jobs, and return the number of attempts, added to ``attempts``."""
+        """Run all due jobs. Return ``attempts`` plus the number of new attempts."""
         self._client.register()
         # The driver would wait until its peers have had the time to renew; here there are none.
         while self._store.expire_leases(limit=SWEEP_BATCH, now=self._clock.now()).full:

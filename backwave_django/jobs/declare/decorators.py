@@ -38,10 +38,10 @@ def job(wire_name: str | None = None, /, **options: Unpack[JobOptions]) -> JobDe
 def job(subject: Any = None, /, **options: Any) -> Any:
     """Declare a job type: a function, an async function, or a class with a ``run`` method.
 
-    Use it as ``@job``, or with a name and options. Without a name, the job type gets the names of
-    its app and its function. Durations are a ``timedelta`` or a number of seconds.
+    Use it as ``@job``, or with a name and options. Without a name, the job type is called
+    ``app_label.function_name``. Durations are a ``timedelta`` or a number of seconds.
 
-    * ``queue`` and ``priority`` (-100 to 100, high first) apply unless an enqueue sets others.
+    * ``queue`` and ``priority`` (-100 to 100, high first) are the defaults for its jobs.
     * ``retry`` says how often and when a failed attempt is tried again. See ``Retry``.
     * ``retry_on`` retries only these exceptions. ``give_up_on`` retries all except these. A timeout
       counts as ``JobTimedOut``.
@@ -57,7 +57,7 @@ def job(subject: Any = None, /, **options: Any) -> Any:
     * ``aliases`` are earlier names of the job type, under which jobs may still be waiting.
     * ``tags`` are added to each job.
     * ``about`` is a function of the arguments. It returns the row that the job is about, such as
-      ``Order(pk=order_id)``, or a text. People find the job from there.
+      ``Order(pk=order_id)``, or a text. You can then find the job by that row or text.
     * ``unique`` is the unique key of each job: a text, or a function of the arguments that returns
       one or ``None``. With ``if_duplicate="wait"``, the jobs of one key run in order.
     * ``debounce`` turns a burst of enqueues under one key into one job with the last arguments. The
@@ -69,10 +69,10 @@ def job(subject: Any = None, /, **options: Any) -> Any:
     * ``at_most_once=True`` never starts a job again whose function may have begun, unless it raised
       ``Snooze``, ``RetryAfter`` or an exception of ``retry_on``.
     * ``own_process=True`` runs each attempt in a process of its own, which a timeout can end
-      whatever the code does. ``memory_limit`` is how many bytes an attempt may add to it.
+      whatever the code does. ``memory_limit`` is by how many bytes that process may grow.
 
-    The functions of ``unique``, ``about``, ``share`` and a limit's ``by`` get the arguments that
-    they name. A function with other names than the job's gets them by position.
+    A function for ``unique``, ``about``, ``share`` or a limit's ``by`` gets the job's arguments by
+    name. If its parameters have other names than the job's, it gets them by position.
 
     Raises ``InvalidDeclaration``, ``InvalidOption`` or ``DuplicateWireName``.
 

@@ -82,7 +82,8 @@ class Listener(Protocol):
 class TimeoutMode(StrEnum):
     """What a timeout does to the job function, besides failing its attempt.
 
-    ``signal``: it gets a stop request. ``raise``: it also has ``JobTimedOut`` raised in it.
+    With ``signal``, the function gets a stop request. With ``raise``, ``JobTimedOut`` is also
+    raised inside it.
     """
 
     SIGNAL = "signal"
@@ -118,7 +119,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
 
 @habits.explaining(habits.JOB)
 class JobType(Generic[P, R]):
-    """A declared job: what ``@job`` returns.
+    """A function or class that can run as a job. ``@job`` returns one.
 
     Call it to run the function immediately, as plain Python. Use ``enqueue`` to run it in the
     background.
@@ -131,7 +132,7 @@ class JobType(Generic[P, R]):
 
     #: Receives the start and result of attempts. Only tasks have one.
     listener: Listener | None = None
-    #: Returns what the function has returned as it is stored.
+    #: Encodes the function's return value for storage.
     encode_output = staticmethod(encode_output)
     #: Whether each payload says how many arguments came by position, even without a decorator.
     _stores_positions = False
@@ -165,14 +166,14 @@ class JobType(Generic[P, R]):
         self.module: Final = code.__module__
         self.is_async: Final = self._function.is_async
         self._plain: Final[BoundOptions[P, R]] = BoundOptions(self)
-        # Tools that ask for the signature want the call's: of a class, that is not the
-        # constructor's, which they would find through ``__wrapped__``.
+        # For a job class, ``__wrapped__`` must be its ``run`` method. Otherwise, tools that ask for
+        # the signature would find the constructor's.
         functools.update_wrapper(self, self._function.called, updated=())
         self.__name__, self.__qualname__ = code.__name__, code.__qualname__
         self.__doc__ = code.__doc__
 
     def apply_settings(self, declaration: Declaration, set_by: Mapping[str, str]) -> None:
-        """Take the options that settings may change. ``set_by`` has the entry that set each."""
+        """Use the options of ``declaration``. ``set_by`` has the ``JOB_OPTIONS`` key of each."""
         self._declared = declaration
         self.set_by = set_by
         self.queue = declaration.queue
@@ -187,7 +188,7 @@ class JobType(Generic[P, R]):
         self.memory_limit = declaration.memory_limit
 
     def option(self, name: str) -> object:
-        """Return the value of an option of ``job`` that applies, from the code or the settings."""
+        """Return the current value of an option of ``job``, from the code or the settings."""
         return getattr(self._declared, name)
 
     def __repr__(self) -> str:
@@ -197,8 +198,8 @@ class JobType(Generic[P, R]):
         """Run the function immediately, in this process. Nothing is stored.
 
         Pass ``context()`` and ``service()`` parameters yourself, or leave them out to have them
-        filled in. An async function returns a coroutine. Where services are registered and made,
-        calling a job class makes an instance of it instead.
+        filled in. An async function returns a coroutine. Inside ``SERVICES`` and the factory of a
+        job class, calling that class returns an instance instead.
         """
         if self.job_class is not None and services.makes_instances():
             return cast("R", self.job_class(*args, **kwargs))
@@ -213,14 +214,14 @@ class JobType(Generic[P, R]):
 
     @property
     def job_class(self) -> type[Any] | None:
-        """The class that this job type was made of; ``None`` if it was a function."""
+        """The class that ``@job`` decorates, or ``None`` if it decorates a function."""
         return self._function.cls
 
     cls = old_attribute("JobType.cls", "use job_class", attrgetter("job_class"))
 
     @property
     def is_named(self) -> bool:
-        """Whether the wire name is known yet: given, or derived before."""
+        """Whether the wire name is known yet. A default name needs the apps to be loaded."""
         return self._wire_name is not None
 
     @property
@@ -242,7 +243,7 @@ class JobType(Generic[P, R]):
         )
 
     def names_group(self, kind: type[BaseException]) -> bool:
-        """Return whether ``retry_on`` or ``give_up_on`` names this class of exception groups."""
+        """Return whether ``kind`` is an exception group in ``retry_on`` or ``give_up_on``."""
         named = (*(self._declared.retry_on or ()), *self._declared.give_up_on)
         return any(
             issubclass(each, BaseExceptionGroup) and issubclass(kind, each) for each in named
@@ -250,7 +251,7 @@ class JobType(Generic[P, R]):
 
     @property
     def about(self) -> AboutFunction | None:
-        """The function that returns the subject of a job, unless an option sets it."""
+        """The option ``about``: a function that returns the row or text that a job is about."""
         return self._declared.about
 
     @property
@@ -259,12 +260,13 @@ class JobType(Generic[P, R]):
         return self._function.parameters
 
     def options(self, **given: Unpack[OptionValues]) -> BoundOptions[P, R]:
-        """Return the job type with options for single jobs. Raises ``InvalidOption``.
+        """Return this job type with options for the jobs you enqueue. Raises ``InvalidOption``.
 
         * ``delay`` (a duration) or ``due_at`` (an aware ``datetime``): when the job is due
-        * ``deadline``: when it must have started, as a ``datetime`` or a duration after it is due
-        * ``queue`` and ``priority``: instead of those of the job type. ``tags`` are added.
-        * ``retry``, ``max_attempts`` and ``timeout``: for this job only
+        * ``deadline``: the latest start, as a ``datetime`` or a duration after the due time
+        * ``queue`` and ``priority``: replace the job type's values. ``tags`` are added to its tags.
+        * ``retry``, ``max_attempts`` and ``timeout``: override the job type and the worker group.
+          ``max_attempts`` does not change the retry delays.
         * ``unique``: a key that only one waiting or running job can have. ``if_duplicate`` says
           what happens if an ended job had it. With ``"wait"``, jobs of one key run in order.
         * ``about``: the row that the job is about, such as an order, or a text
@@ -303,23 +305,23 @@ class JobType(Generic[P, R]):
     def upcast(self, *, from_version: int) -> Callable[[Upcaster], Upcaster]:
         """Declare a function that converts arguments of an older version to the next version.
 
-        The function gets a dictionary of arguments by name and returns the new one. The version
-        after the newest such function becomes that of the job type.
+        The function gets a dictionary of arguments by name and returns the new one. The job type's
+        ``version`` rises to at least ``from_version + 1``.
         """
         return self._upcaster_into(self._upcasters, from_version)
 
     def upcast_position(
         self, *, from_version: int
     ) -> Callable[[Callable[[Any], Any]], Callable[[Any], Any]]:
-        """Declare how a position saved under ``from_version`` becomes that of the next version.
+        """Declare a function that converts a saved ``ctx.position`` to the next version.
 
-        The decorated function gets the position and returns the new one. Without it, job functions
-        get the positions of older versions as they are.
+        The decorated function gets the position and returns the new one. Without such a function,
+        the job gets the positions of older versions unchanged.
         """
         return self._upcaster_into(self._position_upcasters, from_version)
 
     def position_from(self, position: Any, version: int) -> Any:
-        """Upcast a position that ``version`` of the job type saved."""
+        """Return ``position``, saved by ``version``, converted to the current version."""
         for step in range(version, self.version):
             upcaster = self._position_upcasters.get(step)
             position = position if upcaster is None else upcaster(position)
@@ -348,7 +350,7 @@ class JobType(Generic[P, R]):
         return declare
 
     def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
-        """Return the arguments of a call as they are stored.
+        """Return the arguments of a call as the JSON text that a job stores.
 
         Raises ``WrongArguments`` and ``UnserializableValue``.
         """
@@ -387,7 +389,7 @@ class JobType(Generic[P, R]):
             raise WrongArguments(self.wire_name, str(error)) from None
 
     def _time_limit(self, payload: Callable[[], str]) -> timedelta | None:  # noqa: ARG002 - for subclasses
-        """Return how long this type lets the job run whose ``payload`` the caller can read."""
+        """Return the timeout of one job. A subclass may read it from ``payload()``."""
         return self.timeout
 
     def decode(self, payload: str, version: int) -> Call:
@@ -440,7 +442,7 @@ class JobType(Generic[P, R]):
 
 
 def is_reloaded(new: JobType[Any, Any], old: object) -> bool:
-    """Return whether ``new`` replaces ``old``. Those that a factory makes differ by their names."""
+    """Return whether ``new`` is ``old`` declared again, with the same function and wire name."""
     return (
         isinstance(old, JobType)
         and new is not old

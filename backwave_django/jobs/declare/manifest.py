@@ -25,7 +25,7 @@ _STARS: Final[dict[object, str]] = {
 
 
 class Change(NamedTuple):
-    """One difference from the committed manifest. ``breaks``: waiting jobs would break."""
+    """One difference from the committed manifest. ``breaks`` is true if waiting jobs would fail."""
 
     wire_name: str
     text: str
@@ -33,7 +33,7 @@ class Change(NamedTuple):
 
 
 def entries(job_types: Iterable[JobType[Any, Any]]) -> dict[str, Entry]:
-    """Return the manifest of ``job_types`` by wire name, in order."""
+    """Return the manifest of ``job_types``: one entry for each wire name, sorted by name."""
     described = {each.wire_name: _entry(each) for each in job_types}
     return dict(sorted(described.items()))
 
@@ -45,7 +45,7 @@ def render(manifest: Mapping[str, Entry]) -> str:
 
 
 def parse(text: str | bytes) -> dict[str, Entry]:
-    """Return what ``render`` wrote. Raises ``ConfigurationError`` for anything else."""
+    """Return the manifest in the text of its file. Raises ``ConfigurationError`` if invalid."""
     again = "Create it again with `backwave_manifest`."
     try:
         found = read_json(text, option="manifest")

@@ -30,7 +30,7 @@ from backwave_django.jobs.validators import (
 )
 
 Exceptions: TypeAlias = type[BaseException] | Sequence[type[BaseException]]
-#: Returns the value of an option as a declaration keeps it. Its second argument is the name.
+#: Takes an option's value and name, and returns the validated value for the ``Declaration``.
 Check: TypeAlias = Callable[[Any, str], object]
 
 
@@ -69,9 +69,11 @@ class JobOptions(TaskOptions, total=False):
 
 
 class Option(NamedTuple):
-    """The check of an option. ``in_settings`` reads it from ``JOB_OPTIONS``, if it may be there.
+    """How to validate one option of ``@job``.
 
-    ``in_claim`` says that a pump must know the option when it claims a job.
+    ``check`` validates a value in code. ``in_settings`` reads a value of ``JOB_OPTIONS``, and is
+    ``None`` if the option is not allowed there. With ``in_claim``, a pump must know the option when
+    it claims a job.
     """
 
     check: Check
@@ -93,7 +95,7 @@ def _accepting(is_valid: Callable[[Any], bool], hint: str, *, or_none: bool = Tr
 
 
 def _as_given(value: object, _name: str) -> object:
-    """Return a value whose check comes later, because it needs other options or the function."""
+    """Return ``value`` unchecked, because its check needs other options or the job function."""
     return value
 
 
@@ -197,7 +199,7 @@ def build_declaration(wire_name: str | None, /, **options: object) -> Declaratio
 
 
 def _combine(values: dict[str, Any]) -> dict[str, Any]:
-    """Apply the rules between options, and return the fields of their declaration."""
+    """Check that the options fit together, and return them as the fields of a ``Declaration``."""
     if values.get("at_most_once") and values.get("retry_on") is None:
         if values.get("retry") is not None:
             hint = "has no effect with at_most_once: pass retry_on, or remove it"

@@ -13,12 +13,12 @@ from backwave_django.jobs.declare.registry import AnyJobType
 
 
 def matches(pattern: str, names: Iterable[str]) -> bool:
-    """Return whether a key of the setting stands for one of these names."""
+    """Return whether ``pattern``, a key of ``JOB_OPTIONS``, matches one of ``names``."""
     return any(fnmatchcase(name, pattern) for name in names)
 
 
 class Overrides:
-    """The entries of the setting. Raises ``ConfigurationError`` for an invalid one."""
+    """Applies ``JOB_OPTIONS`` to job types. Raises ``ConfigurationError`` for an invalid entry."""
 
     def __init__(self, entries: Mapping[str, Mapping[str, object]]) -> None:
         # The most specific comes last, so that it takes precedence.
@@ -55,7 +55,7 @@ def _read(key: str, entry: Mapping[str, object]) -> dict[str, Any]:
 
 
 def _merge(declared: Declaration, given: Mapping[str, Any]) -> Declaration:
-    """Return the declaration with these options, and with what follows from them."""
+    """Return ``declared`` with the ``given`` options, and adjust options that depend on them."""
     merged = replace(declared, **given)
     if merged.at_most_once and merged.retry_on is None:
         merged = replace(merged, retry_on=())

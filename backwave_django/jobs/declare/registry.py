@@ -41,7 +41,7 @@ MAIL_TYPE: Final = "backwave.send_mail"
 
 
 class Prefork(Struct, frozen=True, kw_only=True):
-    """A pool of processes that run one job at a time, and when each is replaced."""
+    """Celery's prefork pool: its size, and after how many jobs or bytes a process is replaced."""
 
     processes: int
     max_jobs: int | None
@@ -49,7 +49,7 @@ class Prefork(Struct, frozen=True, kw_only=True):
 
 
 class Source(Protocol):
-    """The tasks of Celery. They can be imported only after all apps are ready."""
+    """Supplies Celery's tasks to the registry. They can be imported only once apps are ready."""
 
     def load(self) -> None:
         """Declare all job types and schedules, once."""
@@ -64,7 +64,7 @@ class Source(Protocol):
         """Return the pool that the project has chosen, or ``None`` for threads."""
 
     def running(self, *, is_main: bool, runs_tasks: bool) -> AbstractContextManager[Notice]:
-        """Return the block in which this process is a worker's main one, runs tasks, or both."""
+        """Return a context manager that sends Celery's signals for this process's start and end."""
 
 
 class Registry:
@@ -91,18 +91,18 @@ class Registry:
         self.source: Source | None = None
 
     def load(self) -> None:
-        """Declare the job types of ``source``, if there is one. Raises what their modules raise."""
+        """Declare Celery's tasks, if Celery is in use. Errors of their imports propagate."""
         if self.source is not None and apps.ready:
             self.source.load()
 
     def running(self, *, is_main: bool, runs_tasks: bool = True) -> AbstractContextManager[Notice]:
-        """Return the block in which this process runs jobs, for ``source`` to announce."""
+        """Return a context manager for the time in which this process runs jobs, to tell Celery."""
         if self.source is None:
             return nullcontext(bool)
         return self.source.running(is_main=is_main, runs_tasks=runs_tasks)
 
     def override(self, overrides: Callable[[AnyJobType], None] | None) -> None:
-        """Pass each job type to ``overrides``, now and when one is added. ``None`` undoes that."""
+        """Apply ``overrides`` to all present and future job types. ``None`` undoes that."""
         with self._lock:
             self._overrides = overrides
             job_types = [found for _, found in self._iter_by_name()]
@@ -120,7 +120,8 @@ class Registry:
         """Register a job type. A module that is loaded again replaces what it declared before.
 
         A name that cannot be derived while Django starts is derived at the first lookup. Raises
-        ``DuplicateWireName``, and ``InvalidDeclaration`` for a limit key with two numbers.
+        ``DuplicateWireName``, and ``InvalidDeclaration`` for a limit key that another job type
+        declares with other values.
         """
         with self._lock:
             if job_type.is_named or apps.apps_ready:
@@ -138,12 +139,13 @@ class Registry:
     def find(self, wire_name: str) -> AnyJobType | None:
         """Return the job type with this wire name or alias, or ``None``.
 
-        If the name is the dotted path of a task, that is imported. Raises what the module raises.
+        If the name is the dotted path of a task, this imports its module. Errors of that import
+        propagate.
         """
         return self.declared(wire_name) or self.resolve(wire_name)
 
     def resolve(self, wire_name: str) -> AnyJobType | None:
-        """Return the job type that any process finds by this name alone, or ``None``."""
+        """Return a built-in job type by name, or import a task or the mail job, or ``None``."""
         found = (find(wire_name) for find in self.finders.values() if find is not None)
         return self.built_in.get(wire_name) or next(filter(None, found), None)
 
@@ -156,7 +158,7 @@ class Registry:
         return self._by_name.get(wire_name)
 
     def get(self, wire_name: str) -> AnyJobType:
-        """``find``, but raise ``UnknownJobType`` and name the nearest wire names."""
+        """Like ``find``, but raise ``UnknownJobType``, which suggests similar wire names."""
         if callable(wire_name):
             hint = "must be a text: use job.enqueue(...) on a function with @backwave.job"
             raise InvalidOption("wire_name", wire_name, hint)
@@ -167,7 +169,7 @@ class Registry:
         return found
 
     def get_schedulable(self, wire_name: str) -> AnyJobType:
-        """``find``, but raise ``UnknownJobType`` unless the job type is ``schedulable``."""
+        """Like ``find``, but raise ``UnknownJobType`` unless the job type is ``schedulable``."""
         found = self.find(wire_name)
         if found is None or not found.schedulable:
             others = [each.wire_name for each in self.all() if each.schedulable]
@@ -175,7 +177,7 @@ class Registry:
         return found
 
     def all(self) -> tuple[AnyJobType, ...]:
-        """Return every job type of the project once, by wire name."""
+        """Return every job type of the project once, sorted by wire name."""
         self.load()
         self._name_all()
         with self._lock:
@@ -187,7 +189,7 @@ class Registry:
         return tuple((name, job_type.version) for name, job_type in self._iter_by_name())
 
     def retry_table(self, default: Retry) -> RetryTable:
-        """Return the retry policies by wire name and alias, over the group's ``default``."""
+        """Return the retry policy of each wire name and alias, with ``default`` for all others."""
         own = {name: found.retry for name, found in self._iter_by_name() if found.retry is not None}
         once = frozenset(name for name, found in self._iter_by_name() if found.at_most_once)
         return RetryTable(default=default, own=own, at_most_once=once)
@@ -218,12 +220,12 @@ class Registry:
         return {limit.key: limit.cap for limit in limits if not limit.is_by_job_type}
 
     def limits_by_job_type(self) -> Mapping[str, Cap]:
-        """Return the declared limits that no key or pattern stands for, by wire name and alias."""
+        """Return the limits of the old form, whose keys have no pattern, by wire name and alias."""
         limits = [(name, each) for name, found in self._iter_by_name() for each in found.limits]
         return {name: each.cap for name, each in limits if each.is_by_job_type}
 
     def queues(self) -> frozenset[str]:
-        """Return the queues that job types name as theirs."""
+        """Return the default queues of all job types."""
         return frozenset(found.queue for _, found in self._iter_by_name())
 
     def _iter_by_name(self) -> Iterator[tuple[str, AnyJobType]]:
@@ -288,9 +290,9 @@ def declared_limits() -> Declared:
 
 
 def enqueue(wire_name: str, /, *args: Any, **kwargs: Any) -> JobHandle:
-    """Insert one job of the type that is registered as ``wire_name``; see ``JobType.enqueue``.
+    """Enqueue one job of the type with this ``wire_name``. See ``JobType.enqueue``.
 
-    Raises ``UnknownJobType`` too, naming the nearest wire names.
+    Raises ``UnknownJobType`` if there is no such job type. The error suggests similar names.
 
     >>> backwave.enqueue("add", 1, 2).wait(5).output
     3
@@ -311,14 +313,14 @@ async def aenqueue(wire_name: str, /, *args: Any, **kwargs: Any) -> JobHandle:
 
 
 class CannotRun(Struct, frozen=True):
-    """Why this code cannot run a call. ``reason`` is ``None`` if no other release can either."""
+    """Why this process cannot run a job. ``reason`` is ``None`` if no other process can either."""
 
     reason: Unroutable | None
     error: UndecodablePayload | UnknownJobType | WrongArguments
 
 
 def route(wire_name: str, payload: str, version: int) -> tuple[AnyJobType, Call] | CannotRun:
-    """Return the job type and the arguments to call it with, or why there are none."""
+    """Return the job type and the decoded arguments of a stored job, or why it cannot run here."""
     job_type = registry.find(wire_name)
     if job_type is None:
         return CannotRun(Unroutable.UNKNOWN_TYPE, UnknownJobType(wire_name, in_pump=True))

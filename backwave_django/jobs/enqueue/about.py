@@ -1,4 +1,4 @@
-"""The subject of a job: a row of the project, from which people can find its jobs."""
+"""The option ``about``: the row or text that a job is about, by which people can find the job."""
 
 from collections.abc import Callable
 from typing import TypeAlias
@@ -19,9 +19,9 @@ AboutFunction: TypeAlias = "Callable[..., Subject | None]"
 
 
 def about_text(subject: object) -> str:
-    """Return a subject as jobs store it: ``shop.order:42`` for a row, a text as it is.
+    """Return a model instance as a text such as ``shop.order:42``, and a text unchanged.
 
-    Raises ``InvalidOption`` for a row without a key, and for anything else.
+    Raises ``InvalidOption`` for an instance without a primary key, and for any other type.
     """
     if isinstance(subject, Model):
         model = subject._meta.concrete_model  # noqa: SLF001 - documented
@@ -39,7 +39,7 @@ def about_text(subject: object) -> str:
 
 
 def read_about(text: str) -> str:
-    """Return a typed subject as jobs store it: ``shop.order:42`` for ``Shop.Order: 42``."""
+    """Normalize an ``about`` that a person typed: ``Shop.Order: 42`` gives ``shop.order:42``."""
     label, _colon, key = map(trim, text.partition(":"))
     app, _dot, name = label.partition(".")
     labels = (config.label for config in apps.get_app_configs())

@@ -1,4 +1,4 @@
-"""From a call to rows: binding, encoding, inserting."""
+"""Enqueues jobs: checks and encodes the arguments of a call, and inserts its row."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ class _Target(Protocol):
 
 @habits.explaining(habits.JOB)
 class BoundOptions(Generic[P, R]):
-    """A job type with options: what ``JobType.options`` returns.
+    """A job type with options for the jobs that you enqueue. ``JobType.options`` returns one.
 
     You can keep it and enqueue with it many times. A ``delay`` counts from each enqueue.
 
@@ -105,7 +105,7 @@ class BoundOptions(Generic[P, R]):
 
     @property
     def job_type(self) -> _Target:
-        """The job type that these are options of."""
+        """The job type that these options belong to."""
         return self._target
 
     @property
@@ -134,7 +134,7 @@ class BoundOptions(Generic[P, R]):
         return parameter in self._target.parameters.signature.parameters
 
     def one_off_option(self) -> str | None:
-        """Return the name of a given option that applies to one job only, or ``None``."""
+        """Return the name of an option that is set and that a schedule cannot use, or ``None``."""
         return "unique" if self._target.unique else self._options.one_off()
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
@@ -218,9 +218,10 @@ class BoundOptions(Generic[P, R]):
         now: Callable[[], datetime] | None = None,
         carries: bool = True,
     ) -> NewJob:
-        """Return the job of a call, which is not stored. Raises what ``enqueue`` raises.
+        """Build the job for a call, without storing it. Raises the errors of ``enqueue``.
 
-        A ``delay`` counts from ``now``, the database's clock: this machine's may be wrong.
+        A ``delay`` counts from ``now``, the database's clock, because this machine's may be wrong.
+        With ``carries``, the job gets the current values of ``CARRY``.
         """
         target, options = self._target, self._options
         wire_name = target.wire_name
@@ -321,7 +322,7 @@ def _unique_key(target: _Target, args: tuple[Any, ...], kwargs: Mapping[str, Any
 
 
 def _tags(target: _Target, options: Options, *, carries: bool) -> str:
-    """Return a job's tags. With ``carries``, they have the values of ``CARRY`` and ``causes``."""
+    """Return a job's tags as JSON. ``carries`` adds the values of ``CARRY`` and ``causes``."""
     carried = carrier.read() if carrier.read is not None and carries else {}
     if carries and causes.get():
         carried[CAUSED_BY] = causes.get()

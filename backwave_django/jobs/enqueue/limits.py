@@ -15,19 +15,19 @@ from backwave_django.jobs.validators import as_name, check_key
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """At most ``number`` jobs under ``key`` run at the same time, on all pumps together.
+    """A limit on how many jobs with one ``key`` run at the same time, on all pumps together.
 
-    ``rate`` is how many may start in a period, such as ``"10/second"`` or ``"100/5 minutes"``,
-    retries included. Give a number, a rate or both.
+    ``number`` is how many may run at the same time. ``rate`` is how many may start in a period,
+    such as ``"10/second"`` or ``"100/5 minutes"``, retries included. Give a number, a rate or both.
 
     A key with a ``*`` at its end makes a limit for each tenant, customer or host:
     ``Limit("tenant:*", 2, by=lambda tenant_id: tenant_id)``. ``by`` gets the arguments of each
     enqueue. The text, number or UUID that it returns takes the place of the ``*``; a job for which
     it returns ``None`` does not have this limit.
 
-    Job types that share a key share its limit, and declare the same one. An operator's limit
-    overrides it. A job type can have a list of up to 8 limits: its jobs start when all of them have
-    room. Raises ``InvalidOption``.
+    Job types that share a key share its limit, and must declare the same values. An operator's
+    limit overrides it. A job type can have a list of up to 8 limits: its jobs start when all of
+    them have room. Raises ``InvalidOption``.
 
     >>> @backwave.job("ping", limit=backwave.Limit("api", rate="2/minute"))
     ... def ping(): ...
@@ -67,7 +67,7 @@ class Limit:
         return " and ".join(str(each) for each in self.cap if each is not None)
 
     def covers(self, key: str) -> bool:
-        """Return whether a job with this limit key counts against the limit."""
+        """Return whether a job's limit ``key`` matches this limit's key or pattern."""
         return key == self.key if self.by is None else key.startswith(self.key[:-1])
 
     def key_of(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> str | None:
@@ -82,7 +82,7 @@ class Limit:
 
 
 def check_limits(value: object, name: str) -> Limit | tuple[Limit, ...] | None:
-    """Return the option ``limit`` as a declaration keeps it. Raises ``InvalidOption``."""
+    """Return the validated option ``limit``: none, one or a tuple. Raises ``InvalidOption``."""
     if value is None or isinstance(value, Limit):
         return value
     if not isinstance(value, list | tuple) or not all(isinstance(each, Limit) for each in value):
@@ -113,12 +113,12 @@ def _conflict(inner: Limit, outer: Limit) -> str | None:
 
 
 def limits_in(option: Limit | tuple[Limit, ...] | None) -> tuple[Limit, ...]:
-    """Return each limit of a checked option."""
+    """Return the validated option ``limit`` as a tuple, which may be empty."""
     return (option,) if isinstance(option, Limit) else option or ()
 
 
 def stored_key(keys: Iterable[tuple[Limit, str | None]]) -> str | None:
-    """Return the stored form of a job's keys. Raises ``InvalidOption`` if they are too long."""
+    """Join a job's limit keys into one text to store. Raises ``InvalidOption`` if too long."""
     found = [(limit.by is not None, key) for limit, key in keys if key is not None]
     fixed = sorted(key for varies, key in found if not varies)
     every = [*fixed, *(key for varies, key in found if varies)]

@@ -52,7 +52,7 @@ class OptionValues(TypedDict, total=False):
 
 
 class UniqueRule(Struct, frozen=True):
-    """The unique key of a job type's jobs: a text, or a function of their arguments."""
+    """The options ``unique``, ``if_duplicate`` and ``debounce`` of a job type, validated."""
 
     key: str | Callable[..., str | None]
     if_duplicate: IfDuplicate
@@ -60,7 +60,7 @@ class UniqueRule(Struct, frozen=True):
 
 
 class Options(Struct, frozen=True, kw_only=True):
-    """Checked options. ``due`` is a duration from the enqueue or an instant in UTC."""
+    """The validated options of one enqueue. ``due`` is a delay, or a time in UTC."""
 
     due: timedelta | datetime | None = None
     queue: str | None = None
@@ -79,9 +79,9 @@ class Options(Struct, frozen=True, kw_only=True):
     about: str | None = None
 
     def with_(self, given: OptionValues, rule: UniqueRule | None = None) -> Options:
-        """Return these options with the given ones in place. Raises ``InvalidOption``.
+        """Return a copy with the ``given`` options added or replaced. Raises ``InvalidOption``.
 
-        ``rule`` is that of the job type.
+        ``rule`` holds the job type's options for unique keys.
         """
         values = {name: value for name, value in given.items() if value is not None}
         for name in values.keys() - _CHECKS.keys():
@@ -107,17 +107,17 @@ class Options(Struct, frozen=True, kw_only=True):
         return changed
 
     def policy(self, rule: UniqueRule | None) -> IfDuplicate:
-        """Return the policy for duplicates: this one, or that of the job type's ``rule``."""
+        """Return the ``if_duplicate`` that applies: that of these options, or the job type's."""
         default = IfDuplicate.ALLOW_AFTER_FAILURE if rule is None else rule.if_duplicate
         return self.if_duplicate or default
 
     def parents(self) -> tuple[tuple[UUID, EdgeMode], ...]:
-        """Return the jobs to wait for. The handle of a duplicate gets another ID at its insert."""
+        """Return the jobs to wait for, by the current IDs of their handles, which can change."""
         ids = (self.handles[each].id if each in self.handles else each for each in self.after)
         return tuple((parent, self.after_mode) for parent in dict.fromkeys(ids))
 
     def one_off(self) -> str | None:
-        """Return the name of a given option that applies to one job only, or ``None``."""
+        """Return the name of an option that is set and that a schedule cannot use, or ``None``."""
         given = {
             "delay": self.due,
             "deadline": self.deadline,
@@ -130,13 +130,13 @@ class Options(Struct, frozen=True, kw_only=True):
         return next((name for name, value in given.items() if value), None)
 
     def due_at(self, now: Callable[[], datetime]) -> datetime | None:
-        """Return when the job becomes due; ``None`` is now, by the database's clock."""
+        """Return when the job becomes due, or ``None`` for immediately."""
         if isinstance(self.due, timedelta):
             return _add_duration("delay", now(), self.due) if self.due else None
         return self.due
 
     def deadline_at(self, due_at: datetime | None, now: Callable[[], datetime]) -> datetime | None:
-        """Return when the job must have begun. Raises ``InvalidOption`` if that is before due."""
+        """Return the job's latest start. Raises ``InvalidOption`` unless it is after ``due_at``."""
         deadline = self.deadline
         if isinstance(deadline, timedelta):
             return _add_duration("deadline", due_at or now(), deadline)
@@ -155,7 +155,7 @@ _PRIORITY: Final = whole(minimum=MIN_PRIORITY, maximum=MAX_PRIORITY)
 
 
 def check_priority(value: object) -> int:
-    """Return ``value`` if it can be a priority; else raise ``InvalidOption``."""
+    """Return ``value`` if it is a valid priority. Raises ``InvalidOption``."""
     return _PRIORITY(value, "priority")
 
 
@@ -166,7 +166,7 @@ def _deadline(value: object) -> timedelta | datetime:
 
 
 def check_timeout(value: object) -> timedelta:
-    """Return ``value`` if an attempt can take that long; else raise ``InvalidOption``."""
+    """Return a valid timeout as a ``timedelta``. Raises ``InvalidOption``."""
     return as_duration(value, option="timeout", minimum=ABOVE_ZERO)
 
 
@@ -178,14 +178,14 @@ def _add_duration(option: str, start: datetime, by: timedelta) -> datetime:
 
 
 def check_unique(value: object) -> str:
-    """Return ``value`` if it can be a unique key; else raise ``InvalidOption``."""
+    """Return ``value`` if it is a valid unique key. Raises ``InvalidOption``."""
     return check_key("unique", value, cap=MAX_UNIQUE_KEY_CHARS)
 
 
 def unique_rule(
     unique: object, *, if_duplicate: object, debounce: object, max_wait: object
 ) -> UniqueRule | None:
-    """Return the rule for these options of a job type. Raises ``InvalidOption``."""
+    """Validate a job type's options for unique keys. Return ``None`` if it has no such key."""
     if debounce is None and max_wait is not None:
         raise InvalidOption("max_wait", max_wait, "needs debounce=: pass both")
     if unique is None:

@@ -1,4 +1,4 @@
-"""Shares in code: the groups of a queue's jobs that take turns."""
+"""The option ``share``, which groups a queue's jobs, such as by tenant, so that they take turns."""
 
 import inspect
 from collections.abc import Callable, Mapping
@@ -17,7 +17,7 @@ _WITHOUT_NAMES = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWOR
 
 
 def check_share(share: object, parameters: Parameters) -> None:
-    """Raise ``InvalidOption`` unless a job with these parameters can have this ``share``."""
+    """Raise ``InvalidOption`` unless ``share`` is a function or names one of ``parameters``."""
     if callable(share):
         return
     listed = parameters.signature.parameters.values()

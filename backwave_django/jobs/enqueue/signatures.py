@@ -49,7 +49,7 @@ class _Caller(Protocol):
 
 
 def _owner() -> str | None:
-    """Return the tenant of a new call. A module has none, though a tenant's request imports it."""
+    """Return the current tenant, but ``None`` during an import: a module belongs to no tenant."""
     tenant = carrier.tenant()
     return None if tenant is None or is_importing() else tenant
 
@@ -65,7 +65,7 @@ def is_importing() -> bool:
 @habits.explaining(habits.SIGNATURE)
 @dataclass(frozen=True, slots=True)
 class Signature(Generic[R_co]):
-    """One call: ``cleanup.s(30)``. It does not change, and may be enqueued any number of times.
+    """A job type with arguments, such as ``cleanup.s(30)``, that you can enqueue many times.
 
     >>> call = add.s(1, 2)
     >>> call.wire_name
@@ -78,7 +78,7 @@ class Signature(Generic[R_co]):
     _tenant: str | None = field(default_factory=_owner, init=False, repr=False, compare=False)
 
     def enqueue(self) -> JobHandle[R_co]:
-        """Make the call once; see ``BoundOptions.enqueue``."""
+        """Enqueue one job with these arguments. See ``BoundOptions.enqueue``."""
         self._check_tenant()
         return self.caller.enqueue(*self.args, **self.kwargs)
 
@@ -88,7 +88,7 @@ class Signature(Generic[R_co]):
             raise TypeError("calls do not support |: use backwave.chain(first.s(), second.s())")
 
     def new_job(self) -> NewJob:
-        """Return a job of the call, which is not stored. Raises what ``enqueue`` raises."""
+        """Build the job for this call, without storing it. Raises the errors of ``enqueue``."""
         self._check_tenant()
         return self.caller.new_job(self.args, self.kwargs)
 
@@ -137,10 +137,10 @@ class Signature(Generic[R_co]):
         no_overlap: bool,
         carries: bool = False,
     ) -> ScheduleSpec:
-        """Return the schedule of this call; its name is the wire name unless one is given.
+        """Return a schedule that runs this call. Its ``name`` defaults to the wire name.
 
-        With ``carries``, its jobs get the current values of ``CARRY``.
-        Raises what an enqueue would raise: for arguments that do not bind, or cannot be serialized.
+        With ``carries``, its jobs get the current values of ``CARRY``. Raises the errors of
+        ``enqueue`` for arguments that do not fit or cannot be stored.
         """
         job = (
             self.new_job()

@@ -39,13 +39,14 @@ from backwave_django.jobs.payload.errors import Overflow, ValueRefused, refusal_
 # walk through a list that contains itself.
 MAX_DEPTH: Final = 200
 
-#: Where all arguments go by name, those without one are here: those of ``*args``, and those of a
-#: signature with ``/``.
+#: In a dict of arguments by name, the key for those that have no name: ``*args`` and
+#: positional-only arguments.
 UNNAMED: Final = "*"
 _CALL: Final = {"args", "kwargs"}
 #: How many arguments a caller passed by position. It is stored only on request.
 _POSITIONAL: Final = "positional"
-#: Stored as that number if the call does not fit the signature, because a decorator changes it.
+#: Stored under ``_POSITIONAL`` if the call does not fit the signature, because a decorator changes
+#: it.
 UNBOUND: Final = -1
 #: The rest of a Celery message, as one text. No page shows it, because it repeats the arguments.
 MESSAGE: Final = "message"
@@ -73,7 +74,7 @@ def encode(value: object, *, where: str, limit: int = MAX_OUTPUT_BYTES) -> str:
 
 
 def encode_exact(value: object, write_odd: tags.WriteOdd, *, where: str, limit: int) -> str:
-    """Like ``encode``, but refuse choices, and offer ``write_odd`` what the codec lacks."""
+    """Like ``encode``, but pass choices and unsupported values to ``write_odd``, or refuse them."""
     token = tags.write_odd.set(write_odd)
     try:
         return encode(value, where=where, limit=limit)
@@ -82,7 +83,7 @@ def encode_exact(value: object, write_odd: tags.WriteOdd, *, where: str, limit: 
 
 
 def encode_output(value: object) -> str | None:
-    """Return an output as it is stored; there is none for ``None``.
+    """Return a job's output as JSON text, or ``None`` if the value is ``None``.
 
     Raises ``UnserializableValue`` and ``PayloadTooLarge``.
     """

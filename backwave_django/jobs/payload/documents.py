@@ -1,4 +1,4 @@
-"""JSON as people type it into a form or an option, and as their editors save it."""
+"""Reads JSON that people type into a form or an option, or save with an editor."""
 
 import json
 from collections import Counter

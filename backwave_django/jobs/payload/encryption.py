@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 
 
 class NoKey(Exception):
-    """No key of this process decrypts a value."""
+    """None of this process's ``SECRET_KEYS`` decrypts a value."""
 
 
 def cipher() -> MultiFernet:
-    """Return the cipher of the settings. Raises ``ConfigurationError`` if there is none."""
+    """Return the cipher for ``SECRET_KEYS``. Raises ``ConfigurationError`` without keys."""
     return _cipher(get_config().secret_keys)
 
 
@@ -42,14 +42,14 @@ def _cipher(keys: tuple[bytes, ...]) -> MultiFernet:
 
 
 def encrypt(value: object, *, where: str, limit: int = MAX_PAYLOAD_BYTES) -> Secret:
-    """Return a value encrypted. Raises what ``encode`` and ``cipher`` raise."""
+    """Return ``value`` encoded and encrypted. Raises the errors of ``encode`` and ``cipher``."""
     if isinstance(value, Secret):  # an argument of another job
         return value
     return Secret(cipher().encrypt(encode(value, where=where, limit=limit).encode()).decode())
 
 
 def decrypt(value: Any) -> Any:
-    """Return what a secret stands for, and any other value as it is. Raises ``NoKey``."""
+    """Return a ``Secret`` decrypted, and any other value unchanged. Raises ``NoKey``."""
     if not isinstance(value, Secret):
         return value
     try:

@@ -38,9 +38,10 @@ _PLAIN_TYPES: Final = (
 
 
 class ValueRefused(Exception):
-    """A value that cannot be stored, raised through the containers that hold it.
+    """Raised for a value that cannot be stored.
 
-    ``steps`` lead to it, innermost first: every container that it leaves appends its own.
+    Each list or dict that the exception passes through adds its index or key to ``steps``, so the
+    innermost comes first.
     """
 
     def __init__(self, problem: str, hint: str = "") -> None:
@@ -50,7 +51,7 @@ class ValueRefused(Exception):
         self.steps: list[str] = []
 
     def error(self, where: str) -> UnserializableValue:
-        """Return the error for the caller, with the whole path from ``where`` on."""
+        """Return the public error, with the path from the root ``where`` to the value."""
         return UnserializableValue(_path(where, self.steps[::-1]), self.problem, self.hint)
 
 
@@ -69,7 +70,7 @@ def refusal_of(kind: type) -> ValueRefused:
 
 
 def step_into(key: str) -> str:
-    """Return the part of a path that stands for the value under ``key``."""
+    """Return a dict key as a part of an error's path: ``.name`` or ``['some key']``."""
     if key.isidentifier() and len(key) <= _KEY_SHOWN:
         return f".{key}"
     return f"[{reprlib.repr(key)}]"
@@ -94,7 +95,7 @@ def _is(*types: type) -> Callable[[type], bool]:
 
 
 def _has(*names: str) -> Callable[[type], bool]:
-    """Recognise by attributes of the class, so that no model has to be imported to refuse one."""
+    """Return a test for classes with these attributes, so that the classes need no import."""
     return lambda kind: all(hasattr(kind, name) for name in names)
 
 

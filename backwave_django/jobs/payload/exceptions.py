@@ -1,4 +1,4 @@
-"""Exceptions as text, so that a replay can raise what a remembered call has raised.
+"""Stores exceptions as text, so that a later attempt can raise the error of a ``ctx.remember``.
 
 The text has the class, the cause, and those arguments and attributes that the codec can store.
 Under ``packed``, which older releases ignore, it has other values that exceptions often hold, such
@@ -35,7 +35,8 @@ _MOST_VALUES: Final = 30
 #: How many values inside the arguments and attributes are kept, and how deep they may be.
 _MOST_PACKED: Final = 2_000
 _MOST_DEPTH: Final = 12
-#: The attribute by which an exception names its mark. To hold the exception would hold its frames.
+#: The attribute that holds the keys under which an exception is saved. A table of the exceptions
+#: themselves would keep their frames alive.
 MARK: Final = "_backwave_mark"
 #: Attributes that the class makes by itself, or that only serve tracebacks and finalizers.
 _UNKEPT: Final = frozenset({MARK, "__weakref__", "__suppress_context__"})
@@ -53,7 +54,7 @@ def encode_exception(error: Exception) -> str:
 
 
 def decode_exception(text: str) -> tuple[Exception, list[str]]:
-    """Return a copy of an exception, and what the copy lacks. Raises ``UndecodablePayload``."""
+    """Return a stored exception and the names of its lost values. Raises ``UndecodablePayload``."""
     lost: list[str] = []
     try:
         return _build(decode(text), lost), lost
@@ -198,7 +199,7 @@ def _build(found: Any, lost: list[str]) -> Exception:
 
 
 def _fill(error: Exception, args: list[Any], found: Any, lost: list[str]) -> None:
-    """Give a new exception its saved arguments and attributes, and note in ``lost`` what fails."""
+    """Set the saved arguments and attributes on ``error``. Add the names that fail to ``lost``."""
     lost += found.get("lost", ())
     for place, packed in found.get("packed", ()):
         values = args if isinstance(place, int) else found["attributes"]
@@ -215,7 +216,7 @@ def _fill(error: Exception, args: list[Any], found: Any, lost: list[str]) -> Non
 
 
 def _find_class(base: type[T], module: str, name: str) -> type[T]:
-    """Return the newest class of that name. This also finds those that a function has defined."""
+    """Return the newest subclass of ``base`` with this name, even one defined in a function."""
     with suppress(ImportError):
         # A class that has moved is still found under its former name.
         module = import_module(module).__name__

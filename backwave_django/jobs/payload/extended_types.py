@@ -52,7 +52,7 @@ SECRET_TAG: Final = '"$secret"'  # noqa: S105 - not a password
 
 
 class Secret(str):
-    """An encrypted value. As a text it is the mask, so that no page or log can show more."""
+    """An encrypted value. Its text is ``MASK``, so that no page or log can show more."""
 
     __slots__ = ("token",)
     token: str
@@ -65,7 +65,7 @@ class Secret(str):
 
 
 class NotedInt(int):
-    """A number with a note that older releases do not see."""
+    """An integer that is stored with extra data, its ``note``, which older releases ignore."""
 
     note: dict[str, Any]
 
@@ -77,38 +77,38 @@ class NotedInt(int):
 
 
 def write_noted_int(value: NotedInt, _depth: int, _room: int) -> str:
-    """Return a number with its note."""
+    """Return the JSON of an integer with its note."""
     return noted("int", f'"{value:#x}"', note=value.note)
 
 
 def write_secret(value: Secret, depth: int, _room: int) -> str:
-    """Return an encrypted value. Only whole arguments are decrypted, so it cannot be in another."""
+    """Return the JSON of a secret. Refuses a nested one, as only whole arguments are decrypted."""
     if depth:
         raise ValueRefused("it is the mask of a secret", "pass it as an argument of its own")
     return tagged("secret", json.dumps(value.token))
 
 
 def tagged(tag: str, json_text: str) -> str:
-    """Return the JSON text of the value that ``json_text`` stands for under ``tag``."""
+    """Return ``json_text`` wrapped in an object whose only key is ``$tag``."""
     return f'{{"${tag}":{json_text}}}'
 
 
 def noted(tag: str, json_text: str, *, note: dict[str, Any]) -> str:
-    """Like ``tagged``, with a note unless that is empty."""
+    """Like ``tagged``, but also store ``note``, unless it is empty."""
     if not note:
         return tagged(tag, json_text)
     return f'{{"${tag}":{json.dumps(note, separators=(",", ":"))},"${tag}":{json_text}}}'
 
 
 def write_int(value: int, _depth: int, _room: int) -> str:
-    """Return an int as a number, exactly, however large."""
+    """Return the JSON of an integer, exact at any size."""
     if value.bit_length() > PLAIN_INT_BITS:
         return tagged("int", f'"{value:#x}"')
     return str(value)
 
 
 def write_float(value: float, _depth: int, _room: int) -> str:
-    """Return a float so that it comes back as the same float; refuses NaN and infinities."""
+    """Return the JSON of a float, exact in every database. Refuses NaN and infinities."""
     if not math.isfinite(value):
         raise ValueRefused(
             f"the float {value} is not a JSON number", "pass None, or a finite number"
@@ -120,39 +120,39 @@ def write_float(value: float, _depth: int, _room: int) -> str:
 
 
 def write_decimal(value: Decimal, _depth: int, _room: int) -> str:
-    """Return a Decimal with all its digits; refuses NaN and infinities."""
+    """Return the JSON of a ``Decimal``, with all its digits. Refuses NaN and infinities."""
     if not value.is_finite():
         raise ValueRefused(f"the Decimal {value} is not a number", "pass None, or a finite number")
     return tagged("decimal", f'"{value}"')
 
 
 def write_datetime(value: datetime, _depth: int, _room: int) -> str:
-    """Return a datetime with its microseconds and, when it is aware, its offset and zone."""
+    """Return the JSON of a datetime, with its microseconds, offset and zone."""
     return noted("datetime", f'"{_iso_with_offset(value)}"', note=_note_zone(value))
 
 
 def write_time(value: time, _depth: int, _room: int) -> str:
-    """Return a time of day with its microseconds and, when it is aware, its offset from UTC."""
+    """Return the JSON of a time of day, with its microseconds and its offset from UTC."""
     return noted("time", f'"{_iso_with_offset(value)}"', note=_note_zone(value))
 
 
 def write_date(value: date, _depth: int, _room: int) -> str:
-    """Return a date."""
+    """Return the JSON of a date."""
     return tagged("date", f'"{value.isoformat()}"')
 
 
 def write_timedelta(value: timedelta, _depth: int, _room: int) -> str:
-    """Return a timedelta by its three exact parts."""
+    """Return the JSON of a timedelta: its days, seconds and microseconds."""
     return tagged("timedelta", f"[{value.days},{value.seconds},{value.microseconds}]")
 
 
 def write_uuid(value: UUID, _depth: int, _room: int) -> str:
-    """Return a UUID in its canonical form."""
+    """Return the JSON of a UUID."""
     return tagged("uuid", f'"{value}"')
 
 
 def write_bytes(value: bytes, _depth: int, room: int) -> str:
-    """Return bytes as base64."""
+    """Return the JSON of bytes, in base64."""
     if len(value) > room:
         raise Overflow(len(value) - room)
     return tagged("bytes", f'"{base64.b64encode(value).decode("ascii")}"')
@@ -177,7 +177,7 @@ def finite_float(text: str) -> float:
 
 
 def restore(pairs: list[tuple[str, Any]]) -> object:
-    """Return what a parsed JSON object stands for: itself, or the value that it tags.
+    """Return the value of a parsed JSON object: a tagged value, or otherwise a dict.
 
     Raises ``UndecodablePayload`` for an unknown tag and for one whose content does not fit.
     """
@@ -205,7 +205,7 @@ def restore(pairs: list[tuple[str, Any]]) -> object:
 
 
 def _note_zone(value: datetime | time) -> dict[str, Any]:
-    """Return what the ISO text of a value leaves out."""
+    """Return the details that a value's ISO text lacks: its fold, and the name of its zone."""
     zone = value.tzinfo
     note: dict[str, Any] = {"fold": 1} if value.fold else {}
     if isinstance(zone, ZoneInfo) and zone.key:

@@ -1,4 +1,4 @@
-"""The jobs that a job function may read: the ancestors of its job."""
+"""Finds the ancestors of a running job: the jobs that it waited for, directly or through others."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _HINT = "only a job that it waits for has surely ended: name it with after=..."
 
 
 class OfType(Protocol[R_co]):
-    """A lookup of the only ancestor with a given job type."""
+    """A job type, as ``ctx.output_of`` takes it. Type checkers get the output type from it."""
 
     @property
     def wire_name(self) -> str:
@@ -49,12 +49,12 @@ class JobAncestors:
         self._is_stored = is_stored
 
     def parents(self) -> tuple[JobHandle, ...]:
-        """Return the direct parents, as read now."""
+        """Read the jobs that this job waited for directly."""
         found = ports.get_ports().ancestors.parents(self._job.job_id) if self._is_stored else ()
         return tuple(set_record(JobHandle(record.id), record) for record in found)
 
     def find(self, wanted: Ancestor) -> JobHandle:
-        """Return an ancestor, as read now. Raises ``NotAnAncestor``."""
+        """Read one ancestor. Raises ``NotAnAncestor``, or ``JobGone`` in a direct call."""
         if self._is_stored:
             record = self._find(wanted)
             return set_record(JobHandle(record.id), record)

@@ -1,4 +1,4 @@
-"""Remembered calls: their answers, and their exceptions.
+"""Saves and replays the answers and exceptions of ``ctx.remember``.
 
 A function that has caught an exception and taken another step must meet the same exception in a
 replay. Otherwise a declined charge is refunded, and then made after all. But a retry is there to
@@ -55,11 +55,11 @@ Site: TypeAlias = tuple[int, ...]
 
 
 class CallCancelled(Exception):
-    """Stands for an async call that its job function has cancelled, after some seconds."""
+    """Saved for an async call that its job function cancelled. It holds the elapsed seconds."""
 
 
 class Call(Struct, frozen=True):
-    """One use of a name. ``saved`` is its answer or exception, if an earlier attempt has one.
+    """One call of ``ctx.remember``. ``saved`` is its answer or exception from an earlier attempt.
 
     ``place`` is the number of exceptions that calls had raised when this one began. ``site`` is
     its place in the code.
@@ -97,7 +97,7 @@ class Calls:
         self.held_back: Final[list[str]] = []
 
     def begin(self, name: str, site: Site) -> Call:
-        """Use ``name`` for a call, and look for what an earlier attempt has saved."""
+        """Start the remembered call ``name``, and return it with its saved result, if any."""
         checkpoints = self._checkpoints
         if check_key("name", name, cap=MAX_ANSWER_NAME_CHARS).startswith(RESERVED):
             raise InvalidOption("name", name, "is a name that Backwave uses: choose another")
@@ -144,7 +144,7 @@ class Calls:
 
     @contextmanager
     def calling(self, call: Call) -> Iterator[None]:
-        """Surround a call that is made now. Honours a stop request first."""
+        """Wrap a call that really runs: obey a stop request first, and note its exception."""
         try:
             self._checkpoints.check_continues()
             self._checkpoints.end_if_asked()
@@ -208,7 +208,7 @@ class Calls:
                 )
 
     def reach_wait(self) -> None:
-        """Note that a wait follows the exceptions so far."""
+        """Note that the job has reached a wait, so the exceptions until now count as handled."""
         self._before_wait = len(self._raised)
 
     @property
@@ -217,7 +217,7 @@ class Calls:
         return bool(self._raised)
 
     def forget_exceptions(self, error: BaseException) -> None:
-        """Let the next attempt repeat the calls that this one fails for, with ``error``."""
+        """Erase saved exceptions that are unhandled or caused ``error``, so their calls repeat."""
         fatal = {key for key in _marks_of(error) if key in self._raised}
         if not fatal and error.__context__ is not None:  # It was raised without ``from``.
             fatal = self._checkpoints.unfollowed.intersection(_marks_of(error.__context__))
@@ -234,7 +234,7 @@ class Calls:
         self._warn_of_retry(rows, kept=undecided - keys)
 
     def _unhandled(self, keys: set[str]) -> set[str]:
-        """Return the exceptions that neither this attempt nor an earlier one has handled."""
+        """Return the ``keys`` of exceptions that no attempt has handled."""
         saved = self._checkpoints.saved.rows
         # A replay may fail before it reaches the step with which an earlier attempt went on.
         unreached = [
@@ -252,7 +252,7 @@ class Calls:
         }
 
     def _passed_over(self) -> set[str]:
-        """Return the exceptions after which a loop went on, unless a call has followed the loop."""
+        """Return the keys of exceptions after which a loop continued, unless a call follows it."""
         sites = self._sites
         latest = {site: number for number, site in enumerate(sites)}
         since = sites.index(sites[-1]) if sites else 0
@@ -265,7 +265,7 @@ class Calls:
         }
 
     def _warn_of_retry(self, forgotten: Sequence[SavedValue], *, kept: set[str]) -> None:
-        """Log where a retry may not do what the author meant."""
+        """Warn if a retry repeats a call before a saved one, or skips a call that has failed."""
         rows = self._checkpoints.store.read() if forgotten or kept else ()
         answers = {row.name: row.id for row in rows if _is_answer(row)}
         last = max(answers, key=answers.__getitem__, default="")
@@ -310,7 +310,7 @@ def _is_answer(row: SavedValue) -> bool:
 
 
 def _marks_of(error: BaseException) -> Iterator[str]:
-    """Yield the marks of an exception, of its causes and of its members."""
+    """Yield the keys under which an exception, its causes and its group members are saved."""
     left: list[BaseException | None] = [error]
     seen: set[int] = set()
     while left:

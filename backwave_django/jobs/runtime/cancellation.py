@@ -14,12 +14,12 @@ from backwave_django.core.signals import CancelReason
 
 T = TypeVar("T")
 
-#: Most job functions never wait, so the condition of one is made when it first does.
+#: Most job functions never wait, so each gets its ``Condition`` only at its first wait.
 _making_conditions: Final = threading.Lock()
 
 
 class Signals:
-    """Requests of a pump to a running job function. The pump's thread sets them.
+    """The stop requests of a pump to one running job function. The pump's thread sets them.
 
     ``stopping`` is true while the pump shuts down. ``cancel_reason`` is why the function must stop
     now. ``timed_out`` is true after the timeout. ``interrupt`` is called with each reason to stop,
@@ -105,9 +105,9 @@ class Signals:
         return reason
 
     async def shield(self, call: Coroutine[Any, Any, T], *, is_ending: Callable[[], bool]) -> T:
-        """Await ``call``, which would be costly to repeat.
+        """Await ``call``, which would be costly to repeat, and protect it from some cancellations.
 
-        So a shutdown does not cancel it, and neither does an attempt that ``is_ending`` anyway.
+        The call finishes although the pump shuts down, or ``is_ending`` returns true.
         """
         task = asyncio.ensure_future(call)
         self._shielded = (*(each for each in self._shielded if not each.done()), task)
@@ -120,7 +120,7 @@ class Signals:
         return task.result()
 
     async def finish_shielded(self) -> None:
-        """Wait for the shielded calls that a job function has left behind when it raised."""
+        """Wait for the calls of ``shield`` that are still running after the job function raised."""
         for task in self._shielded:
             await self._finish(task, cancel=False)
 

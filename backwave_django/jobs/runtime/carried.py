@@ -24,11 +24,11 @@ logger = SafeLogger("backwave.job")
 
 
 class NoEntry(ConfigurationError):
-    """A job carries a value that the settings of this process do not name."""
+    """A job carries a value for which this process's ``CARRY`` has no entry."""
 
 
 def read_values() -> dict[str, TagValue]:
-    """Return the current values as tags. Raises ``InvalidOption`` for one that cannot be a tag."""
+    """Return the current values of ``CARRY`` as tags. Raises ``InvalidOption`` for a bad value."""
     found: dict[str, TagValue] = {}
     for name, (read, _apply) in get_config().carry.items():
         value = import_string(read)()
@@ -84,7 +84,7 @@ def _reads(path: str, value: TagValue) -> bool:
 
 
 def private_schema() -> str | None:
-    """Return the schema of the current tenant, whether or not jobs carry it. Public is ``None``."""
+    """Return the current tenant's schema, or ``None`` in the public schema or without tenants."""
     tenants = load_tenants() if apps.apps_ready else None
     with suppress(AttributeError):  # The database's backend is not that of django-tenants.
         return None if tenants is None else cast("str | None", tenants.enqueuing_schema())
@@ -102,9 +102,10 @@ def load_tenants() -> ModuleType | None:
 
 @contextmanager
 def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
-    """Apply the values in a job's tags, in the order of the setting. Leaving raises nothing.
+    """Apply the carried values in a job's ``tags`` during the block, in the order of ``CARRY``.
 
-    Raises ``NoEntry``, ``GiveUp`` for a deleted tenant, and what the entries raise.
+    Raises ``NoEntry``, ``GiveUp`` for a deleted tenant, and the errors of the project's functions.
+    An error while undoing the values is only logged.
     """
     stored = json.loads(tags)
     values = {

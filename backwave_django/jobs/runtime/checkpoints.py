@@ -38,23 +38,23 @@ DIGEST: Final = "chunks_digest"
 
 
 class NameUsedTwice(InvalidOption, CannotReplay):
-    """Dead-letters a job: a retry from its position would give one step the result of another."""
+    """Two steps have one name. The job ends, because a retry would mix up their results."""
 
 
 class CheckpointStore(Source, Protocol):
     """Stores the saved values of one job."""
 
     def refuse_transaction(self) -> None:
-        """Raise ``InsideTransaction`` if the job function has opened one, on any database."""
+        """Raise ``InsideTransaction`` if the job has a transaction open on any database."""
 
     def transaction(self) -> AbstractContextManager[None]:
         """Open a transaction on the jobs' database. Raises ``InsideTransaction`` if nested."""
 
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
-        """Save a value in the open transaction; false if that must not be committed."""
+        """Save a value in the open transaction. Return false if it must not be committed."""
 
     def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:
-        """Save new values after the lease has ended; false if another attempt has begun."""
+        """Save new values after the lease has ended. Return false if another attempt has begun."""
 
     def reconnect(self, error: Exception, *, tries: int) -> bool:
         """Drop a connection that has failed, and pause. Return whether to try again."""
@@ -88,9 +88,9 @@ class NoCheckpointStore:
 
 
 class Checkpoints:
-    """The checkpoints of one attempt, including those of earlier ones. Created at first use.
+    """Reads and saves the positions and steps of one attempt. Created at first use.
 
-    ``upcast`` brings a position forward from an older ``version`` of the job type.
+    ``upcast`` converts a position that an older ``version`` of the job type has saved.
     """
 
     def __init__(
@@ -149,7 +149,7 @@ class Checkpoints:
     def checkpoint(
         self, position: object, given: T, *, name: str = POSITION
     ) -> AbstractContextManager[T]:
-        """Return the block that saves ``position`` with its writes, and gives ``given``."""
+        """Return a context manager that yields ``given``, and saves ``position`` at its end."""
         with self.refusing_misuse():
             self.check_used()
             if position is None:
@@ -186,7 +186,7 @@ class Checkpoints:
         self.end_if_asked()
 
     def begin_step(self, name: str) -> None:
-        """Use ``name`` for a call or a wait. Raises if no step may be here."""
+        """Reserve ``name`` for a call or a wait. Raises if it is taken, or no step is allowed."""
         if self.ending is not None:
             raise self.ending
         if self.in_loop:
@@ -215,13 +215,13 @@ class Checkpoints:
         return saved
 
     def check_continues(self) -> None:
-        """Raise unless the job function may go beyond its replay."""
+        """Raise if the job must not do new work: its attempt is ending, or it skipped a wait."""
         if self.ending is not None:
             raise self.ending
         self.check_no_wait_is_skipped()
 
     def check_no_wait_is_skipped(self) -> None:
-        """Refuse a job whose own position has led it past the wait that it woke from."""
+        """Raise ``CannotReplay`` if ``ctx.position`` made the job skip the wait it woke from."""
         if self._at_risk and self._at_risk.isdisjoint(self._names):
             raise self.refuse(
                 f"ctx.position has skipped the wait {min(self._at_risk)!r} and the code after it: "
@@ -229,12 +229,12 @@ class Checkpoints:
             )
 
     def refuse(self, reason: str) -> CannotReplay:
-        """Return the refusal that ends the attempt, even if the job function catches it."""
+        """Return a ``CannotReplay`` that ends the attempt, even if the job function catches it."""
         return self.end(CannotReplay(reason))
 
     @contextmanager
     def refusing_misuse(self) -> Iterator[None]:
-        """Surround the start of a step or checkpoint, so that a caught usage error is a refusal.
+        """Make a usage error in the block end the attempt, even if the job function catches it.
 
         Otherwise ``except Exception`` would let the job succeed without the work of that step.
         """
@@ -251,17 +251,17 @@ class Checkpoints:
         return error
 
     def mark(self, marks: Iterable[Checkpoint]) -> None:
-        """Save ``marks`` with the next step or checkpoint. They may be read more than once."""
+        """Queue ``marks``, rows of bookkeeping, for the next save. They may be iterated again."""
         self._marks.append(marks)
 
     def mark_raised(self, exception: Checkpoint) -> None:
-        """Mark the exception of a call, which must be saved before another call is made."""
+        """Queue the exception of a remembered call, to be saved before another call is made."""
         self.mark([exception])
         self.unfollowed.add(exception.name)
         self._raised = exception
 
     def keep_raised(self) -> None:
-        """Save the marks now if an exception is among them. This is no progress."""
+        """Save the queued marks if an exception is among them. This does not count as progress."""
         raised, unfollowed = self._raised, set(self.unfollowed)
         if raised is not None and [raised] in self._marks:
             self._commit(raised.name, self._save_marks)
@@ -269,7 +269,7 @@ class Checkpoints:
 
     @contextmanager
     def saving(self, *, with_marks: bool = True) -> Iterator[None]:
-        """Open the transaction for calls of ``save``. The first call saves the marks too."""
+        """Open the transaction for calls of ``save``. The first also saves the queued marks."""
         count, marks = self._count, self._marks[:] if with_marks else []
         followed = set(self.unfollowed) if with_marks else set()
         try:
@@ -304,11 +304,11 @@ class Checkpoints:
             self.save(mark, differs=False)
 
     def keep(self, answer: Checkpoint) -> None:
-        """Save a new value that only this process has, even across a lost connection."""
+        """Commit a call's answer, and reconnect if necessary, because only this process has it."""
         self._commit(answer.name, lambda: self.save(answer, differs=True))
 
     def keep_late(self, answer: Checkpoint) -> bool:
-        """Save an answer with the marks although the lease has ended. Return whether it is kept."""
+        """Save an answer and the queued marks after the lease ended. Return whether it worked."""
         values = [*chain.from_iterable(self._marks), answer]
         return self.store.save_late([each._replace(version=self._version) for each in values])
 
@@ -330,19 +330,19 @@ class Checkpoints:
                 return
 
     def end_if_asked(self) -> None:
-        """End the attempt if it has to stop, or if the pump shuts down."""
+        """Raise ``Cancelled`` after a stop request, or ``Released`` during a shutdown."""
         self.end_if_cancelled()
         if self._signals.stopping:
             raise self.end(Released("the pump is shutting down"))
 
     def end_if_cancelled(self) -> None:
-        """End the attempt if it has to stop."""
+        """Raise ``Cancelled`` after a stop request."""
         reason = self._signals.cancel_reason
         if reason is not None:
             raise self.end(Cancelled(f"stop requested: {reason}"))
 
     def _position(self, name: str) -> Checkpoint:
-        """Return the saved position, as it is known here; with no ``saves`` if there is none."""
+        """Return the saved position ``name``. Its ``saves`` is 0 if none was saved."""
         if name not in self._positions:
             saved = self.take(name)
             if saved is None:

@@ -165,12 +165,12 @@ class JobContext:
 
     @property
     def leased(self) -> LeasedJob:
-        """The leased job, as one value to pass on."""
+        """The job as the pump claimed it."""
         return self._job
 
     @property
     def signals(self) -> Signals:
-        """The pump's stop signals for this attempt, as one value to pass on."""
+        """The pump's stop requests for this attempt."""
         return self._signals
 
     @property
@@ -215,7 +215,7 @@ class JobContext:
             raise Cancelled(reason)
 
     def progress(self, done: int, total: int | None = None, message: str = "") -> None:
-        """Report progress, which handles and the admin see within a second, and after the end."""
+        """Report progress. Handles and the admin show it within a second, and after the end."""
         self._has_own_progress = True
         self._progress(done, total, message)
 
@@ -224,7 +224,8 @@ class JobContext:
     ) -> Iterator[Row]:
         """Yield ``rows`` and report progress after each one.
 
-        Without ``total``, ``len(rows)`` is used if possible. Raises ``Cancelled`` to stop.
+        Without ``total``, ``len(rows)`` is used if possible. Raises ``Cancelled`` before the next
+        row if the attempt must stop.
         """
         if total is None and isinstance(rows, Sized):
             total = len(rows)
@@ -242,9 +243,10 @@ class JobContext:
     def checkpoint(self, position: object) -> AbstractContextManager[None]:
         """Save ``position`` together with what the ``with`` block writes to the jobs' database.
 
-        Neither is saved if the block fails, or if another pump has taken over the job. To stop the
-        attempt, this raises ``Cancelled`` after the commit. A later attempt continues from there.
-        Raises ``InsideTransaction`` inside ``transaction.atomic()``.
+        Neither is saved if the block fails, or if another pump has taken over the job. If the
+        attempt must stop, this raises ``Cancelled`` after the commit. A later attempt reads the
+        saved value from ``ctx.position``. Raises ``InsideTransaction`` inside
+        ``transaction.atomic()``.
         """
         return self._steps.checkpoints.checkpoint(position, None)
 
@@ -292,7 +294,7 @@ class JobContext:
         return await sync_to_async(lambda: self.position)()
 
     async def acheckpoint(self, position: object) -> None:
-        """Save ``position`` alone. To save rows with it, call a function with ``sync_to_async``."""
+        """Save only ``position``. To save rows too, use ``checkpoint`` in ``sync_to_async``."""
 
         def save() -> None:
             with self.checkpoint(position):
@@ -308,7 +310,7 @@ class JobContext:
         return cast("T", await conductor.remember(name, lambda: call(*args, **kwargs), site))
 
     def snooze(self, name: str, until: Duration | datetime) -> None:
-        """Continue after a duration or at an aware ``datetime``, without holding a slot.
+        """Pause the job for a duration or until an aware ``datetime``, and free its worker.
 
         This ends the attempt. Later, the function starts from the top, and this call returns
         immediately. So put earlier side effects into ``remember``. The duration counts from when
@@ -328,8 +330,8 @@ class JobContext:
         """Enqueue up to 10,000 ``calls`` once, and return their handles when all have ended.
 
         Until then, the job waits as in ``snooze``. The handles have the order of the calls, and
-        include jobs that failed. Once a later step is saved, they stay as they were. Before that,
-        a deleted job raises ``JobGone``.
+        include jobs that failed. Once a later step is saved, later attempts get the same results,
+        even if the jobs change. Until then, this raises ``JobGone`` if one of the jobs was deleted.
         """
         return list(self._wait("agather", lambda waits: waits.begin_gather(name, calls)))
 
@@ -376,7 +378,7 @@ class JobContext:
         self._added_tags = added
 
     def collected_tags(self) -> dict[str, TagValue] | None:
-        """Return what ``add_tags`` added, or ``None`` when that is nothing."""
+        """Return the tags from ``add_tags``, or ``None`` if there are none."""
         return dict(self._added_tags) or None
 
     @property
@@ -448,7 +450,7 @@ def as_current(ctx: JobContext) -> Iterator[None]:
 
 @contextmanager
 def _naming(method: str) -> Iterator[None]:
-    """Name the async ``method`` if Django refuses a query on the event loop."""
+    """Suggest ``await ctx.<method>()`` if Django refuses a query on the event loop."""
     try:
         yield
     except SynchronousOnlyOperation as error:
@@ -458,7 +460,7 @@ def _naming(method: str) -> Iterator[None]:
 
 
 def _call_site(task: int = 0) -> tuple[int, ...]:
-    """Return the place in the code that the caller was called from; see ``calls.Site``."""
+    """Return ``task`` and the line numbers of the stack, which identify a place in the code."""
     return task, *reversed([line for _frame, line in walk_stack(currentframe())])
 
 

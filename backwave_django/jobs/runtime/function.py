@@ -22,7 +22,7 @@ First: TypeAlias = "Callable[[JobContext, tuple[Any, ...], Mapping[str, Any]], o
 
 
 class Guard(Protocol):
-    """Wraps the author's code, and nothing else, while it runs."""
+    """Wraps the call of a job function, so that a timeout interrupts only that function."""
 
     def run(self, call: Callable[[], T]) -> T:
         """Return what ``call`` returns, on this thread."""
@@ -34,7 +34,7 @@ class Guard(Protocol):
 class JobFunction:
     """A job function and how to call it. Raises ``InvalidDeclaration`` for invalid code.
 
-    With ``first``, callers do not pass the first argument of the function.
+    ``first`` computes the function's first argument, which callers then do not pass.
     """
 
     def __init__(self, code: Any, *, first: First | None = None) -> None:

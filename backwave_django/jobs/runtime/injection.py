@@ -19,7 +19,7 @@ STARRED: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
 def parameters_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> list[Parameter]:
-    """Return the parameters of a function, whose annotations may name what is not imported."""
+    """Return the parameters of a function, even if their annotations name undefined types."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format  # noqa: PLC0415 - new in 3.14
 
@@ -39,7 +39,7 @@ class _ContextDefault:
 
 
 class _ServiceDefault:
-    """The default of a parameter that receives a service, of ``kind`` or as annotated."""
+    """The default of a parameter that receives a service. ``kind`` overrides its annotation."""
 
     def __init__(self, kind: object) -> None:
         self.kind = kind
@@ -80,7 +80,7 @@ def service(kind: object = None, /) -> Any:
 
 
 class Injection:
-    """How one parameter is filled from an attempt: by a service, or by the context itself."""
+    """Fills one parameter of a job function with a service, or with the ``JobContext``."""
 
     def __init__(self, find_kind: Callable[[], Any] | None) -> None:
         # Annotations may name classes that are defined further down: looked up at first use.
@@ -122,7 +122,8 @@ def injection_of(
 def constructor_injections(cls: type[Any], *, label: str) -> dict[str, Injection]:
     """Return how the parameters of a job class's constructor are filled.
 
-    Callers do not pass them. Those without a default are services by their annotation.
+    Callers do not pass them. A parameter without a default gets the service that its annotation
+    names.
     """
     if cls.__init__ is object.__init__:
         return {}

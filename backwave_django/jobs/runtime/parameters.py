@@ -34,7 +34,7 @@ class Call(NamedTuple):
 
 
 def _signature_for_callers(function: Callable[..., Any]) -> tuple[list[Parameter], list[Any]]:
-    """Return the parameters that callers see, and the wrappers that make these a guess.
+    """Return a function's parameters, and the decorators' wrappers that may change its calls.
 
     A wrapper with ``*args`` or ``**kwargs`` probably passes them on, but it may add or keep some.
     """
@@ -98,14 +98,14 @@ class Parameters:
 
     @cached_property
     def is_shifted(self) -> bool:
-        """Whether a decorator is known to pass arguments on at other positions."""
+        """Whether a decorator is known to add or remove positional arguments."""
         if not self._wrappers:
             return False
         return any(map(shifts_arguments, self._wrappers))
 
     @cached_property
     def unseen(self) -> dict[str, tuple[int, Any]]:
-        """The other names that decorators have for arguments, with their positions and defaults."""
+        """The parameters that decorators hide from ``signature``, with positions and defaults."""
         listed = self.signature.parameters.values()
         has_more = any(p.kind is Parameter.VAR_POSITIONAL for p in listed)
         if hasattr(self._function, "__signature__") or not (self._wrappers or has_more):
@@ -114,7 +114,7 @@ class Parameters:
         return {p.name: (place, p.default) for place, p in reversed(found) if place >= 0}
 
     def bind(self, wire_name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call:
-        """Return the call, by names where there are any. Raises ``WrongArguments``."""
+        """Return the call with its arguments by name where possible. Raises ``WrongArguments``."""
         if self._plain and len(args) <= len(self.ordered):
             by_name = {**dict(zip(self.ordered, args, strict=False)), **kwargs}
             # Nothing given twice, nothing unknown, nothing missing: the usual call ends here.
@@ -168,7 +168,7 @@ class Parameters:
         return Arguments(bound.args, self.ordered, {**bound.kwargs, **bound.arguments}, self)
 
     def _certain_values(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Arguments:
-        """Return the values of a call that a decorator changes, with the names that are certain."""
+        """Return the arguments of a call that a decorator changes. Only certain names are used."""
         defaults = {
             p.name: p.default
             for p in self.signature.parameters.values()
@@ -180,11 +180,11 @@ class Parameters:
     def for_function(
         self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> Call:
-        """Return the arguments of a call for an option's function. See ``Arguments.taken_by``."""
+        """Return the arguments for an option's function, such as ``by``, from a job's arguments."""
         return self.values(args, kwargs).taken_by(function)
 
     def check_function(self, function: Callable[..., Any]) -> None:
-        """Raise ``InvalidDeclaration`` if an option's function can be called with no job."""
+        """Raise ``InvalidDeclaration`` if an option's function cannot take the job's arguments."""
         # Otherwise, each call has its own names.
         if not (self._takes_keywords or self.is_guess or self.unseen):
             names = dict.fromkeys(self.signature.parameters)
@@ -206,7 +206,7 @@ class Parameters:
 
     @property
     def shown(self) -> str:
-        """The names that a caller passes, as in a signature: no annotations, no values."""
+        """The parameters as text for messages, such as ``(a, b=...)``."""
         bare = [
             p.replace(
                 annotation=Parameter.empty,
@@ -230,7 +230,7 @@ class Parameters:
 
 
 class Arguments(NamedTuple):
-    """The values of one call. ``order`` has the names of those in ``places``, as far as known."""
+    """The values of one call: ``places`` by position, with their known names in ``order``."""
 
     places: tuple[Any, ...]
     order: tuple[str, ...]
@@ -253,10 +253,11 @@ class Arguments(NamedTuple):
         return value
 
     def taken_by(self, function: Callable[..., Any]) -> Call:
-        """Return the call of an option's function, such as ``by``. Raises ``InvalidDeclaration``.
+        """Return the arguments for an option's function, such as ``by``.
 
-        A parameter with a name of the job gets that argument. Any other gets the argument at its
-        position, unless names show that the function does not follow the order of the job.
+        A parameter that has the name of a job's parameter gets that argument. Any other gets the
+        argument at its position. Raises ``InvalidDeclaration`` if the known names are in another
+        order, so that positions mean nothing.
         """
         ordered, by_keyword, starred = _taken_by(function)
         names = [parameter.name for parameter in ordered]
@@ -302,7 +303,7 @@ class Arguments(NamedTuple):
 
 @lru_cache(maxsize=1024)
 def _taken_by(function: Callable[..., Any]) -> tuple[list[Parameter], list[str], set[object]]:
-    """Return a function's positional parameters, its keyword-only names, and its kinds of stars."""
+    """Return a function's positional parameters, keyword-only names, and ``*`` or ``**`` kinds."""
     try:
         listed = parameters_of(function)
     except ValueError:  # builtins such as ``str`` have no signature

@@ -1,4 +1,4 @@
-"""What earlier attempts of a job have saved, read in few statements and with bounded memory."""
+"""Reads the values that a job's earlier attempts saved, in few statements and bounded memory."""
 
 from collections.abc import Sequence
 from functools import cached_property

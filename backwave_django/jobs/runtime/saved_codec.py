@@ -1,4 +1,4 @@
-"""The codec of positions and answers, which a replay must get as the first attempt had them.
+"""The codec of saved positions and answers. A later attempt must get the same values back.
 
 Beyond the payload codec, it keeps text from ``mark_safe``, and what Backwave's own calls return:
 handles, answers, and the result of a task's ``enqueue``. Other readers, such as the admin and older

@@ -77,13 +77,13 @@ def _build() -> svcs.Registry:
 
 
 def _class_of(subject: Any) -> Any:
-    """Return the class of a job type that was made of one, and anything else as it is."""
+    """Return the class behind a job type that decorates one, and any other value unchanged."""
     return getattr(subject, "job_class", None) or subject
 
 
 @contextmanager
 def making_instances() -> Iterator[None]:
-    """Let calls of job types that are classes make instances, as the author wrote it."""
+    """Inside the block, calling a job class returns an instance instead of running the job."""
     token = _making.set(True)
     try:
         yield
@@ -92,7 +92,7 @@ def making_instances() -> Iterator[None]:
 
 
 def makes_instances() -> bool:
-    """Return whether such a call makes an instance here. Elsewhere it runs the job."""
+    """Return whether the caller is inside ``making_instances``."""
     return _making.get()
 
 

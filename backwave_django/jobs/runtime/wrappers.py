@@ -1,4 +1,4 @@
-"""What the source of a decorator's wrapper says about the arguments that it passes on."""
+"""Reads the source of a decorator's wrapper, to learn which arguments it passes on."""
 
 import ast
 import inspect
@@ -29,8 +29,8 @@ def shifts_arguments(wrapper: FunctionType) -> bool:
 def unseen_parameters(function: object) -> Iterator[tuple[int, inspect.Parameter]]:
     """Yield the parameters that a signature lacks, with their positions in a call.
 
-    These are those of wrappers, and of a function below a wrapper without ``functools.wraps``.
-    A keyword-only parameter gets a position that no call reaches.
+    These are the parameters of wrappers, and of a function below a wrapper without
+    ``functools.wraps``. A keyword-only parameter gets a position that no call reaches.
     """
     offset, first, is_hidden, seen = 0, 0, False, set()
     while type(function) is FunctionType and function not in seen:

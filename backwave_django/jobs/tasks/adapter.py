@@ -33,7 +33,7 @@ def job_options(
     """Declare the options that ``@task`` lacks. Put this below ``@task``, on the function.
 
     Takes the wire name and the options of ``@backwave.job``, except ``queue`` and ``priority``,
-    which ``@task`` has. Raises what ``@backwave.job`` does.
+    which ``@task`` has. Raises the same errors as ``@backwave.job``.
 
     >>> @task
     ... @backwave.job_options("reports.build", timeout=600)
@@ -57,10 +57,11 @@ def job_options(
 
 
 def job_of(task: Task[P, R]) -> JobType[P, R]:
-    """Return the job type of a task, with all that job types can do.
+    """Return the ``JobType`` of a Django task, which has Backwave's options and methods.
 
-    ``job_of(charge).options(unique="charge:42").enqueue(42)``. Raises ``InvalidOption`` for a task
-    that ``using()`` has changed: options of single jobs go to ``options()``.
+    For example: ``job_of(charge).options(unique="charge:42").enqueue(42)``. Raises
+    ``InvalidOption`` for a task that ``using()`` has changed. Pass such options to ``options()``
+    instead.
 
     >>> @task
     ... def build(): ...

@@ -67,17 +67,17 @@ def _task_class(base: Any) -> type[Task[..., Any]]:
 
 
 class _TaskClass:
-    """The ``task_class`` of a backend, which depends on the framework that asks."""
+    """A descriptor for ``task_class``, which differs between Django's tasks and the backport."""
 
     def __get__(self, backend: BaseTaskBackend | None, _owner: type) -> type[Task[..., Any]]:
         return _task_class(Task if backend is None else framework_of_backend(backend).base.Task)
 
 
 class BackwaveBackend(BaseTaskBackend):
-    """Stores tasks as jobs, in the transaction that enqueues them.
+    """A backend for Django's ``TASKS`` that stores tasks as jobs, in the caller's transaction.
 
-    Without ``QUEUES``, tasks may use every queue that a worker group serves. There are no
-    ``OPTIONS``: what jobs need is in ``BACKWAVE``.
+    Without ``QUEUES``, tasks may use every queue that a worker group serves. The backend has no
+    ``OPTIONS``. Use the setting ``BACKWAVE`` instead.
 
     >>> double.get_backend().__class__.__name__  # TASKS names the backend.
     'BackwaveBackend'
@@ -97,7 +97,7 @@ class BackwaveBackend(BaseTaskBackend):
 
     @property
     def queues(self) -> set[str]:
-        """The valid queues: those in ``QUEUES``, or else those that a group serves."""
+        """The valid queues: ``QUEUES`` if it is set, otherwise all that a worker group serves."""
         if self._queues is not None:
             return self._queues
         # The system checks report invalid settings, so no queue is refused then. The default queue
@@ -122,7 +122,7 @@ class BackwaveBackend(BaseTaskBackend):
             framework.backends.BaseTaskBackend.validate_task(self, task)
 
     def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
-        """Insert a job in the transaction that is open on the jobs' database, if one is.
+        """Insert a job for ``task``, in the caller's transaction on the jobs' database.
 
         Raises ``InvalidTask``, and ``TypeError`` for arguments that do not fit the function or that
         JSON cannot hold. No receiver of ``task_enqueued`` can undo the insert.

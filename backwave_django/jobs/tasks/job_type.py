@@ -52,7 +52,7 @@ class TaskJob(JobType[P, R]):
 
     @staticmethod
     def encode_output(value: object) -> str | None:
-        """Return a value of jobs as it is stored, and any other value of tasks as plain JSON."""
+        """Encode an output as for any job. If that fails, convert it as Django's tasks do first."""
         try:
             return encode_output(value)
         except UnserializableValue:

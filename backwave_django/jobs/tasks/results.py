@@ -1,4 +1,4 @@
-"""Jobs as the results of Django's tasks."""
+"""Builds the ``TaskResult`` of a Django task from its job."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ def result_of_attempt(
     *,
     at: datetime,
 ) -> TaskResult[..., Any]:
-    """Return the result of an attempt that begins now, as far as its lease knows.
+    """Return the ``TaskResult`` for an attempt that begins now, without a query.
 
     Earlier attempts are counted, but not described: that would need the database.
     """
@@ -165,7 +165,7 @@ def _key_as_read(key: object) -> str:
 
 
 def keep_return_value(result: TaskResult[..., Any], value: object) -> None:
-    """Keep what the function returned: as plain JSON if that can hold it, else as it is."""
+    """Set a result's return value: converted to JSON types if possible, otherwise unchanged."""
     with suppress(TypeError, ValueError):  # of a date, which jobs can keep and JSON cannot
         value = as_json(value)
     object.__setattr__(result, "_return_value", value)
@@ -259,7 +259,7 @@ def _reason(name: str, text: str) -> TaskError:
 
 
 def _plain(value: Any) -> Any:
-    """Return arguments as results can hold them. Values that JSON lacks become text."""
+    """Return arguments in JSON types, as a ``TaskResult`` needs. Other values become text."""
     if isinstance(value, dict):
         return {key: _plain(item) for key, item in value.items()}
     if isinstance(value, list | tuple):

@@ -64,7 +64,7 @@ class Assignment(Struct, eq=False):
             self.recount(setbacks)
 
     def recount(self, setbacks: Setbacks) -> None:
-        """Store the job's new setbacks, and report them to the pump."""
+        """Set the job's counts of crashes and other setbacks, and report them to the pump."""
         self.job = self.job._replace(**setbacks._asdict())
         self.tell(e.ProgressSaved(lease_id=self.job.lease_id, setbacks=setbacks))
 

@@ -105,7 +105,7 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         *,
         failed: Callable[[BaseException], e.AttemptReported],
     ) -> None:
-        """Apply a success; raise ``_RollBack`` for anything else."""
+        """Record a success in the job's transaction. Raises ``_RollBack`` for any other end."""
         now = self.clock.now()
         outcome = atomic.after_function(
             ended, job=assignment.job, counts=assignment.counts, now=now

@@ -1,4 +1,4 @@
-"""A job's checkpoints, fenced by its lease, on Django's connection of the job's thread."""
+"""Stores a job's checkpoints while it holds its lease, on the connection of the job's thread."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -64,7 +64,7 @@ class LeasedCheckpoints:
 
     @async_unsafe
     def refuse_transaction(self) -> None:
-        """Raise ``InsideTransaction`` if the job function has opened one, on any database.
+        """Raise ``InsideTransaction`` if the job has a transaction open on any database.
 
         A wait or a crash would roll that transaction back. The step would stay saved, so no replay
         would repeat the lost writes.
@@ -102,7 +102,7 @@ class LeasedCheckpoints:
         self._store.await_jobs(self._assignment.job.job_id, gathered)
 
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
-        """Save a value, fenced by the lease. Return false if it must not be committed."""
+        """Save a value if the job holds its lease. Return false if it must not be committed."""
         saved = self._store.save_checkpoint(
             checkpoint,
             lease_id=self._assignment.job.lease_id,

@@ -81,7 +81,7 @@ class Execution(Struct, kw_only=True, eq=False):
         return await sync_to_async(self._finish_and_notify)()
 
     def _keep(self, value: object) -> None:
-        """Keep what the job function has returned, unless it has swallowed a wait."""
+        """Keep the function's return value. Raises if it caught an exception that ends it."""
         if self.context.begun_steps is not None:
             self.context.begun_steps.after_return()
         self._value = value

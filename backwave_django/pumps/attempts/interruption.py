@@ -49,7 +49,7 @@ _woken_by_signal: Final[set[int]] = set()
 
 
 class Interruption:
-    """The guard around one job function, through which the pump's thread interrupts it."""
+    """Wraps the call of one job function, so that the pump's thread can interrupt it."""
 
     def __init__(self, signals: Signals, error: type[BaseException] = JobTimedOut) -> None:
         self._signals = signals

@@ -1,4 +1,4 @@
-"""Refiling: jobs that were stored before their type got its limit receive the limit key now.
+"""Adds limit keys to jobs that were stored before their type got its limit (*refiling*).
 
 Claims find limited jobs by their stored key. A worker that receives a job without the key of its
 type's limit does not start it. It gives back the job's rate tokens, stores the key, and releases
@@ -45,7 +45,7 @@ _turn: Final = threading.Lock()
 
 
 def missing_limits(wire_name: str, limit_key: str | None) -> list[Limit]:
-    """Return the limits of a job type for which a job with this stored key has no key."""
+    """Return the limits of a job type that have no key in a job's stored ``limit_key``."""
     limits = _limits_of(wire_name)
     present = keys_by_limit(limits, limit_key)
     return [limit for limit in limits if limit.key not in present]
@@ -119,7 +119,7 @@ def _key_of(job: LeasedJob | StoredCall, stored: str | None) -> str | None:
 
 
 def _joined(wire_name: str, stored: str | None, added: dict[str, str | None]) -> str | None:
-    """Return the stored key with the ``added`` keys of limits, or ``None`` if none is new."""
+    """Return a job's ``stored`` limit key with the ``added`` keys, or ``None`` if none is new."""
     if {*added.values()} <= {None, *own_keys(stored)}:
         return None
     limits = _limits_of(wire_name)

@@ -55,9 +55,9 @@ logger = SafeLogger("backwave.job")
 
 
 class AttemptRunner:
-    """Runs assignments, on any number of threads at the same time.
+    """Runs the attempts of claimed jobs, on any number of threads at the same time.
 
-    ``own_process`` runs one in a process of its own, and returns ``None`` if it cannot.
+    ``own_process`` runs an attempt in a process of its own, and returns ``None`` if it cannot.
     ``new_sync_calls`` is set for pumps that run async functions on the event loop.
     """
 
@@ -131,7 +131,7 @@ class AttemptRunner:
         return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at, config=config)
 
     def _take_back(self, assignment: Assignment) -> e.AttemptReleased:
-        """Return the release of a job that was claimed outside its limit, and has not begun."""
+        """Return the event that releases a job which was claimed without its limit key."""
         return e.AttemptReleased(
             lease_id=assignment.job.lease_id, started_at=self._clock.now(), config=assignment.config
         )
@@ -408,7 +408,7 @@ class AttemptRunner:
 def _make_unroutable_event(
     job: LeasedJob, refused: CannotRun, *, started_at: datetime
 ) -> e.AttemptUnroutable | e.AttemptUndecodable:
-    """Return how an attempt ended that this process cannot run."""
+    """Return the event for a job whose type, version or payload this process cannot handle."""
     reason, failure = refused.reason, describe(refused.error)
     if reason is None:
         return e.AttemptUndecodable(lease_id=job.lease_id, started_at=started_at, failure=failure)

@@ -155,6 +155,6 @@ def _close_caches() -> None:
 
 
 def _are_caches_open() -> bool:
-    """Return whether a cache client was made here that has anything to close."""
+    """Return whether this context has a cache client that needs closing."""
     clients = caches.all(initialized_only=True)
     return any(type(client).close is not BaseCache.close for client in clients)

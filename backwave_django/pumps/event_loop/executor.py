@@ -49,13 +49,13 @@ class AsyncConnections(Protocol):
     """The connections of an attempt: ``AsyncAttemptConnections``, or those of a test."""
 
     def arrive(self) -> None:
-        """Make the calling thread use them."""
+        """Make the calling thread use the attempt's connections."""
 
     def leave(self) -> bool:
-        """Return whether the attempt is done with the calling thread."""
+        """Give back idle sessions. Return whether the attempt is done with the calling thread."""
 
     def end(self) -> None:
-        """End them, whatever is open."""
+        """Close the connections, even with an open transaction or cursor."""
 
 
 class SyncCallThreads:
@@ -117,7 +117,7 @@ class SyncCallThreads:
             del sync_calls
 
     def _next(self) -> SyncCallExecutor | None:
-        """Wait for an attempt with a call. ``None`` if there was none for a while."""
+        """Wait for an attempt with a call to run. Return ``None`` after an idle second."""
         with self._changed:
             self._idle += 1
             self._changed.wait_for(lambda: self._waiting, timeout=_IDLE_SECONDS)
@@ -207,7 +207,7 @@ class SyncCallExecutor(Executor):
                 return
 
     def has_more(self) -> bool:
-        """Return whether another call has been submitted since the last result."""
+        """Return whether another call is waiting. If not, the next call asks for a thread again."""
         with self._lock:
             self._is_served = not self._calls.empty()
             return self._is_served

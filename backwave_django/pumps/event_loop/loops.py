@@ -87,7 +87,7 @@ class EventLoop:
         logger.warning("a callback has blocked the event loop for %.1f s: %s", seconds, where)
 
     def close(self) -> None:
-        """End the loop with all its tasks. One that is blocked ends with the process."""
+        """Stop the loop and cancel its tasks. A blocked loop ends only with the process."""
         self._ends = True
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(_END_SECONDS)
@@ -194,7 +194,7 @@ class _DefaultExecutor(ThreadPoolExecutor):
 
 
 def _raise(error: BaseException) -> None:
-    """Leave an error to the loop, which logs it."""
+    """Raise ``error``, so that the event loop logs it."""
     raise error
 
 

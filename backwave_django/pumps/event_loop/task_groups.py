@@ -22,7 +22,7 @@ LIBRARY_PATHS: Final = tuple(sysconfig.get_paths()[key] for key in ("stdlib", "p
 
 
 class AttemptTasks:
-    """All tasks of one attempt, until they are done."""
+    """Tracks the unfinished asyncio tasks of one attempt."""
 
     __slots__ = ("_pump", "_tasks", "job")
 
@@ -44,7 +44,7 @@ class AttemptTasks:
         task.add_done_callback(self._tasks.discard)
 
     def all(self) -> set[asyncio.Task[Any]]:
-        """Return the tasks, of which some may just have ended."""
+        """Return the attempt's tasks. Some may just have ended."""
         return set(self._tasks)
 
     def log(self, level: int, what: str, *values: object) -> None:

@@ -1,4 +1,4 @@
-"""What ``runpumps --drain`` says about the due jobs that it leaves for its next run."""
+"""The warning of ``runpumps --drain`` about due jobs that it leaves for its next run."""
 
 from django.db import connections
 from django.db.utils import Error as DatabaseError
@@ -16,7 +16,8 @@ logger = SafeLogger("backwave.pump")
 def warn_of_due_jobs(plan: NodePlan, *, using: str) -> None:
     """Log each queue of ``plan`` that has due jobs. Raises nothing, and leaves no connection open.
 
-    A limit, a pause or a window may hold them back, or they became due after their group stopped.
+    A limit, a pause or a window may hold such jobs back, or they became due after their group
+    stopped.
     """
     queues = sorted({queue for group in plan.groups for queue in group.queues})
     try:

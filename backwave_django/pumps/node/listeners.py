@@ -68,7 +68,8 @@ class PostgresListener:
     def run(self, tell: Callable[[Hint], None]) -> None:
         """Listen until closed. Reconnect with exponential backoff if the connection is lost.
 
-        Notifications are lost until it listens, so every pump then polls once.
+        Notifications are lost while it is not connected, so each new connection makes all pumps
+        poll.
         """
         backoff, lost = FIRST_BACKOFF_SECONDS, False
         try:
@@ -109,7 +110,8 @@ class PostgresListener:
     def _receive(self, connection: psycopg.Connection[Any], encoding: str) -> Iterator[str]:
         """Yield the payloads that arrived. Raises ``OperationalError`` if the connection is lost.
 
-        Straight from libpq: psycopg's own iterator polls the socket twice more for each message.
+        This reads from libpq, because psycopg's iterator polls the socket twice more for each
+        message.
         """
         server = connection.pgconn
         server.consume_input()
@@ -155,7 +157,7 @@ class PostgresListener:
 
 
 class FileWatch:
-    """Detects writes of other connections to a SQLite file by its version, without a lock."""
+    """Detects other connections' writes to a SQLite file, by polling ``data_version``."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -163,7 +165,7 @@ class FileWatch:
 
     @classmethod
     def of(cls, *, using: str) -> Self | None:
-        """Return the watch of a database, or ``None`` when it is not a file."""
+        """Return a watch for the database ``using``, or ``None`` if it is not a file."""
         name = Path(str(connections[using].settings_dict["NAME"]))
         return cls(name) if name.is_file() else None
 
@@ -172,7 +174,7 @@ class FileWatch:
         self._closed.set()
 
     def run(self, tell: Callable[[Hint], None]) -> None:
-        """Watch until closed."""
+        """Call ``tell`` after each change of the file, until ``close`` is called."""
         connection = sqlite3.connect(self._path, isolation_level=None, timeout=0)
         try:
             seen = None  # A pump may have polled before the first look.

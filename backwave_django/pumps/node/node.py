@@ -138,7 +138,7 @@ class Node:
         return self._exit_code(stuck=bool(left))
 
     def _watch(self, left: set[Pump], announce_shutdown: Notice) -> None:
-        """Supervise the pumps in ``left`` until they have ended, or a shutdown stops waiting."""
+        """Supervise the pumps in ``left`` until they have ended, or a shutdown times out."""
         while (left or self._restarts) and self._shutdown.should_wait(left):
             self._wait_for_an_end(left)
             left.update(self._restart_due())
@@ -159,7 +159,7 @@ class Node:
             self._on_pump_ended(pump)
 
     def _start_threads(self, stack: ExitStack) -> None:
-        """Listen for new jobs and check for alerts, as set, until ``stack`` ends."""
+        """Start the enabled threads for notifications and alerts. They end with ``stack``."""
         if self._config.hints:
             stack.enter_context(forwarding_hints(self._config, self.pumps))
         if self._config.alerts is not None and self._plan.checks_alerts:
@@ -172,7 +172,7 @@ class Node:
 
     @property
     def is_done(self) -> bool:
-        """Whether the pumps have ended by their stop rule, so that none need replace them."""
+        """Whether the pumps ended by their stop rule, so this process needs no replacement."""
         # A replacement would count from zero, so the command might never end.
         has_count = self._plan.stop.max_jobs is not None
         return not self._shutdown.asked and (has_count or not self._is_retiring)
@@ -184,7 +184,7 @@ class Node:
             pump.finish(when_idle=True)
 
     def retire(self) -> None:
-        """Start no more jobs, and end when the running ones have, however long they take."""
+        """Start no more jobs, and end after the running ones, however long they take."""
         self._is_retiring = True
         for pump in self.pumps:
             pump.vitals.draining = True
@@ -195,7 +195,7 @@ class Node:
         return (self._identity.pid,)
 
     def _on_pump_ended(self, pump: Pump) -> None:
-        """Plan to start a pump again that halted, unless pumps have halted too often."""
+        """Plan the restart of a pump that halted, or shut down if pumps halt too often."""
         if self._shutdown.asked or self._is_retiring:
             return
         if pump.ending is not None and not pump.ending.problem:
@@ -250,7 +250,7 @@ class Node:
         return started
 
     def _report_status(self) -> None:
-        """Report this process's status to the service manager, and log the skipped line counts."""
+        """Report to the service manager and the health file, and log counts of skipped lines."""
         self._manager.alive()
         if self._shutdown.asked:
             self._manager.stopping()
@@ -329,7 +329,7 @@ class Node:
         )
 
     def _find_dead_pumps(self) -> None:
-        """Report this host's dead pumps to the first pump, and lost jobs to pumps that drain."""
+        """Tell the pumps about this host's dead pumps, so that their jobs are recovered early."""
         using = self._config.database
         try:
             dead = dead_pumps(using=using)

@@ -1,4 +1,4 @@
-"""How often something that breaks is started again, and after how long."""
+"""Decides whether and when a failed pump or process is started again."""
 
 from collections import deque
 

@@ -1,4 +1,4 @@
-"""Atomic jobs on SQLite, which allow only one pump.
+"""Refuses a second pump on SQLite if the project has atomic jobs.
 
 SQLite lets one transaction write at a time, and an atomic job is one transaction from start to end.
 Meanwhile no other pump could renew its leases or record an outcome.

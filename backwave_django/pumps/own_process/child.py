@@ -182,7 +182,7 @@ def _limit_memory(wire_name: str) -> None:
 
 
 def _die_with_parent() -> None:
-    """Have the kernel end this process when its parent dies; it may have died already."""
+    """Have the kernel kill this process when its parent dies. Exit if it is already dead."""
     parent = os.getppid()
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent or parent == 1:

@@ -105,7 +105,7 @@ def kill_group(pid: int) -> None:
 
 
 class OwnProcesses:
-    """Gives attempts a process each. Used by all workers of a node."""
+    """Runs attempts in a separate process each. All workers of a node share it."""
 
     def __init__(self, *, by_command_line: bool) -> None:
         self._by_command_line = by_command_line
@@ -188,7 +188,7 @@ class OwnProcesses:
                         threading.Thread(target=self._server.wait, daemon=True).start()
 
     def _wait_for_process_slot(self, assignment: Assignment, stack: ExitStack) -> bool:
-        """Let an async suspect wait for its turn. Return false if it has to stop meanwhile."""
+        """Wait if too many async jobs have a process already. Return false on a stop request."""
         job_type, signals = registry.declared(assignment.job.wire_name), assignment.signals
         if job_type is None or job_type.own_process or not job_type.is_async:
             return True
@@ -199,7 +199,7 @@ class OwnProcesses:
         return not (signals.stopping or signals.cancel_reason)
 
     def _ask(self, job_socket: socket.socket, control: socket.socket, trace: IO[bytes]) -> bool:
-        """Ask the fork server for a child that gets these files; start one if there is none."""
+        """Ask the fork server for a child that gets these files. Start the server if necessary."""
         files = [job_socket.fileno(), control.fileno(), trace.fileno()]
         with self._lock:
             for _ in range(2):  # the fork server may have died since the last time
@@ -344,7 +344,7 @@ class _Child:
         )
 
     def _delays_outcome(self, timeout: timedelta | None) -> bool:
-        """Return whether the job has ended, and its outcome cannot wait for the process to exit.
+        """Return whether the job has ended, and its outcome must not wait for the process.
 
         The process may still be sending telemetry. A slow collector must not make a job run again.
         """

@@ -63,13 +63,12 @@ def serve(descriptor: int) -> None:
 
 
 def prepare_for_forks() -> None:
-    """Do once what each fork would do, and close the connections that forks must not share."""
+    """Fill the caches that each fork needs, and close connections that forks must not share."""
     _fill_caches()
     _close_connections()
 
 
 def _fill_caches() -> None:
-    """Let Django and the driver compute what each child would otherwise compute again."""
     limit_waits()
     with suppress(Exception):  # A job that meets the same error will report it.
         using = get_config().database
@@ -98,7 +97,7 @@ def _threads() -> list[str]:
 
 
 def _shared_files(*, besides: int) -> Iterator[str]:
-    """Name the open connections, and the open files whose position forks would share."""
+    """Yield the names of open sockets, and of open files whose position forks would share."""
     for path in tuple(Path("/proc/self/fd").iterdir()):
         descriptor = int(path.name)
         if descriptor not in {0, 1, 2, besides}:

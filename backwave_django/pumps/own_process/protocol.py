@@ -97,7 +97,7 @@ def event_fields(event: e.AttemptEnded) -> dict[str, object]:
 
 
 def read_event(found: Mapping[str, Any]) -> e.AttemptEnded | None:
-    """Return the event that ``event_fields`` was given, or ``None`` for invalid fields."""
+    """Return the event in fields from ``event_fields``, or ``None`` if they are invalid."""
     try:
         values = dict(found)
         event: e.AttemptEnded = _ENDS[values.pop("kind")](**_read(values))

@@ -83,8 +83,7 @@ class AttemptEnd(Struct, frozen=True):
 class AttemptObserver:
     """Observes each attempt of a pump, on any thread. It must not raise or block.
 
-    An observer is not a middleware: a job function is called the same way with and without it, sync
-    or async.
+    Unlike a middleware, an observer does not wrap the job function. The methods here do nothing.
     """
 
     def began(self, job: LeasedJob) -> None:
@@ -95,7 +94,7 @@ class AttemptObserver:
         """
 
     def ended(self, end: AttemptEnd) -> None:
-        """Observe an end, outside that context. Not called for attempts that lost their lease."""
+        """Observe an attempt's end, outside the job's context. Not called after a lost lease."""
 
     def discarded(self, job: LeasedJob) -> None:
         """Observe a job function that ended after its lease was lost or its timeout reported."""
@@ -207,7 +206,7 @@ class AttemptLogger(AttemptObserver):
         return fields_of(job, pump=self.pump)
 
     def catch_up(self) -> None:
-        """Log how many lines were left out, if nothing has ended since. Call it now and then."""
+        """Log how many lines were skipped in an earlier second. Call it regularly."""
         self._ends.catch_up()
         self._problems.catch_up()
 
@@ -245,7 +244,7 @@ class _LineLimiter:
 
 
 def kind_of(event: e.AttemptEnded, *, job: LeasedJob, signals: Signals) -> OutcomeKind:
-    """Return how the driver will judge the end of an attempt that still has its lease."""
+    """Return the kind of outcome that the driver will record for ``event``, if the lease holds."""
     if isinstance(event, e.SUCCESSES):
         return OutcomeKind.SUCCEEDED
     signalled = signals.cancel_reason or (CancelReason.DRAIN if signals.stopping else None)

@@ -9,7 +9,7 @@ from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptObser
 
 
 class AttemptCounter(AttemptObserver):
-    """Adds up the attempts that end. Workers add, the pump takes; safe from any thread."""
+    """Counts the attempts that end, until the pump takes the counts. Safe from any thread."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

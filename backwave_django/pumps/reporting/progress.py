@@ -22,7 +22,7 @@ _LARGEST: Final = 2**63 - 1
 
 
 class ProgressBoard:
-    """The latest progress of each running job. Jobs write, the pump takes; thread-safe."""
+    """The latest progress of each running job, until the pump takes it. Safe from any thread."""
 
     def __init__(self, *, takes_results: bool = False) -> None:
         #: The results of Celery's tasks, which the pump stores before its next report.
@@ -67,7 +67,7 @@ class ProgressBoard:
         ]
 
     def keep_only(self, leases: Iterable[UUID]) -> None:
-        """Drop the last progress of all other attempts."""
+        """Drop the last progress of all attempts except those of ``leases``."""
         for lease_id in set(self._last).difference(leases):
             self._last.pop(lease_id, None)
 

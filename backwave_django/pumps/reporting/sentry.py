@@ -1,4 +1,4 @@
-"""Reports of Sentry's SDK, in processes that have set it up: each is about one attempt alone.
+"""Keeps the Sentry reports of attempts apart, in processes that have set up Sentry's SDK.
 
 The project decides what is sent, as ``docs/how-to/operate/monitor.md`` shows.
 """
@@ -10,7 +10,7 @@ from typing import Any
 
 
 def apart() -> AbstractContextManager[object]:
-    """Keep the user, tags and breadcrumbs that are set inside out of the reports of other jobs."""
+    """Return a context manager with its own Sentry user, tags and breadcrumbs, for one job."""
     # A project that sets the SDK up has imported it. Version 1 has no such scopes.
     open_scope = getattr(sys.modules.get("sentry_sdk"), "isolation_scope", None)
     return nullcontext() if open_scope is None else _without_breadcrumbs(open_scope)

@@ -35,7 +35,7 @@ _UNREADABLE: Final = Failure(
 
 
 def describe(error: BaseException) -> Failure:
-    """Return the detail of ``error``, cut to its bounds and clean enough for any database."""
+    """Return ``error`` as a ``Failure``, with texts that are short and valid for any database."""
     try:
         name = class_name(type(error))
         return Failure(
@@ -81,7 +81,7 @@ def class_name(kind: type[BaseException]) -> str:
 
 
 def cut(text: str, *, maximum: int) -> str:
-    """Return ``text`` within ``maximum`` characters, both of its ends kept."""
+    """Return ``text`` shortened to ``maximum`` characters by cutting out its middle."""
     return (
         text
         if len(text) <= maximum
@@ -90,7 +90,7 @@ def cut(text: str, *, maximum: int) -> str:
 
 
 def _join_ends(begin: str, end: str, *, missing: int, maximum: int) -> str:
-    """Return as much of both ends as fits beside a line that states how much is ``missing``."""
+    """Join the start of ``begin`` and the end of ``end`` around a note of what is ``missing``."""
     notice = f"\n... {missing:,} characters cut ...\n"
     head = (maximum - len(notice)) * 2 // 3
     tail = maximum - len(notice) - head
@@ -98,7 +98,7 @@ def _join_ends(begin: str, end: str, *, missing: int, maximum: int) -> str:
 
 
 def _fit(text: str, *, maximum: int) -> str:
-    """Return clean text within ``maximum``. Only the ends are cleaned, as that adds length."""
+    """Like ``cut``, and make the text storable. Cuts first, because escaping adds length."""
     if len(text) <= maximum:
         return cut(make_storable(text), maximum=maximum)
     begin, end = make_storable(text[:maximum]), make_storable(text[-maximum:])
@@ -125,7 +125,7 @@ def _traceback(error: BaseException) -> str:
 
 
 def _add_stacks(report: traceback.TracebackException, error: BaseException) -> None:
-    """Give ``report`` the frames of ``error``, and do the same for all that led to it."""
+    """Give ``report`` the frames of ``error``, and likewise for its causes and group members."""
     pending: list[tuple[traceback.TracebackException | None, Any]] = [(report, error)]
     while pending:
         shown, raised = pending.pop()

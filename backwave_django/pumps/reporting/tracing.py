@@ -30,7 +30,7 @@ _GOOD: Final = {
 
 @contextmanager
 def _logging_errors() -> Iterator[None]:
-    """Log what a project's sampler raises, because jobs must not fail then."""
+    """Log and swallow errors of the block, because a project's sampler must not fail jobs."""
     try:
         yield
     except Exception:
@@ -38,7 +38,7 @@ def _logging_errors() -> Iterator[None]:
 
 
 class Tracing(AttemptObserver):
-    """Traces the attempts of one pump. Spans of a job function are children of its attempt's."""
+    """Creates a span for each attempt of one pump, as the parent of the job function's spans."""
 
     def __init__(self, *, group: str) -> None:
         self._group = group

@@ -83,11 +83,11 @@ class _AsyncBorrowedConnection(BorrowedConnection):
             wrapper.inc_thread_sharing()
 
     def arrive(self) -> None:
-        """Let the calling thread use the connection, which Django allows one thread alone."""
+        """Make the calling thread the owner of the connection, because Django allows only one."""
         self.wrapper._thread_ident = threading.get_ident()  # type: ignore[attr-defined]  # noqa: SLF001 - no other way
 
     def is_in_use(self) -> bool:
-        """Return whether the next call needs the session that this one has used."""
+        """Return whether a transaction or cursor is open, so the next call needs this session."""
         wrapper = self.wrapper
         return wrapper.in_atomic_block or (
             wrapper.connection is not None
@@ -95,7 +95,7 @@ class _AsyncBorrowedConnection(BorrowedConnection):
         )
 
     def end(self) -> None:
-        """Give the session back, and lend no other. Raises nothing."""
+        """Stop tracking cursors, and give the server session back. Raises nothing."""
         vars(self.wrapper).pop("chunked_cursor", None)
         super().end()
 

@@ -28,7 +28,7 @@ _WAIT_SECONDS: Final = 10.0
 
 
 class _WaitLogger:
-    """Logs how many connections are needed, at intervals, however many attempts wait."""
+    """Logs how many connections are needed, at most once a minute for all waiting attempts."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

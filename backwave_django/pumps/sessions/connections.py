@@ -31,8 +31,8 @@ logger = SafeLogger("backwave.job")
 class AttemptConnections:
     """Gives attempts their connections, and takes them back. Used by all workers of a pump.
 
-    ``sessions`` are those that the process keeps; without them each attempt opens new ones.
-    ``slots`` is how many attempts of the group this process runs at the same time.
+    ``sessions`` holds the server sessions that the process reuses. Without it, each attempt opens
+    new ones. ``slots`` is how many attempts of the group this process runs at the same time.
     """
 
     def __init__(self, sessions: Sessions | None, *, slots: int = 1) -> None:
@@ -57,7 +57,7 @@ class AttemptConnections:
             close_connections()
 
     def source_of(self, wrapper: BaseDatabaseWrapper) -> Source:
-        """Return where one of Django's connections gets its sessions."""
+        """Return the pool or other source from which ``wrapper`` gets its server sessions."""
         return NewSessions() if self._sessions is None else self._sessions.source_of(wrapper)
 
     def _lend(self, wrapper: BaseDatabaseWrapper) -> None:
@@ -84,19 +84,19 @@ class BorrowedConnection:
         return self._session.raw
 
     def interrupt(self) -> None:
-        """Interrupt the statement that the attempt runs, if it runs one and the driver can."""
+        """Interrupt the attempt's running statement, if there is one and the driver can do that."""
         with _give_back_lock:
             if self._session is not None:
                 self._session.interrupt()
 
     def end(self) -> None:
-        """Give the session back, and lend no other. Raises nothing."""
+        """Give the server session back, and stop borrowing sessions. Raises nothing."""
         # Other code may still refer to the wrapper. A session that it takes would never come back.
         vars(self.wrapper).pop("get_new_connection", None)
         self.give_back()
 
     def give_back(self) -> None:
-        """Give the session back, or close it, if there is one. Raises nothing."""
+        """Return the server session to its source if it is clean, or close it. Raises nothing."""
         wrapper = self.wrapper
         with _give_back_lock:  # from here on, an interruption would hit the next attempt
             session, self._session = self._session, None

@@ -109,7 +109,7 @@ class Sessions:
         self._sources: dict[str, Source] = {}
 
     def source_of(self, wrapper: BaseDatabaseWrapper) -> Source:
-        """Return where one of Django's connections gets its sessions."""
+        """Return the pool or other source from which ``wrapper`` gets its server sessions."""
         try:
             return self._sources[wrapper.alias]
         except KeyError:
@@ -153,7 +153,7 @@ def _new_source(wrapper: Any) -> Source:
 
 
 def _is_opened_by_django(wrapper: BaseDatabaseWrapper) -> bool:
-    """Return whether the engine leaves opening to Django.
+    """Return whether the engine opens connections with Django's own ``get_new_connection``.
 
     A third-party engine may also set up the session there. A reset would lose that setup.
     """

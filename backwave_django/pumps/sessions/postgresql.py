@@ -35,7 +35,7 @@ _NOT_KEPT: Final = "each attempt opens new connections"
 
 
 class PostgresSession(ServerSession):
-    """A psycopg connection."""
+    """A psycopg connection that can be reset and reused."""
 
     def __init__(self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters) -> None:
         super().__init__(raw, wrapper, parameters)
@@ -47,7 +47,7 @@ class PostgresSession(ServerSession):
         wrapper.isolation_level = self._isolation_level  # type: ignore[attr-defined]  # PostgreSQL's
 
     def is_alive(self) -> bool:
-        """Read pending input, because a server that ends a session sends an error and closes."""
+        """Return false if pending input shows that the server has ended the session."""
         server = self.raw.pgconn
         try:
             server.consume_input()
@@ -102,7 +102,7 @@ class _FirstSession(PostgresSession):
         self._server = server
 
     def forget(self) -> bool:
-        """Record the options for later sessions on the ``PostgresServer``."""
+        """Detect a pooler, and tell the ``PostgresServer`` how to open later sessions."""
         if self._can_reset():
             pid = self.ask(b"SELECT pg_backend_pid()").get_value(0, 0)
             # A pooler that shares sessions has to make up the number that clients cancel by.
@@ -131,7 +131,7 @@ class PostgresServer:
         self._learnt: tuple[Parameters, str | None] | None = None
 
     def learn(self, parameters: Parameters, options: str | None) -> None:
-        """Record the findings of the first session."""
+        """Store the startup ``options`` for later sessions, or ``None`` if a pooler was found."""
         self._learnt = parameters, options
 
     def open(
@@ -154,7 +154,7 @@ class PostgresServer:
 
 
 class PooledSessions:
-    """The sessions of Django's own pool, which does not reset them."""
+    """Lends sessions from Django's own pool. They are reset here, because that pool does not."""
 
     def lend(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
@@ -163,7 +163,7 @@ class PooledSessions:
         return PostgresSession(connect(parameters), wrapper, parameters)
 
     def take_back(self, wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
-        """Give a connection back. Django sets those of its pool up once, when they are opened."""
+        """Configure a reset session again, as Django does only once, and return it to the pool."""
         session.raw.autocommit = True
         if configure := getattr(wrapper, "_configure_connection", None):
             configure(session.raw)

@@ -45,7 +45,7 @@ class ServerSession:
         """Set the attributes on Django's connection that Django sets when it opens a session."""
 
     def is_alive(self) -> bool:
-        """Return whether the database has not ended the session, without asking it."""
+        """Return false if the server is known to have ended the session. Sends no query."""
         return True
 
     def interrupt(self) -> None:

@@ -33,7 +33,7 @@ _STATE: Final = ", ".join(
 
 
 def _own_references() -> int:
-    """Count how often a connection of ``sqlite3`` refers to itself, and its session to it."""
+    """Return the reference count of a ``sqlite3`` connection that only its session holds."""
     alone = SimpleNamespace(raw=sqlite3.connect(":memory:"))
     try:
         return references(alone)

@@ -1,4 +1,4 @@
-"""Connections of threads that job functions start. Django closes only those of requests."""
+"""Closes the connections of threads that job functions start, which Django never does."""
 
 import os
 import threading

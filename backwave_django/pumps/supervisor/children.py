@@ -67,20 +67,20 @@ class Child:
 
     @property
     def pid(self) -> int:
-        """Its process id."""
+        """The child's process ID."""
         return self._process.pid
 
     @property
     def code(self) -> int | None:
-        """Its exit code: negative for a signal that killed it, ``None`` while it runs."""
+        """The child's exit code: negative if a signal killed it, ``None`` while it runs."""
         return self._process.returncode
 
     def drain(self) -> None:
-        """Ask it to drain. Asking again changes nothing."""
+        """Ask the child to shut down gracefully. Asking again changes nothing."""
         self._ask(_DRAIN)
 
     def end_when_idle(self) -> None:
-        """Ask it to end once it is idle, if its stop rule has not ended it before."""
+        """Ask the child to end once it is idle, unless its stop rule ends it earlier."""
         self._ask(_END_WHEN_IDLE)
 
     def _ask(self, request: bytes) -> None:
@@ -92,7 +92,7 @@ class Child:
         self._process.kill()
 
     def wait(self, *, seconds: float = _KILL_SECONDS) -> bool:
-        """Wait for its end; return whether it came."""
+        """Wait up to ``seconds`` for the child to exit, and return whether it has."""
         try:
             self._process.wait(seconds)
         except subprocess.TimeoutExpired:
@@ -173,7 +173,7 @@ class ParentProcess:
         self._line.try_send(changed=path)
 
     def follow(self, *, drain: Callable[[], object], end_when_idle: Callable[[], object]) -> None:
-        """Do what the parent asks for, on a thread of its own. Call ``drain`` if it dies."""
+        """Obey the parent's requests, on a new thread. Call ``drain`` also if the parent dies."""
 
         def watch() -> None:
             asked = b""

@@ -24,7 +24,7 @@ _NUMBER: Final = struct.Struct("i")
 
 
 class Fork:
-    """A process from the template. It has those methods of ``Popen`` that a ``Child`` uses."""
+    """A process forked by a ``Template``, with the methods of ``Popen`` that ``Child`` uses."""
 
     def __init__(self, reports: socket.socket) -> None:
         self._reports = reports

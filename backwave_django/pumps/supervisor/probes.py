@@ -44,9 +44,10 @@ class ProbeResponse(NamedTuple):
 
 
 class Probes:
-    """Answers for the ``pumps`` pumps in the processes that ``pids`` returns.
+    """Answers health and metrics requests for the processes that ``pids`` returns.
 
-    While ``is_replacing`` returns true, it is no fault that pumps are missing.
+    ``pumps`` is how many pumps must be running. Fewer are enough while ``is_replacing`` returns
+    true.
     """
 
     def __init__(
@@ -101,7 +102,6 @@ class Probes:
 
 
 class _Handler(BaseHTTPRequestHandler):
-    """Answers GET and HEAD."""
 
     probes: ClassVar[Probes]
     timeout = REQUEST_TIME.total_seconds()  # a client that reads nothing must not keep a thread
@@ -124,7 +124,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 class _Server(ThreadingHTTPServer):
-    """Has a limit on connections, and stops reading from each at its deadline."""
+    """An HTTP server that limits its connections, and the time in which each sends its request."""
 
     request_queue_size = MAX_CONNECTIONS
 

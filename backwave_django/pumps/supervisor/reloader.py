@@ -53,7 +53,7 @@ def _job_modules() -> Iterator[Path]:
 
 
 def watch_files(report: Callable[[str], None]) -> None:
-    """Watch the files of this process as ``runserver`` does, and report what needs a restart.
+    """Watch this process's files as ``runserver`` does, and ``report`` each that needs a restart.
 
     The parent does not know the modules that job functions import while they run.
     """

@@ -65,7 +65,7 @@ class ProcessSlot(Struct, eq=False):
     was_ready: bool = False
 
     def died(self, *, at: float, had_started: bool = True) -> bool:
-        """Note a death; return whether there were too many within a minute, or at the start."""
+        """Note a child's death and plan its restart. Return true if too many have died."""
         self.failed_starts = 0 if had_started else self.failed_starts + 1
         wait = self.restarts.wait_after(at=at) if self.failed_starts < MAX_DEATHS else None
         self.start_at = None if wait is None else at + wait
@@ -198,14 +198,14 @@ class Supervisor:
             slot.child.end_when_idle()
 
     def _is_busy(self, child: Child) -> bool:
-        """Renew the lease of a silent child's job, and return whether it has one."""
+        """Renew the lease of a silent child's job, and return whether it is running a job."""
         may_wait = self._plan.prefork is not None and self._clock.mark() < self._kill_at
         if not (may_wait and child.has_reported):
             return False
         return self._renew(child.pid, self._plan.groups[0].lease_duration)
 
     def _over(self, child: Child) -> None:
-        """Report the exit before recovering jobs, so the restart need not wait.
+        """On the child's thread, report its exit, and then recover its jobs, which may be slow.
 
         Runs on the child's thread.
         """

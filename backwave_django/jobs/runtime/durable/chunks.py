@@ -1,4 +1,4 @@
-"""Rows in chunks, each of which is committed with the position after it.
+"""``ctx.chunks()``: rows in chunks, each of which is committed with the position after it.
 
 A loop gives each row once, across attempts, or it is refused before its first chunk. So each loop
 has a position of its own, and each position has a digest that tells whether it belongs to the rows
@@ -62,7 +62,7 @@ _OTHER_ROWS: Final = (
 
 
 class ChunkLoops:
-    """The ``ctx.chunks()`` loops of one attempt. Those without a name are known by their order."""
+    """The ``ctx.chunks()`` loops of one attempt. Loops without a name are numbered in order."""
 
     def __init__(self, checkpoints: Checkpoints) -> None:
         self._checkpoints = checkpoints
@@ -72,7 +72,7 @@ class ChunkLoops:
     def begin(
         self, rows: Iterable[Any], size: int, *, name: str | None, report: _Report
     ) -> Iterator[AbstractContextManager[list[Any]]]:
-        """Return blocks that give up to ``size`` rows each, from the saved position on."""
+        """Return one context manager for each chunk of ``size`` rows after the saved position."""
         if type(size) is not int or size < 1:
             raise InvalidOption("size", size, "must be a whole number, 1 or more")
         saved_as = self._next_unnamed() if name is None else self._checked_name(name)
@@ -107,7 +107,7 @@ class ChunkLoops:
         return self._blocks(_reporting(pages, report, done=done, total=total), name=saved_as)
 
     def _next_unnamed(self) -> str:
-        """Return the next place, leaving out those of loops in calls that a replay skips."""
+        """Return the key of the next unnamed loop. Skips loops inside calls that a replay skips."""
         checkpoints, call = self._checkpoints, running_call.get()
         while True:
             self._unnamed += 1
@@ -162,7 +162,7 @@ def _reporting(
 
 
 def _read_position(position: object, kind: str) -> Any:
-    """Return where to begin, or ``None``. Refuses a position that something else saved."""
+    """Return the row count or key in a saved position. Refuses one that ``chunks`` did not save."""
     if position is None:
         return None
     if not isinstance(position, dict) or position.keys() != {kind}:
@@ -175,7 +175,7 @@ def _read_position(position: object, kind: str) -> Any:
 
 
 def _sort(rows: Iterable[Any], *, is_unchecked: bool) -> list[Any]:
-    """Return the items of a set in an order that each process finds."""
+    """Return the items of a set sorted, so that each process gets the same order."""
     if is_unchecked:
         raise UsageError(
             "chunks() cannot continue a set whose order was not saved: "
@@ -188,7 +188,7 @@ def _sort(rows: Iterable[Any], *, is_unchecked: bool) -> list[Any]:
 
 
 def _closing(rows: Iterable[Any], pages: _Pages) -> _Pages:
-    """Yield ``pages``, and close a generator of rows that are refused.
+    """Yield ``pages``. If they raise ``UsageError``, close the generator ``rows``.
 
     Otherwise the garbage collector closes the cursor of ``iterator()`` during another job.
     """
@@ -246,7 +246,7 @@ def _check_compound(
 
 
 def _order_by_key(rows: QuerySet[Any]) -> QuerySet[Any]:
-    """Return the queryset in the order of its primary key, if a filter on that can continue it."""
+    """Return the queryset ordered by primary key. Raises ``UsageError`` if it cannot be paged."""
     query = rows.query
     has_window = any(each.contains_over_clause for each in query.annotations.values())
     for is_refused, problem in (
@@ -266,7 +266,7 @@ def _order_by_key(rows: QuerySet[Any]) -> QuerySet[Any]:
 def _read_by_key(
     ordered: QuerySet[Any], size: int, *, after: Any, digest: int, given: int | None
 ) -> _Pages:
-    """Yield the rows after a key. ``given`` counts those before it, if the position says that."""
+    """Yield chunks of the rows after the key ``after``. ``given`` counts earlier rows, if known."""
     while found := list((ordered if after is None else ordered.filter(pk__gt=after))[: size + 1]):
         chunk = found[:size]
         after = chunk[-1].pk

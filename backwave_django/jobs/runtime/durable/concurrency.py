@@ -1,7 +1,7 @@
 """The steps of an async job, which may run beside each other in several tasks.
 
-A step that cannot continue yet parks its task. A conductor lets one parked task continue at a time,
-and waits until the others have reacted. It chooses in this order:
+A step that cannot continue yet suspends, or *parks*, its task. The ``Conductor`` lets one parked
+task continue at a time, and waits until the other tasks have reacted. It chooses in this order:
 
 1. steps that an earlier attempt has finished, in the order in which they were saved, so that the
    first of two events is also the first in each replay;
@@ -44,7 +44,8 @@ from backwave_django.logs import warn_in_job as warn
 
 T = TypeVar("T")
 
-#: A task that works this long without a step is taken for a ticker, and holds up no other task.
+#: A task that works this long without a step counts as a background task, and holds up no other
+#: task.
 BACKGROUND_SECONDS = 5.0
 #: The attempt fails if its waits are still held up by such a task after this long.
 HELD_UP_SECONDS = 30.0
@@ -56,7 +57,7 @@ _TURNS: Final = 6
 
 
 class _Parked(Struct, eq=False):
-    """A step whose task waits for ``go``. ``saved_as`` is its place among the saved steps."""
+    """A step whose task is suspended until ``go`` is set. ``saved_as`` is its saved row's ID."""
 
     go: asyncio.Future[None]
     saved_as: int | None
@@ -64,7 +65,7 @@ class _Parked(Struct, eq=False):
 
 
 class Conductor:
-    """Runs the async steps of one attempt, on one event loop."""
+    """Decides in which order the async steps of one attempt continue, on one event loop."""
 
     def __init__(
         self, checkpoints: Checkpoints, calls: Calls, waits: Callable[[], Waits], signals: Signals
@@ -92,17 +93,17 @@ class Conductor:
         self._has_cancelled = False
 
     async def remember(self, name: str, make: Callable[[], Awaitable[T]], site: Site) -> Any:
-        """See ``JobContext.aremember``."""
+        """Return the saved answer of ``name``, or await ``make()`` and save its answer."""
         with self._ending_together():
             return await self._remember(name, make, site)
 
     async def wait(self, begin: Callable[[], Begun]) -> Any:
-        """Return the result of the wait that ``begin`` reaches."""
+        """Start a wait by calling ``begin``, and return its result once it is over."""
         with self._ending_together():
             return await self._wait(begin)
 
     async def checkpoint(self, save: Callable[[], None]) -> None:
-        """See ``JobContext.acheckpoint``."""
+        """Call ``save`` on a thread, to save a position."""
         with self._ending_together():
             await self._store(save)
 
@@ -239,7 +240,7 @@ class Conductor:
                 self._cancel_function()
 
     async def _conduct(self) -> None:
-        """Let parked steps continue until there are none. Raises what ends the attempt."""
+        """Let parked steps continue until none is left. Raises if the attempt must end."""
         pause = _FIRST_PAUSE_SECONDS
         while self._parked:
             working = await self._settle()
@@ -265,7 +266,7 @@ class Conductor:
                 raise await self._store(self._waits().suspend, waits)
 
     async def _settle(self) -> set[Task]:
-        """Let the tasks react to what has happened, and return those that are working."""
+        """Let the event loop run until the tasks have reacted. Return the tasks that still work."""
         before = None
         while True:
             for _turn in range(_TURNS):
@@ -304,7 +305,7 @@ class Conductor:
         return self._choose_wait(parked, is_idle=not (working or self._calling))
 
     def _has_races(self) -> bool:
-        """Return whether the order of a replay is worth waiting for tasks that work."""
+        """Return whether the job has saved waits or marks, so the order of its replay matters."""
         rows = self._checkpoints.saved.rows
         return WAITING in rows or any(name.startswith(MARK_PREFIXES) for name in rows)
 
@@ -360,7 +361,7 @@ class Conductor:
         return bool(needed)
 
     def _refuse_timeouts(self, waits: list[Begun], among: set[Task]) -> None:
-        """Refuse to sleep through a timeout of asyncio, which would start again at each wake."""
+        """Refuse a wait inside a shorter asyncio timeout, which each attempt would restart."""
         seconds, now = tasks.next_timeout(among), self._waits().now()
         ends = [(b.wait.until - now).total_seconds() for b in waits if b.wait.until is not None]
         if seconds is not None and seconds < min(ends, default=inf):

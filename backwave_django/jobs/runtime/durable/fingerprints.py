@@ -1,4 +1,4 @@
-"""Tells whether compound rows, such as tuples and dicts, are still those that a loop has processed.
+"""Checks that ``chunks()`` gets the same rows again, if they are compound, such as tuples or dicts.
 
 Their values may change between attempts: the job updates them, or somebody corrects a line. That
 must not be taken for rows that have moved. So each field has its own digest, and a loop continues
@@ -43,7 +43,7 @@ class Fingerprint:
         self._recent: deque[list[str]] = deque(maxlen=_SAMPLE)
 
     def add(self, row: object) -> None:
-        """Take in the next row."""
+        """Add the next row to the digests."""
         fields = _fields_of(row)
         pairs = zip_longest(fields, self._fields)
         self._fields = [_digest(text or "", before or 0) for text, before in pairs]
@@ -51,7 +51,7 @@ class Fingerprint:
         self._count += 1
 
     def state(self) -> dict[str, Any]:
-        """Return what a position keeps of the rows so far."""
+        """Return the digests of the rows so far, to be saved with a position."""
         ahead = None
         if isinstance(self._listed, list | tuple):
             rows = self._listed[self._count : self._count + _NEAR]
@@ -60,9 +60,10 @@ class Fingerprint:
         return {"fields": self._fields, "last": last, "next": ahead, "length": self._length}
 
     def doubt(self, saved: Mapping[str, Any], following: Sequence[Any]) -> str | None:
-        """Return why the rows may not be the ``saved`` ones: "" if they are, None if they are not.
+        """Compare the rows that were read so far with the ``saved`` state.
 
-        ``following`` are the rows with which the loop would continue.
+        Returns ``""`` if they are the same rows, ``None`` if they are not, and otherwise the reason
+        why that is uncertain. ``following`` are the rows with which the loop would continue.
         """
         now = self.state()
         rows = [*self._recent, *map(_fields_of, following[:_SAMPLE])]
@@ -111,7 +112,7 @@ def _fields_of(row: object) -> list[str]:
 
 
 def _members(value: Any) -> Sequence[Any] | None:
-    """Return the values in a container or an object, in an order that each process finds."""
+    """Return the values in a container or an object in a stable order, or ``None`` for a scalar."""
     if isinstance(value, str | int | float | None):
         return None
     if isinstance(value, list | tuple):

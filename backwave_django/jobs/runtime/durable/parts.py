@@ -1,4 +1,4 @@
-"""The jobs of a gather: the calls that make them, and how they had ended when it returned."""
+"""The parts of a ``ctx.gather``: the jobs that it enqueues, and a saved copy of how they ended."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
@@ -56,7 +56,7 @@ def skip_batch(calls: Iterable[Any]) -> dict[int, object]:
 
 
 def iterators_of(calls: object, depth: int = 3) -> dict[int, object]:
-    """Return the iterators that lazy ``calls`` would read from, by their IDs."""
+    """Return the iterators that a generator of calls would read from, by their ``id()``."""
     if not depth or not isinstance(calls, Iterator):
         return {}
     found: dict[int, object] = {id(calls): calls}
@@ -69,7 +69,7 @@ def iterators_of(calls: object, depth: int = 3) -> dict[int, object]:
 
 
 class EndedParts(Struct, frozen=True):
-    """The marks with a copy of gathered jobs, which an operator may requeue or delete later."""
+    """A copy of gathered jobs to save, because an operator may requeue or delete them later."""
 
     name: str
     records: Sequence[JobRecord]

@@ -1,4 +1,4 @@
-"""The steps of one attempt, and how they change the way in which its function has ended."""
+"""The steps of one attempt, and how they can override its function's result or exception."""
 
 import asyncio
 from contextlib import suppress
@@ -34,7 +34,7 @@ class Steps:
 
     @property
     def conductor(self) -> Conductor:
-        """The async steps on the running loop. A sync job may run one loop after another."""
+        """The ``Conductor`` of the running event loop. A sync job may run several in turn."""
         if self._conductor is None or self._conductor.loop is not asyncio.get_running_loop():
             self._conductor = Conductor(
                 self.checkpoints, self.calls, lambda: self.waits, self._signals
@@ -42,7 +42,7 @@ class Steps:
         return self._conductor
 
     def after_return(self) -> None:
-        """Raise if the function has returned although it must not succeed."""
+        """Raise if the function has returned although a step had ended its attempt."""
         ending = self.checkpoints.ending
         if isinstance(ending, Suspended):
             raise CannotReplay(
@@ -54,7 +54,7 @@ class Steps:
         self.checkpoints.check_no_wait_is_skipped()
 
     def after_error(self, error: BaseException) -> None:
-        """Raise what has really ended the attempt, if that is not ``error``."""
+        """Handle the ``error`` of the function. Raises instead if a step had ended the attempt."""
         ending = self.checkpoints.ending
         if self.calls.held_back:
             is_cancelled = self._signals.cancel_reason is CancelReason.OPERATOR

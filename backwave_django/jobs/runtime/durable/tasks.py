@@ -1,4 +1,4 @@
-"""What the asyncio tasks of an attempt are doing: working, or waiting only for each other.
+"""Tells whether an attempt's asyncio tasks are working, or only waiting for each other.
 
 asyncio has no public way to tell. Its tasks have had the attributes used here since Python 3.4.
 Whatever is not recognised counts as working, which costs time but no correctness.
@@ -55,7 +55,7 @@ def is_on_thread(task: Task) -> bool:
 
 
 def is_awaited(task: Task) -> bool:
-    """Return whether anything waits for a task, beyond a set that drops it at its end."""
+    """Return whether anything awaits ``task``, other than a callback that drops it from a set."""
     callbacks = getattr(task, "_callbacks", None) or ()
     return any(getattr(callback, "__name__", "") != "discard" for callback, _context in callbacks)
 

@@ -1,4 +1,4 @@
-"""Waits that hold no slot: for a time, for an event, and for other jobs.
+"""Waits that free their worker: for a time, for an event, and for other jobs.
 
 A wait saves what it waits for, and ends the attempt as a snooze. The next attempt starts from the
 top of the function, and finds each wait by its name. A wait that is found ignores its arguments.
@@ -63,15 +63,15 @@ class Call(Protocol[R_co]):
     """A call to enqueue later: ``resize.s(42)``."""
 
     def enqueue(self) -> JobHandle[R_co]:
-        """Make the call once."""
+        """Enqueue one job."""
 
     def new_step(self) -> NewJob:
-        """Return the job of the call, which is not stored."""
+        """Build the job, without storing it."""
 
 
 @runtime_checkable
 class _WaitStore(Protocol):
-    """What waits need beyond checkpoints. The store of a direct call does not have it."""
+    """The methods that waits need from a ``CheckpointStore``. A direct call does not have them."""
 
     def now(self) -> datetime:
         """Return the time by the pump's clock."""
@@ -81,9 +81,10 @@ class _WaitStore(Protocol):
 
 
 class Begun(Struct, eq=False):
-    """A wait that the job function has reached, with what is known of its end.
+    """A wait that the job function has reached, with the event or jobs that may end it.
 
-    ``parts`` are the jobs of a gather, as last read. ``is_fixed`` means that they are a copy.
+    ``parts`` are the jobs of a gather, as last read. With ``is_fixed``, they come from a saved
+    copy.
     """
 
     wait: Wait
@@ -119,7 +120,7 @@ class Waits:
         self.now: Final = self._store.now
 
     def begin_snooze(self, name: str, until: object) -> Begun:
-        """Reach the wait of ``JobContext.snooze``."""
+        """Start the wait of ``ctx.snooze``, or find the one that an earlier attempt started."""
         saved = self._begin(WaitKind.SNOOZE, name)
         if saved is not None:
             return Begun(_read_timed(WaitKind.SNOOZE, name, saved))
@@ -129,7 +130,7 @@ class Waits:
         return Begun(wait)
 
     def begin_wait_for(self, name: str, timeout: object) -> Begun:
-        """Reach the wait of ``JobContext.wait_for``."""
+        """Start the wait of ``ctx.wait_for``, or find the one that an earlier attempt started."""
         saved = self._begin(WaitKind.EVENT, name)
         event = self._checkpoints.take(event_key(name))
         if saved is not None:
@@ -145,7 +146,7 @@ class Waits:
         return Begun(wait, event)
 
     def begin_gather(self, name: str, calls: Iterable[Any]) -> Begun:
-        """Reach the wait of ``JobContext.gather``."""
+        """Enqueue the jobs of ``ctx.gather``, or find those that an earlier attempt enqueued."""
         saved = self._begin(WaitKind.GATHER, name)
         wait = Wait(WaitKind.GATHER, name)
         if saved is None:
@@ -162,7 +163,7 @@ class Waits:
         return Begun(wait, parts=_read_parts(ids))
 
     def wait(self, begun: Begun) -> Any:
-        """Return the result of a wait that is the only one. Ends the attempt if it is not over."""
+        """Return the result of a wait in a sync job. Ends the attempt if the wait is not over."""
         if begun.ended_at(self.now()) is None:
             raise self.suspend([begun])
         return self.finish(begun)
@@ -252,7 +253,7 @@ class Waits:
         self._checkpoints.save(Checkpoint(kind.key(name), text), differs=True)
 
     def _time_out(self, key: str) -> str:
-        """Save the timeout, unless the event gets there first. Return the value that is saved."""
+        """Save the timeout, unless the event was saved first. Return the value that is saved."""
         checkpoints = self._checkpoints
         # As progress, this would lock the job, which a sender does before it saves its event.
         with checkpoints.saving(with_marks=False):
@@ -276,6 +277,6 @@ def _read_parts(ids: Sequence[UUID]) -> Sequence[JobRecord]:
 
 
 def _with_last_part(begun: Begun) -> Wait:
-    """Return a wait that names the part which will probably end last, if it has parts."""
+    """Return the wait with ``part`` set to the gathered job that will probably end last, if any."""
     left = [(part.due_at, part.id) for part in begun.parts if part.terminal_at is None]
     return replace(begun.wait, part=max(left)[1]) if left else begun.wait
