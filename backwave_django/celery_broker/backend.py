@@ -100,7 +100,7 @@ class Backend(KeyValueStoreBackend):
         on_interval: Callable[[], object] | None = None,
         **_options: Any,
     ) -> Iterator[tuple[str, Any]]:
-        """Yield the results of tasks as they end. Polls often at first, then each ``interval``."""
+        """Yield the results of tasks as they end. Polls often at first, then every ``interval``."""
         seen: dict[str, bytes | None] = dict.fromkeys(task_ids)
         began, pause, never = time.perf_counter(), _FIRST_POLL_SECONDS, threading.Event()
         while True:

@@ -1,4 +1,4 @@
-"""``beat_schedule`` as schedules. Each run publishes its task as ``celery beat`` would."""
+"""Runs Celery's ``beat_schedule`` as schedules, which publish tasks as ``celery beat`` does."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def _needs_cleanup(app: Any) -> bool:
 
 
 def _zone(rule: Any, app: Any) -> Any:
-    """Return the time zone of a rule. Before Celery 5.7, a ``nowfun`` can give it its own."""
+    """Return the time zone of a beat rule: the app's, or before Celery 5.7 its ``nowfun``'s."""
     if getattr(rule, "nowfun", None) is None or celery.VERSION >= (5, 7):
         return app.timezone
     return rule.nowfun().tzinfo or app.timezone

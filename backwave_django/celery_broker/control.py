@@ -71,7 +71,7 @@ def purge(queue: str) -> int:
 
 
 def count_due(queue: str) -> int:
-    """Return the length of one of Celery's queues. As on Redis, later tasks are not in it."""
+    """Return how many tasks are due in a queue. As on Redis, delayed tasks do not count."""
     try:
         return tables.count_due(PREFIX, queue_name(main_app(), queue), now=ports.get_ports().now())
     except DatabaseError:

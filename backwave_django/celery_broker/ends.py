@@ -1,4 +1,4 @@
-"""The ends of tasks that Celery's tracer never sees: cancelled, expired, timed out or lost.
+"""Tells Celery about tasks that end outside its tracer: cancelled, expired, timed out or lost.
 
 An observer calls the same methods of the task's ``Request`` as a worker's main process. So Celery
 itself decides, by the task's options, about results, hooks, errbacks, chords and another run.

@@ -34,7 +34,7 @@ class CeleryJob(JobType[..., Any]):
         self.task: Final = task
 
     def decode(self, payload: str, version: int) -> Call:  # noqa: ARG002 - messages have none
-        """Return the message. Celery itself reports arguments that do not fit."""
+        """Return a call with the job's Celery message. Celery itself checks the arguments."""
         return Call((Message.from_payload(payload),), {})
 
     def _time_limit(self, payload: Callable[[], str]) -> timedelta | None:

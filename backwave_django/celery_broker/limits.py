@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 
 def until_terminated(call: Callable[[], T], ctx: JobContext) -> T:
-    """Return the result of ``call``. Interrupts it if its job is cancelled."""
+    """Return the result of ``call``, but interrupt it if the job of ``ctx`` is cancelled."""
     signals, termination = ctx.signals, _Termination(ctx.job_id)
     others = signals.interrupt
 

@@ -1,4 +1,4 @@
-"""A task's message as the payload of a job, and the names under which tasks are stored.
+"""Stores a Celery message as a job's payload, and builds the keys for marks about tasks.
 
 Arguments in JSON are stored as those of any job, so that operators can read them. Any other body is
 stored as it came. Only ``Message.request`` decodes it, under the app's ``accept_content``.
@@ -185,7 +185,7 @@ class Message(Struct, frozen=True, kw_only=True):
         return request
 
     def instant(self, header: str, app: Any) -> datetime | None:
-        """Return ``eta`` or ``expires``. As in a worker, a naive one is in the app's time zone."""
+        """Return the header ``eta`` or ``expires``. A naive time is in the app's time zone."""
         text = self.headers.get(header)
         if text is None:
             return None

@@ -101,7 +101,7 @@ def _elsewhere(task_name: str) -> JobType[..., Any]:
 
 
 def _any_call(*_args: object, **_kwargs: object) -> None:
-    """Stand for a function that is not known here. No pump calls this."""
+    """Do nothing. This stands in for a task that this process lacks, and is never called."""
 
 
 def _new_job(

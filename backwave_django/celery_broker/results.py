@@ -170,7 +170,7 @@ def _number(value: Any) -> int | None:
 def _wait(
     original: Callable[..., Any], result: Any, timeout: Any = None, *args: Any, **kwargs: Any
 ) -> Any:
-    """Let a harness run the task first, and refuse a wait that cannot end."""
+    """Wait for a result. A harness runs the task first. Raises if the wait can never end."""
     advance = ports.get_ports().advance
     if advance is not None and not _has_ended(result):
         patience = _WITHOUT_TIMEOUT if timeout is None else timedelta(seconds=timeout)
@@ -185,9 +185,10 @@ def _wait(
 
 
 def _reads_snapshot(backend: Any) -> bool:
-    """Return whether the open transaction hides later results. A check rules that out on MySQL."""
+    """Return whether the open transaction cannot see results that are stored later."""
     connection = jobs_connection()
     is_in_database = hasattr(backend, "is_backwave") or hasattr(backend, "TaskModel")
+    # On MySQL, a system check demands READ COMMITTED.
     if not (is_in_database and connection.in_atomic_block) or connection.vendor == "mysql":
         return False
     if connection.vendor == "sqlite":

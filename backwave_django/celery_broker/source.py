@@ -50,7 +50,7 @@ def install() -> None:
 
 
 class _OwnResults:
-    """A router that keeps ``django-db`` from asking a replica while a task ends.
+    """A database router that keeps django-celery-results from reading a replica as a task ends.
 
     The last member of a chord reads all results, and its own is not committed yet.
     """
@@ -79,7 +79,7 @@ def _purge() -> None:
 
 
 class Tasks:
-    """The tasks of the apps that use Backwave. Implements ``jobs.declare.registry.Source``."""
+    """Supplies the registry with the tasks of the Celery apps that use Backwave."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()

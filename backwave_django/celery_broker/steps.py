@@ -64,7 +64,7 @@ def end_mark(job_id: UUID) -> str:
 
 
 def has_next_steps(request: Any) -> bool:
-    """Return whether anything waits for the success of this request."""
+    """Return whether a chain, a chord or a callback follows this Celery request."""
     return any(request.request_dict.get(each) for each in ("chain", "chord", "callbacks"))
 
 
@@ -195,7 +195,7 @@ def _count_members_once(backend: Any) -> None:
 def _count(
     backend: Any, original: Callable[..., object], request: Any, state: str, *args: Any, **more: Any
 ) -> None:
-    """Count a member's end for ``django-db``. From the first failure on, keep the chord's header.
+    """Count a chord's member for ``django-db``. After a failure, keep a copy of the header.
 
     The backend deletes the header with its counter, although a requeued member may still end.
     """

@@ -26,7 +26,7 @@ _replies: Final[dict[str, deque[dict[str, Any]]]] = {}
 
 
 def _is_json(value: object) -> bool:
-    """Return whether Redis would carry a value. Kombu's JSON also has UUIDs, dates and decimals."""
+    """Return whether Kombu can write ``value`` as JSON, as it would for Redis."""
     if isinstance(value, str | int | float | None):
         return True
     try:

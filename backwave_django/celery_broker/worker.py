@@ -31,7 +31,7 @@ _PROCESS: Final = HOSTNAME if VERSION >= (5, 7) else None
 
 
 class Worker:
-    """The sender of a worker's signals, and the parent of its boot steps."""
+    """A stand-in for Celery's worker, as the sender of signals and the parent of boot steps."""
 
     hostname = HOSTNAME
     pool_cls = "threads"
@@ -141,7 +141,7 @@ def _surroundings(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[None
 
 @contextmanager
 def running(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[Notice]:
-    """Send the signals of a worker's main process, those of a process of its pool, or both."""
+    """Send Celery's start and end signals around the block, for a main or a pool process."""
     worker = prepare(app)
 
     @cache

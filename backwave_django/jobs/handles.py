@@ -64,7 +64,7 @@ _MAX_POLL_SECONDS: Final = 0.5
 
 
 class _NoOutput:
-    """A type that no job function returns, so only ``JobHandle[Any]`` matches a handle of it."""
+    """A type for the overloads of ``Output``: only ``JobHandle[Any]`` matches a handle of it."""
 
 
 class Output:
@@ -154,7 +154,7 @@ class JobHandle(Generic[R_co]):
 
     @property
     def record(self) -> JobRecord:
-        """All fields of the job that were last read. Raises ``JobGone``."""
+        """The job's ``JobRecord``, as last read. Raises ``JobGone``."""
         if self._record is None:
             self.refresh()
         assert self._record is not None
@@ -226,7 +226,7 @@ class JobHandle(Generic[R_co]):
         actor: str,
         reason: str = "",
     ) -> ActionAnswer:
-        """Run a job again that has ended without success, with all attempts available.
+        """Run a job again that ended without success. It gets all its attempts back.
 
         The job continues from its saved position, unless you pass ``from_beginning``. ``from_step``
         names a remembered call or a wait: the job repeats it and all later ones. ``actor`` is as
@@ -329,7 +329,6 @@ class JobHandle(Generic[R_co]):
             )
 
     def _set_record(self, record: JobRecord) -> Self:
-        """Store a record of the job, and return this handle."""
         self._record, self._state = record, record.state
         return self
 

@@ -87,7 +87,7 @@ def read_id(value: object, *, option: str) -> UUID:
 
 
 def task_id_of(publisher: UUID) -> str:
-    """Return the ID of the Celery task that a job publishes for ``beat_schedule``."""
+    """Return the Celery task ID that the ``beat_schedule`` job ``publisher`` gives its task."""
     return str(uuid5(publisher, "task"))
 
 

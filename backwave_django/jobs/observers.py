@@ -108,7 +108,7 @@ class ObserverRegistry:
         return found
 
     def _match(self, wire_name: str, state: JobState) -> tuple[DeclaredObserver, ...]:
-        """Return the declarations that match the job's stored name and its type's name."""
+        """Return the observers of ``state`` whose patterns match this name or its job type's."""
         known = registry.find(wire_name)
         names = {wire_name} if known is None else {wire_name, known.wire_name}
         declared = self._declared

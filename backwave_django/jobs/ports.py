@@ -128,7 +128,7 @@ class PastAttempt(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobHistory:
-    """One job with its arguments and attempts, oldest first.
+    """A job with its arguments and its attempts. The oldest attempt comes first.
 
     ``pump_id`` and ``leased_at`` describe the running attempt, and are otherwise ``None``.
 
@@ -168,7 +168,7 @@ class Ancestors(Protocol):
         """Return the job ``wanted``, if ``job_id`` waited for it, even indirectly."""
 
     def ancestors_of(self, job_id: UUID, wire_names: Sequence[str]) -> tuple[JobRecord, ...]:
-        """Return ancestors of a type, at most two: enough to tell whether there is only one."""
+        """Return up to two ancestors with these wire names, to tell whether one is unique."""
 
     def step(self, workflow_id: UUID, name: str) -> UUID | None:
         """Return the ID of the job that is the step ``name`` of a workflow, or ``None``."""
@@ -241,7 +241,7 @@ class Ports(Struct, frozen=True, kw_only=True):
 
     @property
     def ancestors(self) -> Ancestors:
-        """The lookups of a running job's ancestors."""
+        """An object that looks up the ancestors of running jobs."""
         return self.monitor.DatabaseAncestors()
 
     def now(self) -> datetime:

@@ -328,7 +328,7 @@ def describe_schedule(
 
 
 def _declare(declared: DeclaredSchedule) -> None:
-    """Register a schedule, unless it is a tenant's. Warn if ``migrate`` may never see it."""
+    """Register a schedule. Raises inside a tenant, and warns if Django has already started."""
     name = declared.name or declared.call.caller.label
     schema = private_schema()
     # A tenant's request may be the first to import a module. Its schedules are not the tenant's.
@@ -403,7 +403,6 @@ def _call(arguments: object) -> tuple[tuple[Any, ...], dict[str, Any]]:
 
 
 def _rule(cron: object, every: object, timezone: str | None) -> Rule:
-    """Return the rule of a schedule. Raises ``InvalidOption`` if it is not valid."""
     if (cron is None) == (every is None):
         raise InvalidOption("every" if cron is None else "cron", cron, _RULE_HINT)
     if cron is not None and not isinstance(cron, str):

@@ -47,7 +47,7 @@ class StoredMessage(EmailMessage):
         return built
 
     def __getattr__(self, name: str) -> Any:
-        """End the job if a backend asks for a lost attribute, because the mail would differ."""
+        """Raise ``GiveUp`` if a backend reads an attribute that the job could not store."""
         if name in vars(self).get("_lost", ()) and current() is not None:
             raise GiveUp(f"the email backend reads message.{name}, which jobs cannot store")
         raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
@@ -130,7 +130,7 @@ def _size(value: object) -> int:
 
 
 def _header(value: object, name: object) -> Any:
-    """Return the value of a header. Django writes an object, such as an ``Address``, as text."""
+    """Return a header's value in a storable form. An object such as ``Address`` becomes text."""
     if isinstance(value, list):
         return [_header(each, name) for each in value]
     try:

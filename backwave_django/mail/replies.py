@@ -31,7 +31,7 @@ class NotDelivered(BackwaveError, OSError):
 
 
 class Reply(NamedTuple):
-    """The last answer about one recipient. ``code`` is that of SMTP, or the provider's status."""
+    """The server's last reply for one recipient, with an SMTP code or a provider's status."""
 
     state: Literal["sent", "waiting", "refused"]
     code: int | str

@@ -81,7 +81,7 @@ def deliver(backend: Any, message: EmailMessage, replies: Replies) -> int:
 
 
 class _Dialogue:
-    """Collects the replies of one call of a backend, and leaves the ``settled`` addresses out."""
+    """Collects the SMTP replies during one send, and skips the ``settled`` recipients."""
 
     def __init__(self, backend: Any, *, settled: Collection[str]) -> None:
         self.replies: dict[str, Reply] = {}

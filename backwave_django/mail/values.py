@@ -1,4 +1,4 @@
-"""The values of a message in forms that jobs can store, and back.
+"""Converts the values of a message to forms that jobs can store, and back.
 
 A value that the payload codec takes stays as it is. Any other becomes a dict with the key ``KIND``.
 """

@@ -28,7 +28,7 @@ class Clock(Protocol):
         """Return the monotonic time in seconds."""
 
     def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
-        """Adjust to the time in a response, read between ``sent_at`` and ``received_at``.
+        """Adjust to ``database_clock``, read between ``sent_at`` and ``received_at``.
 
         Returns false, and changes nothing, if the two clocks differ by over a second: the caller
         then measures again and calls ``adopt``.
@@ -58,7 +58,7 @@ class SystemClock:
         return time.monotonic() if _LINE is None else time.clock_gettime(_LINE)
 
     def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
-        """Adjust to the time in a response. Return false if it must be measured again.
+        """Adjust to ``database_clock``. Return false if it is too far off to be trusted.
 
         The database read its clock between ``sent_at`` and ``received_at``, which gives two bounds
         for the offset. An offset within them is left alone, so that time runs evenly.
@@ -74,7 +74,7 @@ class SystemClock:
         return True
 
     def adopt(self, database_clock: datetime, *, sent_at: float, received_at: float) -> None:
-        """Follow the database's clock from now on, assuming that it was read halfway."""
+        """Follow ``database_clock``, assuming that it was read halfway between both marks."""
         self._offset = database_clock.timestamp() - (sent_at + received_at) / 2
         self._measured = True
 

@@ -39,7 +39,7 @@ def _reset_sigterm() -> None:
 
 
 def end_if_forked(process: int) -> None:
-    """Exit if this process is a fork of ``process``, in which the job function has returned.
+    """Exit if this is a fork of the pid ``process``. Call it after a job function returns.
 
     Such a fork is a copy of a worker. It would report the attempt a second time and wait for jobs
     forever. It would also close connections that its parent still uses.

@@ -2,6 +2,7 @@
 
 import os
 import socket
+from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
 
@@ -33,11 +34,16 @@ class Identity(Struct, frozen=True, kw_only=True):
 
 def this_process() -> Identity:
     """Return the identity of this process."""
+    boot_id = pid_namespace = ""
+    with suppress(OSError):
+        boot_id = _BOOT_ID.read_text().strip()
+    with suppress(OSError):
+        pid_namespace = str(_PID_NAMESPACE.stat().st_ino)
     return Identity(
         hostname=socket.gethostname(),
         pid=os.getpid(),
-        boot_id=_boot_id(),
-        pid_namespace=_pid_namespace(),
+        boot_id=boot_id,
+        pid_namespace=pid_namespace,
         version=metadata.version("backwave-django"),
     )
 
@@ -75,17 +81,3 @@ def _is_zombie(pid: int) -> bool:
         return False
     # The command's name is in parentheses and may contain any character.
     return stat.rpartition(")")[2].split()[:1] == ["Z"]
-
-
-def _boot_id() -> str:
-    try:
-        return _BOOT_ID.read_text().strip()
-    except OSError:
-        return ""
-
-
-def _pid_namespace() -> str:
-    try:
-        return str(_PID_NAMESPACE.stat().st_ino)
-    except OSError:
-        return ""

@@ -119,7 +119,7 @@ current_log: Final[ContextVar[JobLog | None]] = ContextVar("backwave_job_log", d
 
 
 class JobFilter(logging.Filter):
-    """A logging filter that adds the running job's fields to each record, or ``None``.
+    """A logging filter that adds the running job's fields to records, or ``None`` outside jobs.
 
     >>> import logging
     >>> from backwave_django.pumps.joblog import JobFilter
@@ -162,7 +162,7 @@ def keep_log_lines() -> None:
 
 @lru_cache(maxsize=1)
 def _enable_info_in_jobs() -> None:
-    """Wrap two methods of all loggers, once: ``logging`` has no level for one context only."""
+    """Patch ``Logger`` once so that jobs can log ``INFO``: levels cannot differ by context."""
     is_enabled, handle = logging.Logger.isEnabledFor, logging.Logger.handle
 
     def is_wanted(logger: logging.Logger, level: int) -> bool:

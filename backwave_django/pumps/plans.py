@@ -25,7 +25,7 @@ _PREFORK_SHUTDOWN: Final = timedelta(days=7)
 
 
 class NodePlan(Struct, frozen=True, kw_only=True):
-    """The groups that a process runs, in the order given, and when it ends by itself.
+    """The worker groups that a process runs, and the conditions under which it ends.
 
     Above ``max_memory`` bytes, it finishes its jobs and ends, so that its parent replaces it.
     """

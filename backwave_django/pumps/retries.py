@@ -87,7 +87,7 @@ def holds_of(
 
 
 def _lacks_tenant(key: str, tags: str) -> bool:
-    """Return whether a job may belong to a tenant, and its key has none of its carried values."""
+    """Return whether a tenant's job has a limit ``key`` without any of its carried values."""
     found = json.loads(tags) if CARRIED in tags and load_tenants() else {}
     values = [re.escape(str(found[name])) for name in found if name.startswith(CARRIED)]
     return bool(values) and not re.search(rf"(?<![^\W_])({'|'.join(values)})(?![^\W_])", key)

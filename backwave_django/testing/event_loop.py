@@ -58,7 +58,7 @@ class CallingThread:
         """Use the test's connections."""
 
     def leave(self) -> bool:
-        """Keep the test's connections, and take the next call of any attempt."""
+        """Return true, because the attempt may always leave the test's thread."""
         return True
 
     def end(self) -> None:

@@ -1,4 +1,4 @@
-"""Schedules in a harness: which of them run, and from when they count."""
+"""Selects the schedules that run in a harness, and aligns them with its virtual time."""
 
 from datetime import datetime
 from typing import Final

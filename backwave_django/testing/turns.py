@@ -45,7 +45,7 @@ def harness_group() -> GroupSettings:
 
 
 def groups_for(queues: tuple[str, ...]) -> list[GroupSettings]:
-    """Return the settings of one pump for each ``RETRY`` of the groups that serve these queues."""
+    """Return one worker group for each different ``RETRY`` that these queues have."""
     usual = harness_group()
     groups = (usual, *get_config().groups.values())
     by_retry: dict[Retry, list[str]] = {}
@@ -110,7 +110,6 @@ class Round:
         return self._attempts
 
     def _has_work(self) -> bool:
-        """Return whether the driver has more to do at this virtual time."""
         wake_at = self._driver.wake_at
         return not self._dead and wake_at is not None and wake_at <= self._clock.now()
 

@@ -25,8 +25,8 @@ from backwave_django.conf import get_config
 from backwave_django.core.limits.keys import own_keys
 from backwave_django.jobs.declare.registry import MAIL_TYPE
 from backwave_django.jobs.ids import as_id
-from backwave_django.jobs.observers import MARK
 from backwave_django.jobs.runtime.carried import load_tenants
+from backwave_django.jobs.tags import OBSERVES
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.checkpoints import SHORT_RESULT
 
@@ -140,7 +140,7 @@ class JobPage:
         yield from (self._tag(key, job.tags[key]) for key in sorted(job.tags))
 
     def _tag(self, name: str, value: object) -> Fact:
-        if name == MARK and (job_id := as_id(str(value))):
+        if name == OBSERVES and (job_id := as_id(str(value))):
             url = self._admin.row_url(job_id)
             return _("Observed job"), format_html('<a href="{}">{}</a>', url, job_id)
         return _("Tag %(tag)s") % {"tag": name}, value

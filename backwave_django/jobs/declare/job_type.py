@@ -328,7 +328,6 @@ class JobType(Generic[P, R]):
         return position
 
     def _upcaster_into(self, upcasters: dict[int, F], from_version: int) -> Callable[[F], F]:
-        """Return the decorator that adds a function to ``upcasters``."""
         if type(from_version) is not int or from_version < 1:
             raise InvalidDeclaration(
                 f"{self.label}: from_version={from_version!r}: must be a whole number, 1 or more"
@@ -451,7 +450,6 @@ def is_reloaded(new: JobType[Any, Any], old: object) -> bool:
 
 
 def _check(declaration: Declaration, body: JobFunction) -> None:
-    """Raise an error for options that the function does not support."""
     if declaration.atomic and body.is_async:
         raise InvalidDeclaration(
             f"{body.label} is async, so it cannot be atomic: Django's transactions belong "

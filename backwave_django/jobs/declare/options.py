@@ -115,7 +115,7 @@ def _secret(names: object, _name: str) -> tuple[str, ...]:
 
 
 def _imported(value: object, name: str) -> object:
-    """Import dotted paths, because settings cannot import the exceptions of models."""
+    """Import a dotted path, or a list of them. Settings cannot import models' exceptions."""
     if isinstance(value, list | tuple):
         return [_imported(each, name) for each in value]
     try:

@@ -48,23 +48,14 @@ class Prefork(Struct, frozen=True, kw_only=True):
     max_memory: int | None
 
 
-class Source(Protocol):
-    """Supplies Celery's tasks to the registry. They can be imported only once apps are ready."""
+class _Source(Protocol):
+    """The methods of ``celery_broker.source.Tasks``, which supplies Celery's tasks."""
 
-    def load(self) -> None:
-        """Declare all job types and schedules, once."""
-
-    def queues(self) -> set[str]:
-        """Return the queues that Celery's settings name."""
-
-    def prepare(self) -> None:
-        """Prepare a process whose forks will run tasks."""
-
-    def prefork(self) -> Prefork | None:
-        """Return the pool that the project has chosen, or ``None`` for threads."""
-
-    def running(self, *, is_main: bool, runs_tasks: bool) -> AbstractContextManager[Notice]:
-        """Return a context manager that sends Celery's signals for this process's start and end."""
+    def load(self) -> None: ...
+    def queues(self) -> set[str]: ...
+    def prepare(self) -> None: ...
+    def prefork(self) -> Prefork | None: ...
+    def running(self, *, is_main: bool, runs_tasks: bool) -> AbstractContextManager[Notice]: ...
 
 
 class Registry:
@@ -88,7 +79,7 @@ class Registry:
         #: The names of all job types that have had a limit. Jobs of the others need no check.
         self.limited: set[str] = set()
         self._overrides: Callable[[AnyJobType], None] | None = None
-        self.source: Source | None = None
+        self.source: _Source | None = None
 
     def load(self) -> None:
         """Declare Celery's tasks, if Celery is in use. Errors of their imports propagate."""
@@ -117,7 +108,7 @@ class Registry:
             self.limited.update(name for name, found in self._by_name.items() if found.limit)
 
     def add(self, job_type: AnyJobType) -> None:
-        """Register a job type. A module that is loaded again replaces what it declared before.
+        """Register a job type. A reloaded module replaces the job types that it declared.
 
         A name that cannot be derived while Django starts is derived at the first lookup. Raises
         ``DuplicateWireName``, and ``InvalidDeclaration`` for a limit key that another job type
@@ -272,7 +263,7 @@ class Registry:
 
 
 def _is_sibling(new: AnyJobType, old: AnyJobType) -> bool:
-    """Return whether one ``def`` made both functions. A reloaded module has new code objects."""
+    """Return whether a factory made both functions from one ``def``, rather than a reload."""
     ours, theirs = inspect.unwrap(new), inspect.unwrap(old)
     return ours is not theirs and getattr(ours, "__code__", 0) is getattr(theirs, "__code__", 1)
 

@@ -1,1 +1,1 @@
-"""From a call and its options to a new job. Start with ``enqueue``."""
+"""Builds and inserts new jobs from calls and their options. Start with ``enqueue``."""

@@ -115,7 +115,7 @@ class BoundOptions(Generic[P, R]):
 
     @property
     def wire_name(self) -> str:
-        """The name that its jobs are stored under."""
+        """The name that jobs of this type are stored under."""
         return self._target.wire_name
 
     limit = old_attribute(

@@ -2,33 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from inspect import currentframe
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol
 
 from backwave_django.core import habits
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.lifecycle.job import IfDuplicate
+from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
 from backwave_django.core.schedules.rules import Rule
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
+from backwave_django.jobs.handles import JobHandle, R_co
 from backwave_django.jobs.payload.extended_types import SECRET_TAG
 from backwave_django.jobs.runtime.context import runs_event_loop
 from backwave_django.jobs.tags import carrier
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from typing_extensions import TypeVar
-
-    from backwave_django.core.lifecycle.job import NewJob
-    from backwave_django.jobs.handles import JobHandle
-
-    # A bare ``Signature`` is one of any output.
-    R_co = TypeVar("R_co", covariant=True, default=Any)
-else:
-    from typing import TypeVar
-
-    R_co = TypeVar("R_co", covariant=True)
 
 
 class _Caller(Protocol):
@@ -93,7 +80,7 @@ class Signature(Generic[R_co]):
         return self.caller.new_job(self.args, self.kwargs)
 
     def _check_tenant(self) -> None:
-        """Refuse a tenant's call in another schema, where its arguments name other rows."""
+        """Raise ``InvalidOption`` if this call was made in another tenant than the current one."""
         if self._tenant is None or (here := carrier.tenant()) == self._tenant:
             return
         if here is None and runs_event_loop():  # The connections of an event loop have no tenant.

@@ -1,4 +1,4 @@
-"""How the types that JSON lacks are written: an object with one key, the tag.
+"""Writes and reads the types that JSON lacks, each as an object with one key, the *tag*.
 
 ``{"$uuid": "..."}`` is a UUID. Only an object whose one key starts with a dollar is a tag; where a
 dict of the author looks like one, its key is written with one dollar more, and reading takes that

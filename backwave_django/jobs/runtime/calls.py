@@ -82,7 +82,7 @@ class _Raised(Struct):
 
 
 class Calls:
-    """The remembered calls of one attempt."""
+    """Saves and replays the ``ctx.remember`` calls of one attempt."""
 
     def __init__(self, checkpoints: Checkpoints) -> None:
         self._checkpoints = checkpoints
@@ -194,7 +194,7 @@ class Calls:
                 warn_of_dropped_answer(name)
 
     def note_held_back(self, *, is_cancelled: bool) -> None:
-        """Save which calls a cancellation keeps from running, now or while the job waits."""
+        """Save the names of the calls that did not run because of a cancellation or a wait."""
         checkpoints, names = self._checkpoints, list(dict.fromkeys(self.held_back))[:_MOST_NAMED]
         if is_cancelled:
             text = "it was cancelled, so step %s will not run: %s"
@@ -213,7 +213,7 @@ class Calls:
 
     @property
     def has_raised(self) -> bool:
-        """Whether a call has raised, in this attempt or in its replay."""
+        """Whether a remembered call has raised in this attempt, or replayed an exception."""
         return bool(self._raised)
 
     def forget_exceptions(self, error: BaseException) -> None:

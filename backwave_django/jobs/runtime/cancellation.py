@@ -53,7 +53,7 @@ class Signals:
         self._shielded: tuple[asyncio.Task[Any], ...] = ()
 
     def stop(self, max_wait: timedelta) -> None:
-        """Signal that the pump is shutting down, and stops waiting after ``max_wait``."""
+        """Signal that the pump is shutting down, and waits for the job up to ``max_wait``."""
         self._ends_at = time.perf_counter() + max_wait.total_seconds()
         self.stopping = True
         self._wake()
@@ -74,7 +74,7 @@ class Signals:
             self.interrupt(reason)
 
     def wait(self, seconds: float) -> str:
-        """Wait for ``seconds``. Return an empty text, or why the job function must stop instead."""
+        """Wait for ``seconds`` and return ``""``, or return early with the reason to stop."""
         until = time.perf_counter() + seconds
         with _making_conditions:
             changed = self._changed = self._changed or threading.Condition()
@@ -125,7 +125,7 @@ class Signals:
             await self._finish(task, cancel=False)
 
     async def _finish(self, task: asyncio.Task[Any], *, cancel: bool) -> None:
-        """Wait for the end of ``task``. Any stop request but a shutdown's cancels it."""
+        """Wait for ``task`` to end. Cancel it if ``cancel``, or on any stop but a shutdown."""
         while not task.done():
             if cancel or self.timed_out or self.cancel_reason not in {None, CancelReason.DRAIN}:
                 task.cancel()

@@ -71,7 +71,7 @@ def tenant_tags() -> dict[str, TagValue]:
 
 
 def as_operator() -> Any:
-    """Return a context manager in which the jobs of all tenants are within reach."""
+    """Return a context manager that switches to the public schema, to reach all tenants' jobs."""
     tenants = load_tenants()
     return tenants.in_public() if tenants and tenants.private_schema() else ExitStack()
 
@@ -157,7 +157,7 @@ async def aapplied(tags: str) -> AsyncIterator[None]:
 
 @contextmanager
 def _refusing_thread_state(name: str, path: str) -> Iterator[None]:
-    """Raise if the block stores its value in the thread, where other async jobs would see it."""
+    """Raise if the block keeps a carried value in the thread, which async jobs share."""
     read: Callable[[], object] = import_string(path)
     before, on_connections = Context().run(read), _connection_state()
     yield

@@ -1,4 +1,4 @@
-"""Saves a job's positions and steps, and knows when its attempt must save no more.
+"""Saves a job's positions and steps, and stops saving once its attempt has to end.
 
 A step is a remembered call or a wait. Each attempt runs the job function from the top, and gets the
 saved result of each step that an earlier attempt has finished. That is a replay.
@@ -71,7 +71,7 @@ class NoCheckpointStore:
         return transaction.atomic(using=get_config().database)
 
     def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:  # noqa: ARG002 - as on every store
-        """Return nothing: each call begins at the beginning."""
+        """Return no values, so that each direct call starts from the beginning."""
         return ()
 
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:  # noqa: ARG002 - as on every store
@@ -161,7 +161,7 @@ class Checkpoints:
         return block
 
     def check_used(self) -> None:
-        """Raise ``UsageError`` if the last checkpoint was never entered."""
+        """Raise ``UsageError`` if the last ``ctx.checkpoint()`` was not used in a ``with``."""
         if self._unused:
             raise UsageError(
                 "the previous checkpoint saved nothing: use `with ctx.checkpoint(position):`, "
@@ -354,7 +354,7 @@ class Checkpoints:
 
 
 def check_version(saved: int, *, known: int) -> None:
-    """Raise ``SavedByNewerVersion`` for a value that this code may not understand."""
+    """Raise ``SavedByNewerVersion`` if a newer version of the job type has saved a value."""
     if saved > known:
         raise SavedByNewerVersion(
             f"version {saved} of the job type saved the value, this process knows version {known}"

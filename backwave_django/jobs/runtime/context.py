@@ -120,7 +120,7 @@ class JobContext:
 
     @property
     def deadline(self) -> datetime | None:
-        """When the job must have started, or ``None``."""
+        """The latest time at which the job may start, or ``None``."""
         return self._job.deadline
 
     @property
@@ -139,10 +139,11 @@ class JobContext:
 
     @property
     def lease_left(self) -> timedelta:
-        """How long no other pump will run this job, as far as this process knows.
+        """How much longer this attempt holds the job, so that no other pump can run it.
 
-        The value shrinks only while the database cannot be reached. At zero, another pump may have
-        taken over the job. If you call the function directly, the value is ``timedelta.max``.
+        The value is what this process knows, and it shrinks only while the database cannot be
+        reached. At zero, another pump may have taken over the job. If you call the function
+        directly, the value is ``timedelta.max``.
         """
         return timedelta.max if self._lease_left is None else self._lease_left()
 
@@ -253,7 +254,7 @@ class JobContext:
     def chunks(
         self, rows: Iterable[Row], size: int = 500, *, name: str | None = None
     ) -> Iterator[AbstractContextManager[list[Row]]]:
-        """Yield ``rows`` in chunks, each of which is a checkpoint.
+        """Yield ``rows`` in chunks, and save the position after each one.
 
         Use it as ``for chunk in ctx.chunks(rows): with chunk as found:``. A later attempt continues
         after the last chunk that was saved. A queryset is read in the order of its primary key. Any
@@ -440,7 +441,7 @@ def current() -> JobContext | None:
 
 @contextmanager
 def as_current(ctx: JobContext) -> Iterator[None]:
-    """Let ``current()`` return ``ctx``, for code that finishes the work of its job function."""
+    """Make ``current()`` return ``ctx`` inside the block."""
     token = current_context.set(ctx)
     try:
         yield

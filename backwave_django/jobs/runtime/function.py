@@ -139,7 +139,6 @@ async def _await_guarded(coroutine: Any, guard: Guard | None) -> Any:
 
 
 def _find_callable(code: Any) -> Callable[..., Any]:
-    """Return the function to call: ``code`` itself, or the ``run`` method of a class."""
     if inspect.isclass(code):
         called = inspect.getattr_static(code, "run", None)
         if not inspect.isfunction(called):

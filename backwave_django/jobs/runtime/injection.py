@@ -32,8 +32,6 @@ def parameters_of(function: Callable[..., Any], *, follow_wrapped: bool = True) 
 
 
 class _ContextDefault:
-    """The default of a parameter that receives the context."""
-
     def __repr__(self) -> str:
         return "context()"
 
@@ -49,7 +47,7 @@ class _ServiceDefault:
 
 
 def context() -> JobContext:
-    """Use this as a parameter's default, and the parameter gets the job's ``JobContext``.
+    """Return the default for a parameter that receives the job's ``JobContext``.
 
     >>> @backwave.job("count")
     ... def count(ctx=backwave.context()):
@@ -65,7 +63,7 @@ def service() -> Any: ...
 @overload
 def service(kind: type[T], /) -> T: ...
 def service(kind: object = None, /) -> Any:
-    """Use this as a parameter's default, and the parameter gets a service.
+    """Return the default for a parameter that receives a service from ``SERVICES``.
 
     The parameter's annotation, or ``kind``, names the service.
 

@@ -148,7 +148,7 @@ class Parameters:
         return self.signature.bind(*args, **kwargs)
 
     def by_position(self, call: Call, count: int) -> Call:
-        """Return a bound call with its first ``count`` arguments by position again."""
+        """Return ``call`` with its first ``count`` arguments positional instead of named."""
         args, kwargs = list(call.args), dict(call.kwargs)
         for name in self.ordered[: self._places][len(args) : count]:
             if name not in kwargs or name in self._unnamed:
@@ -193,7 +193,7 @@ class Parameters:
     def changed(
         self, call: Call, names: Collection[str], change: Callable[[str, Any], Any]
     ) -> Call:
-        """Return the call with ``change(name, value)`` for the arguments with these names."""
+        """Return ``call`` with each argument in ``names`` replaced by ``change(name, value)``."""
         args = list(call.args)
         for place, name in enumerate(self.ordered[: len(args)]):
             if name in names:

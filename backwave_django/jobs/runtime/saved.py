@@ -18,7 +18,7 @@ class Source(Protocol):
     """Reads the checkpoints of one job."""
 
     def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:
-        """Return the named checkpoints, or all of them without their values. Oldest first."""
+        """Return the checkpoints in ``names``, or else all without their values. Oldest first."""
 
 
 class SavedValues:

@@ -78,7 +78,7 @@ def _restore(pairs: list[tuple[str, Any]]) -> object:
 
 
 def _restore_noted(subject: str, note: dict[str, Any]) -> object:
-    """Return the handle, answer or result that an ID with this note stands for."""
+    """Return the handle, answer or task result that was saved as this ID and ``note``."""
     match note:
         case {"created": bool(created)}:
             return JobHandle(subject, created=created)

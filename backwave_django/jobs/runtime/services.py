@@ -25,8 +25,6 @@ _making: Final = ContextVar("backwave_making_instances", default=False)
 
 
 class _RegistryCache:
-    """Builds the registry when it is first needed, once."""
-
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._registry: svcs.Registry | None = None

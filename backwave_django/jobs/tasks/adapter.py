@@ -104,7 +104,7 @@ def declared_job(task: Task[P, R]) -> JobType[P, R]:
 
 
 def _find_original_task(task: Task[P, R]) -> Task[P, R]:
-    """Return the task that the decorator made, if it exists yet, not a copy from ``using()``."""
+    """Return the task that ``@task`` made, if it exists yet, rather than a ``using()`` copy."""
     found: Any = getattr(sys.modules.get(task.func.__module__), task.func.__name__, None)
     same: Task[P, R] = found if getattr(found, "func", None) is task.func else task
     return same

@@ -53,7 +53,7 @@ class BackwaveTask(Task):  # type: ignore[type-arg]  # Django's own is not gener
 
 @cache
 def _task_class(base: Any) -> type[Task[..., Any]]:
-    """Return ``BackwaveTask``, or its equivalent for the backport beside Django's own tasks."""
+    """Return the task class for ``base``, the ``Task`` of Django or of the backport."""
     if base is Task:
         return BackwaveTask
 

@@ -146,7 +146,7 @@ def finish(result: TaskResult[..., Any], *, status: TaskResultStatus, at: dateti
 
 
 def as_json(value: object) -> Any:
-    """Return a value as Django's tasks read it back from JSON. Raises what Django raises."""
+    """Return ``value`` as it would come back from JSON. Raises as ``normalize_json`` does."""
     return _as_read(normalize_json(value))
 
 
@@ -199,7 +199,7 @@ def _as_enqueued(task: Task[..., Any], record: JobRecord, *, backend: str) -> Ta
 
 
 def copy_unvalidated(task: Task[P, R], **changes: object) -> Task[P, R]:
-    """Return a copy without validation, because its queue may no longer be served."""
+    """Copy a task with ``changes``, without validation: its queue may no longer be served."""
     copy: Task[P, R] = object.__new__(type(task))
     for field in fields(task):
         value = changes.get(field.name, getattr(task, field.name))

@@ -40,9 +40,8 @@ from backwave_django.pumps.attempts.setup import import_urls
 from backwave_django.pumps.clock import SystemClock
 from backwave_django.pumps.identity import memory_bytes
 from backwave_django.pumps.limitations import IS_LINUX, SERVER_TAG
-from backwave_django.pumps.node.leftovers import warn_of_due_jobs
 from backwave_django.pumps.node.node import Node
-from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED
+from backwave_django.pumps.node.shutdown import ABANDONED, DRAINED, warn_of_due_jobs
 from backwave_django.pumps.node.sqlite_guard import refuse_other_pumps
 from backwave_django.pumps.own_process.client import (
     ATTEMPT_OPTION,

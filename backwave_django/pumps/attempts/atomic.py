@@ -125,7 +125,7 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         assignment.committing = True
 
     def _is_too_slow(self, error: StoreError, *, reporting_for: timedelta) -> bool:
-        """Return whether the job function exceeded a server's timeout, as its next run would too.
+        """Return whether the job exceeded the server's transaction timeout, as a retry would.
 
         The report's own idle timeout, ``max_wait``, does not count. Only a frozen process exceeds
         that one, which is not the job's fault.

@@ -90,7 +90,7 @@ class LeasedCheckpoints:
         return tries == 1 or not self._assignment.signals.wait(min(0.1 * tries, 1.0))
 
     def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:
-        """Return the named checkpoints, or all of them without their values. Oldest first."""
+        """Return the checkpoints in ``names``, or else all without their values. Oldest first."""
         return self._store.read_checkpoints(job_id=self._assignment.job.job_id, names=names)
 
     def now(self) -> datetime:

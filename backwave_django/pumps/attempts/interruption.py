@@ -143,7 +143,7 @@ class Interruption:
 
 
 def interrupt_system_calls() -> None:
-    """Let interruptions end the sleeps and reads of the calling thread, which is the main one.
+    """Let an interruption also end blocking calls of the main thread, which must call this.
 
     A signal makes the thread run its handler, and the pending exception is raised there.
     """

@@ -57,7 +57,7 @@ def _limits_of(wire_name: str) -> tuple[Limit, ...]:
 
 
 def refile(assignment: Assignment, clock: Clock) -> bool:
-    """Store the limit key that a job lacks. Return false if it needs none, and may start."""
+    """Store the limit keys that a claimed job lacks. Return false if it lacks none."""
     job, config = assignment.job, assignment.config
     timeout = None if config is None else config.timeout_of(job)
     seconds = _MAX_SECONDS
@@ -113,7 +113,7 @@ def _refile_behind(store: Session, job: LeasedJob, clock: Clock, *, until: float
 
 
 def _key_of(job: LeasedJob | StoredCall, stored: str | None) -> str | None:
-    """Return the new key of a job, or ``None`` if it keeps the ``stored`` one."""
+    """Return a job's new limit key, or ``None`` if it keeps the ``stored`` one."""
     missing = missing_limits(job.wire_name, stored)
     return _joined(job.wire_name, stored, {limit.key: _one_key(job, limit) for limit in missing})
 

@@ -192,7 +192,7 @@ class AttemptRunner:
     def _run_in_own_process(
         self, assignment: Assignment, began: Callable[[], object]
     ) -> e.AttemptEnded | None:
-        """Run the attempt in its own process, unless none is available or it must stop."""
+        """Run the attempt in its own process. Return ``None`` if it must run here instead."""
         event, signals = None, assignment.signals
         assignment.began_at = self._clock.now()
         if self._own_process and not (signals.stopping or signals.cancel_reason):
@@ -253,7 +253,7 @@ class AttemptRunner:
     def _run_carrying(
         self, assignment: Assignment, services: Services, *, started_at: datetime
     ) -> e.AttemptEnded:
-        """Run an attempt with the values that its job carries, or fail it before it starts."""
+        """Run an attempt with its job's ``CARRY`` values applied. Fail it if they cannot be."""
         with ExitStack() as stack:
             try:
                 stack.enter_context(applied(assignment.job.tags))
@@ -377,7 +377,6 @@ class AttemptRunner:
         )
 
     def _lease_left(self, assignment: Assignment) -> timedelta:
-        """Return how long the lease lasts at least, as far as this process knows."""
         if assignment.void:
             return timedelta(0)
         until = assignment.renewed_until or assignment.job.expires_at

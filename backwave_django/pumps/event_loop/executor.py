@@ -35,27 +35,19 @@ _SLOW_WAIT_SECONDS: Final = 1.0
 _WARNING_INTERVAL_SECONDS: Final = 60.0
 
 
-class Threads(Protocol):
-    """Runs synchronous calls: ``SyncCallThreads``, or the thread of a test."""
+class _Threads(Protocol):
+    """The methods of ``SyncCallThreads`` that a harness replaces, to use the test's thread."""
 
-    def ask(self, sync_calls: SyncCallExecutor) -> None:
-        """Schedule the next call of an attempt."""
-
-    def replace(self, sync_calls: SyncCallExecutor) -> None:
-        """Give up the thread on which a call of this attempt is stuck."""
+    def ask(self, sync_calls: SyncCallExecutor) -> None: ...
+    def replace(self, sync_calls: SyncCallExecutor) -> None: ...
 
 
-class AsyncConnections(Protocol):
-    """The connections of an attempt: ``AsyncAttemptConnections``, or those of a test."""
+class _Connections(Protocol):
+    """The methods of ``AsyncAttemptConnections`` that a harness replaces, to use its own."""
 
-    def arrive(self) -> None:
-        """Make the calling thread use the attempt's connections."""
-
-    def leave(self) -> bool:
-        """Give back idle sessions. Return whether the attempt is done with the calling thread."""
-
-    def end(self) -> None:
-        """Close the connections, even with an open transaction or cursor."""
+    def arrive(self) -> None: ...
+    def leave(self) -> bool: ...
+    def end(self) -> None: ...
 
 
 class SyncCallThreads:
@@ -152,7 +144,7 @@ class SyncCallExecutor(Executor):
     The attempt keeps its thread while a transaction or a cursor is open.
     """
 
-    def __init__(self, threads: Threads, connections: AsyncConnections) -> None:
+    def __init__(self, threads: _Threads, connections: _Connections) -> None:
         self._threads = threads
         self._connections = connections
         self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]]] = SimpleQueue()

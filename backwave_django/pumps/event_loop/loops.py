@@ -68,7 +68,7 @@ class EventLoop:
         return late if late > _BLOCKED_SECONDS else 0.0
 
     def warn_if_blocked(self) -> None:
-        """Log which job blocks the loop, and where. Once for each time that it is blocked."""
+        """Log which job blocks the loop and at which line, once for each blockage."""
         seconds, ticked_at = self.blocked_for, self._ticked_at
         if not seconds or ticked_at == self._warned_at:
             return
@@ -199,7 +199,7 @@ def _raise(error: BaseException) -> None:
 
 
 def _place(stack: Sequence[FrameSummary]) -> FrameSummary | None:
-    """Return the innermost line of a project's own code, or of a library if there is none."""
+    """Return the innermost frame of the project's code, or of a library if there is none."""
     begin = max((i for i, frame in enumerate(stack) if frame.filename == __file__), default=-1)
     inside = [f for f in stack[begin + 1 :] if not f.filename.startswith(_ASYNCIO_PATHS)]
     own = [frame for frame in inside if not frame.filename.startswith(LIBRARY_PATHS)]

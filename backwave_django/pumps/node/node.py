@@ -232,7 +232,6 @@ class Node:
                 self.retire()
 
     def _restart_due(self) -> list[Pump]:
-        """Start the pumps whose restart is due, unless the process is shutting down."""
         now = self._clock.mark()
         if self._shutdown.asked or self._is_retiring:
             self._restarts.clear()

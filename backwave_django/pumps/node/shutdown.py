@@ -8,10 +8,18 @@ from datetime import timedelta
 from types import FrameType
 from typing import Final, Self
 
+from django.db import connections
+from django.db.utils import Error as DatabaseError
+
 from backwave_django.core.bounds import EXIT_GRACE
+from backwave_django.core.errors import StoreError
 from backwave_django.logs import SafeLogger
+from backwave_django.monitor.database import database_clock, statement_timeout
+from backwave_django.monitor.stats.counts import lane_counts
 from backwave_django.pumps.clock import Clock
+from backwave_django.pumps.plans import NodePlan
 from backwave_django.pumps.pump.pump import Pump
+from backwave_django.store.sql.time_limits import StatementTimeout
 
 logger = SafeLogger("backwave.pump")
 
@@ -135,3 +143,23 @@ def end_now(signum: int) -> None:
     """Exit immediately, even if jobs are running. Their leases expire."""
     os.write(2, b"backwave: second signal, stopping now; running jobs will be recovered\n")
     os._exit(code_of(signum))
+
+
+def warn_of_due_jobs(plan: NodePlan, *, using: str) -> None:
+    """Log the queues in which ``--drain`` leaves due jobs. Raises nothing.
+
+    A limit, a pause or a window may hold such jobs back, or they became due after their group
+    stopped. This leaves no connection open.
+    """
+    queues = sorted({queue for group in plan.groups for queue in group.queues})
+    try:
+        with statement_timeout():
+            lanes = lane_counts(queues, now=database_clock())
+    except (DatabaseError, StoreError, StatementTimeout) as error:
+        logger.warning("could not count the jobs that are left for the next run: %s", error)
+        return
+    finally:
+        connections[using].close()
+    for queue, counts in lanes.items():
+        if counts.due:
+            logger.warning("due jobs in queue %s, left for the next run: %s", queue, counts.due)

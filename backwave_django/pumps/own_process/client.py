@@ -376,7 +376,6 @@ class _Child:
                 self._progress.note_lines(self._assignment.job.lease_id, [message["log"]])
 
     def _forward_signals(self) -> None:
-        """Forward the lease and the pump's stop and cancel signals to the child."""
         lease = (self._assignment.renewed_until, self._assignment.void)
         if lease != self._sent_lease:
             self._sent_lease = lease
@@ -391,7 +390,6 @@ class _Child:
             self._job_channel.send(cancel=reason)
 
     def _kill_if_unresponsive(self) -> None:
-        """Have the child killed if it has ignored a stop request."""
         signals, now = self._assignment.signals, time.perf_counter()
         reason = signals.cancel_reason
         if reason is None or self._event is not None:

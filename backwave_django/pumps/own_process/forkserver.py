@@ -46,7 +46,7 @@ _FORK_SAFE_PREFIX: Final = "Otel"
 
 
 def serve(descriptor: int) -> None:
-    """Start children for the pumps at ``descriptor`` until their process ends."""
+    """Start children on requests from the socket ``descriptor``, until the pumps close it."""
     os.set_inheritable(descriptor, False)  # noqa: FBT003 - the standard library's
     load_project()
     prepare_for_forks()
@@ -79,7 +79,6 @@ def _fill_caches() -> None:
 
 
 def _close_connections() -> None:
-    """Close the database sessions, pools and cache clients that the project has opened."""
     for wrapper in connections.all(initialized_only=True):
         wrapper.close()
         if hasattr(wrapper, "close_pool"):
@@ -117,8 +116,6 @@ def _is_shared(descriptor: int) -> bool:
 
 
 class _ForkServer:
-    """Starts and kills children on request."""
-
     def __init__(self, requests: socket.socket, *, may_fork: bool) -> None:
         self._requests = requests
         self._may_fork = may_fork

@@ -1,4 +1,4 @@
-"""The observers of a pump's attempts, and the one that logs them.
+"""Defines the observers of a pump's attempts, and logs each attempt.
 
 Each attempt that ends becomes one ``AttemptEnd``, which every ``AttemptObserver`` receives.
 ``AttemptLogger`` writes the log lines, and ``counts.AttemptCounter`` keeps the counts for the

@@ -177,14 +177,9 @@ def _app_frames(error: BaseException) -> list[str]:
 
     A fingerprint must outlive an edit further up in the file.
     """
-    frames: list[str] = []
-    step = error.__traceback__
-    while step is not None:
-        code = step.tb_frame.f_code
-        if not code.co_filename.startswith(_OWN):
-            frames.append(f"{_file_name(code.co_filename)}:{code.co_name}")
-        step = step.tb_next
-    return frames[-_FINGERPRINT_FRAMES:]
+    codes = (frame.f_code for frame, _line in traceback.walk_tb(error.__traceback__))
+    of_app = [code for code in codes if not code.co_filename.startswith(_OWN)]
+    return [f"{_file_name(c.co_filename)}:{c.co_name}" for c in of_app[-_FINGERPRINT_FRAMES:]]
 
 
 @lru_cache(maxsize=1024)

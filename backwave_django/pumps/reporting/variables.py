@@ -75,6 +75,6 @@ def _empty_frame(code: CodeType, module: str, line: int) -> FrameType:
 
 @lru_cache(maxsize=1024)
 def _stub(file: str, name: str, line: int) -> CodeType:
-    """Return the code of a generator at this place. A generator has a frame before it runs."""
+    """Return the code of an empty generator at this line. It has a frame without running."""
     code = (lambda: (yield)).__code__
     return code.replace(co_filename=file, co_name=name, co_firstlineno=line)

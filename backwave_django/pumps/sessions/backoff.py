@@ -1,4 +1,4 @@
-"""Attempts that wait for a connection, because the server has none left."""
+"""Lets attempts wait for a connection while the database server has none left."""
 
 import threading
 import time

@@ -41,7 +41,7 @@ class AttemptConnections:
         self.is_watching: Final = _watch_connections()
 
     def serve(self) -> None:
-        """Let each connection that the calling thread makes from now on belong to an attempt."""
+        """Make the calling thread's new connections belong to the attempt that it is running."""
         _lent[threading.current_thread()] = this_thread.lent
         this_thread.lend = self._lend
 

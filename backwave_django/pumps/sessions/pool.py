@@ -1,4 +1,4 @@
-"""The sources of attempts' sessions, and the pool that keeps idle ones."""
+"""Supplies attempts with server sessions, and keeps the idle ones in a pool."""
 
 import os
 import time

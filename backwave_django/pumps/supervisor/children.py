@@ -26,7 +26,7 @@ _DRAIN, _END_WHEN_IDLE = b"d", b"i"
 
 
 class Child:
-    """One child process. ``ended`` is called with it, on a thread of its own, when it exits.
+    """One child process. When it exits, another thread calls ``ended`` with this object.
 
     The child has its own process group, so that a terminal's Ctrl-C does not reach it. The parent
     asks it to drain through a socket, not by a signal. A service manager may already have signalled

@@ -120,7 +120,7 @@ def _watch(
 
 
 def _exit_after(work: Callable[[], int]) -> NoReturn:
-    """End a fork, so that it never returns into the code of its parent."""
+    """Run ``work`` and exit with its result, so that a fork never runs its parent's code."""
     code = 1
     try:
         code = work()

@@ -102,7 +102,6 @@ class Probes:
 
 
 class _Handler(BaseHTTPRequestHandler):
-
     probes: ClassVar[Probes]
     timeout = REQUEST_TIME.total_seconds()  # a client that reads nothing must not keep a thread
 

@@ -51,7 +51,7 @@ _ORDERLY: Final = frozenset({DRAINED, ABANDONED})
 
 
 class ProcessSlot(Struct, eq=False):
-    """One of the N processes: its current child, or when the next one starts."""
+    """One of the ``--processes``: its current child, or the time at which the next starts."""
 
     number: int
     child: Child | None = None
@@ -153,7 +153,7 @@ class Supervisor:
         return is_pool and all(slot.was_ready and not slot.failed_starts for slot in self._slots)
 
     def _notify_manager(self) -> None:
-        """Report to systemd for the children, but not as healthy while one of them stays silent.
+        """Report the children's status to systemd. Skip the watchdog while one stays silent.
 
         In a large pool, some child is always starting or briefly silent, which is no fault.
         """
@@ -295,7 +295,6 @@ class Supervisor:
 
 
 def _is_outage() -> bool:
-    """Return whether the database does not answer."""
     try:
         return not read_in_time(bool)
     except NO_ANSWER:

@@ -153,7 +153,7 @@ class ChunkLoops:
 def _reporting(
     pages: _Pages, report: _Report, *, done: int, total: Callable[[], int | None]
 ) -> _Pages:
-    """Yield ``pages``, and report how many rows came before each."""
+    """Yield ``pages``, and call ``report`` with the number of rows before each page."""
     for chunk, position in pages:
         report(done, total)
         done += len(chunk)

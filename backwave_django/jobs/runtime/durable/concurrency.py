@@ -346,7 +346,7 @@ class Conductor:
             await sync_to_async(self._waits().look_again)(left)
 
     def _is_held_up(self) -> bool:
-        """Return whether the job needs the end of a task that works in the background."""
+        """Return whether the job awaits a background task. Raises if that lasts too long."""
         self._background = {task for task in self._background if not task.done()}
         self._background -= self._parked.keys()
         needed = [t for t in self._background if t is self._root or tasks.is_awaited(t)]

@@ -101,7 +101,7 @@ def _is_counter(column: Sequence[str]) -> bool:
 
 
 def _fields_of(row: object) -> list[str]:
-    """Return the texts of a row's fields, and of their fields if wrappers have nested the row."""
+    """Return a row's fields as texts. Rows nested in a tuple, as by ``zip``, are flattened."""
     fields: list[str] = []
     for member in _members(row) or [row]:
         inner = _members(member) if isinstance(row, tuple) else None

@@ -42,7 +42,7 @@ def new_jobs(calls: Iterable[Any]) -> list[NewJob]:
 
 
 def skip_batch(calls: Iterable[Any]) -> dict[int, object]:
-    """Use up the ``islice`` of a replayed gather. Otherwise the next batch would get its items.
+    """Consume the ``islice`` of a replayed gather, so that the next gather skips its items.
 
     Returns the other iterators of ``calls``, which stay where they were.
     """

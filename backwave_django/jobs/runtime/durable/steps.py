@@ -29,7 +29,7 @@ class Steps:
 
     @cached_property
     def waits(self) -> Waits:
-        """The waits. Raises ``UsageError`` in a function that is called directly."""
+        """The attempt's ``Waits``. Raises ``UsageError`` in a function that is called directly."""
         return Waits(self.checkpoints, self.calls, wire_name=self._wire_name)
 
     @property

@@ -93,7 +93,7 @@ class Begun(Struct, eq=False):
     is_fixed: bool = False
 
     def ended_at(self, now: datetime) -> datetime | None:
-        """Return when the wait was over, or ``None`` if it is not."""
+        """Return when the wait ended, or ``None`` if it is still going on."""
         if self.wait.until is None:
             ends = [part.terminal_at for part in self.parts]
             return None if None in ends else max(filter(None, ends), default=now)
