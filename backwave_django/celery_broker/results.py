@@ -188,7 +188,7 @@ def _reads_snapshot(backend: Any) -> bool:
     """Return whether the open transaction cannot see results that are stored later."""
     connection = jobs_connection()
     is_in_database = hasattr(backend, "is_backwave") or hasattr(backend, "TaskModel")
-    # On MySQL, a system check demands READ COMMITTED.
+    # On MySQL, Backwave refuses any isolation level but READ COMMITTED.
     if not (is_in_database and connection.in_atomic_block) or connection.vendor == "mysql":
         return False
     if connection.vendor == "sqlite":

@@ -221,7 +221,6 @@ class BoundOptions(Generic[P, R]):
         """Build the job for a call, without storing it. Raises the errors of ``enqueue``.
 
         A ``delay`` counts from ``now``, the database's clock, because this machine's may be wrong.
-        With ``carries``, the job gets the current values of ``CARRY``.
         """
         target, options = self._target, self._options
         wire_name = target.wire_name

@@ -70,7 +70,14 @@ def _build() -> svcs.Registry:
     path = get_config().services
     if path is not None:
         with making_instances():
-            _registrar(path)(registry)
+            try:
+                register = import_string(path)
+            except ImportError as error:
+                raise ConfigurationError(
+                    f'BACKWAVE["SERVICES"] = {path!r} cannot be imported: {error}.',
+                    "Set the dotted path of a function that takes an svcs registry.",
+                ) from error
+            register(registry)
     return registry
 
 
@@ -92,16 +99,6 @@ def making_instances() -> Iterator[None]:
 def makes_instances() -> bool:
     """Return whether the caller is inside ``making_instances``."""
     return _making.get()
-
-
-def _registrar(path: str) -> Any:
-    try:
-        return import_string(path)
-    except ImportError as error:
-        raise ConfigurationError(
-            f'BACKWAVE["SERVICES"] = {path!r} cannot be imported: {error}.',
-            "Set the dotted path of a function that takes an svcs registry.",
-        ) from error
 
 
 _store: Final = _RegistryCache()

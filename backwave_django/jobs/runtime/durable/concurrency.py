@@ -100,7 +100,17 @@ class Conductor:
     async def wait(self, begin: Callable[[], Begun]) -> Any:
         """Start a wait by calling ``begin``, and return its result once it is over."""
         with self._ending_together():
-            return await self._wait(begin)
+            begun, waits = await self._begin(begin), self._waits()
+            if not self._is_alone():
+                key = Mark.OVER.key(begun.wait.name)
+                saved = self._checkpoints.saved.rows.get(key)
+                await self._park(saved and saved.id, begun)
+                if saved is None:
+                    self._checkpoints.mark([Checkpoint(key, "null")])
+            elif begun.ended_at(waits.now()) is None:
+                self._refuse_timeouts([begun], {_this_task()})
+                raise await self._store(waits.suspend, [begun])
+            return await self._store(waits.finish, begun)
 
     async def checkpoint(self, save: Callable[[], None]) -> None:
         """Call ``save`` on a thread, to save a position."""
@@ -161,19 +171,6 @@ class Conductor:
             raise
         await self._store(self._calls.keep, call.name, answer)
         return answer
-
-    async def _wait(self, begin: Callable[[], Begun]) -> Any:
-        begun, waits = await self._begin(begin), self._waits()
-        if not self._is_alone():
-            key = Mark.OVER.key(begun.wait.name)
-            saved = self._checkpoints.saved.rows.get(key)
-            await self._park(saved and saved.id, begun)
-            if saved is None:
-                self._checkpoints.mark([Checkpoint(key, "null")])
-        elif begun.ended_at(waits.now()) is None:
-            self._refuse_timeouts([begun], {_this_task()})
-            raise await self._store(waits.suspend, [begun])
-        return await self._store(waits.finish, begun)
 
     def uncancel(self) -> None:
         """Take back the cancellation that has ended the job function."""

@@ -71,13 +71,10 @@ class Call(Protocol[R_co]):
 
 @runtime_checkable
 class _WaitStore(Protocol):
-    """The methods that waits need from a ``CheckpointStore``. A direct call does not have them."""
+    """The methods of ``LeasedCheckpoints`` that waits need. A direct call's store lacks them."""
 
-    def now(self) -> datetime:
-        """Return the time by the pump's clock."""
-
-    def await_jobs(self, gathered: Sequence[UUID]) -> None:
-        """Let this job wait for exactly these jobs, in the open transaction."""
+    def now(self) -> datetime: ...
+    def await_jobs(self, gathered: Sequence[UUID]) -> None: ...
 
 
 class Begun(Struct, eq=False):
