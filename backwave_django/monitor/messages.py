@@ -1,7 +1,7 @@
 """Error messages: which ones say the same, and which of them is the commonest.
 
 Two messages say the same if they differ only in IDs, URLs, addresses and times. Status codes,
-errnos and SQLSTATEs keep them apart. Messages are sensitive.
+errnos, SQLSTATEs and the names of keys and columns keep them apart. Messages are sensitive.
 """
 
 from __future__ import annotations
@@ -33,7 +33,9 @@ _PARTS: Final = re.compile(
         | (?i:http)_?\d{3}
         | ^\('?\d[\dA-Z]{2,4}(?='?,)  # as the drivers of databases begin
         | \d\d[A-Z]\d\d
-        | (?:[45][0-5]\d|499) (?!\ ?(?:ms|s|seconds|bytes|rows|items)\b)  # of HTTP or SMTP
+        | (?:^'|(?<={)'|(?i:column|attribute|argument|field|key|named?|constraint\ failed)\W{1,3})
+            [a-z_.]*[a-z][A-Za-z_]+\d[A-Za-z_]*  # a name in code, such as address1
+        | (?P<status>[45][0-5]\d|499) (?!\ ?(?:ms|s|seconds|bytes|rows|items)\b)  # of HTTP or SMTP
       ) (?!\w|[-./:@]\w))
     | (?P<noun>(?:(?i:\w*_id|id|pk|order|invoice|user|customer|account|payment|product|item|row
         |record|line|job|task|number|object|column|char)[\ =:'"(]{1,3}|\#)) \d+ (?![-.:@+]?\w)
@@ -48,6 +50,14 @@ _PARTS: Final = re.compile(
     )""",
     re.VERBOSE,
 )
+#: A word that makes the next number an ID, as in "Shipment 404". Verbs and protocols do not.
+_NOUN: Final = re.compile(
+    r"""(?ix) \b(?! (?: \w{3,}ed | \w*(?:status|code|error|exception|response) | https? | smtp | api
+        | said | says | got | gave | sent | returns | reply | with | was | is | an? | rc
+        | server | upstream | gateway | proxy ) \b) [^\W\d]+ (?:\ |=) $"""
+)
+#: The text after a status code, as in "503 Service Unavailable" or "550 5.1.1".
+_STATUS_TEXT: Final = re.compile(r" (?:[A-Z][a-z]|[45]\.\d\.|error|response|status)")
 
 #: The lines of a traceback with its exceptions, their messages and their notes.
 _RAISED: Final = re.compile(
@@ -60,11 +70,18 @@ def raised_in(traceback: str | None) -> list[str]:
     return _RAISED.findall(traceback or "")
 
 
+def _fold_part(part: re.Match[str]) -> str:
+    """Return a code or a name as it is, and "…" for a value that differs from job to job."""
+    text, (start, end) = part.string, part.span()
+    is_id = (
+        part["status"] and _NOUN.search(text[:start][-40:]) and not _STATUS_TEXT.match(text, end)
+    )
+    return part["code"] if part["code"] and not is_id else f"{part['noun'] or ''}…"
+
+
 def fold(message: str | None) -> str:
     """Return a message in one line, with "…" for each part that differs from job to job."""
-    text = _PARTS.sub(
-        lambda part: part["code"] or f"{part['noun'] or ''}…", (message or "")[:MAX_READ]
-    )
+    text = _PARTS.sub(_fold_part, (message or "")[:MAX_READ])
     return " ".join(text.split())[:_MAX_FOLDED]
 
 
@@ -77,7 +94,7 @@ def sum_up(messages: Sequence[str | None]) -> str:
     def show(part: re.Match[str]) -> str:
         values = sorted(set(next(places)))
         is_few = len(values) == 1 or len(values) <= min(_MAX_VALUES, len(texts) // 2)
-        return " | ".join(values) if is_few else part["code"] or f"{part['noun'] or ''}…"
+        return " | ".join(values) if is_few else _fold_part(part)
 
     return " ".join(_PARTS.sub(show, texts[0]).split())
 

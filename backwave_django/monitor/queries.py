@@ -50,7 +50,7 @@ from backwave_django.monitor.jobs.details import (
     jobs_about,
     read_job,
 )
-from backwave_django.monitor.jobs.explain import explain, paused_text, why
+from backwave_django.monitor.jobs.explain import blocking_reasons, explain, paused_text, why
 from backwave_django.monitor.jobs.records import (
     DatabaseAncestors,
     progress_of,

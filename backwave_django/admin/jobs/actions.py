@@ -12,7 +12,13 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django import monitor, operations, trials
 from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, Plural, unchanged
-from backwave_django.admin.jobs.selection import MAX_AT_ONCE, MAX_LISTED, SEARCH, JobSelection
+from backwave_django.admin.jobs.selection import (
+    MAX_AT_ONCE,
+    MAX_LISTED,
+    MAX_NAMED,
+    SEARCH,
+    JobSelection,
+)
 from backwave_django.admin.jobs.waits import END_WAIT, SEND_EVENT
 from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.core.errors import StoreUnavailable
@@ -198,6 +204,13 @@ def _explain_blocked(chosen: JobSelection) -> Iterator[str]:
             yield _("No running pump serves queue %(queue)s.") % {"queue": view.name}
 
 
+def _explain_messages(chosen: JobSelection) -> Iterator[str]:
+    """Yield a note if the jobs of a failure have several error messages."""
+    if (number := len({kind.message for kind in chosen.kinds})) > 1:
+        text = _("These jobs have %(count)s different error messages. See the page Failures.")
+        yield _format_count(text, number)
+
+
 def _explain_skipped(chosen: JobSelection) -> Iterator[str]:
     """Yield a note on the jobs that a requeue skips. See ``operations.target_states``."""
     # A cancelled job counts as dealt with, so no failure has one.
@@ -307,6 +320,10 @@ def _make_action(
             return _describe_results(done, first, chosen=chosen, waiting=waiting)
         answers = tuple(operations.on_jobs(name, chosen.ids(), chosen=selected, **options, **by))
         message = _describe_results(done, answers, chosen=chosen)
+        if name == "run_now":
+            ids = [answer.job_id for answer in answers[:MAX_LISTED]]
+            reasons = monitor.blocking_reasons(ids, pauses=chosen.sees_queues)[:MAX_NAMED]
+            return ActionMessage(" ".join([message.text, *reasons]), changed=message.changed)
         return _cancel_parts(answers, message, **by) if values.get("with_parts") else message
 
     def all_warnings(chosen: JobSelection) -> Iterator[str]:
@@ -330,6 +347,7 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
     _make_action(
         "requeue",
         lambda number: ngettext("Requeued %(count)s job.", "Requeued %(count)s jobs.", number),
+        _explain_messages,
         _explain_repeats,
         _explain_dependents,
         _explain_skipped,

@@ -193,8 +193,11 @@ class JobAdmin(ActingAdmin):
             rows, by[SEARCH] = rows.filter(search(term)), term
         states = operations.target_states(name, wanted.state)
         found = monitor.Selection(wanted, states=states, jobs=rows)
+        reads = name == "requeue" and "fingerprint" in by and sees_sensitive(request)
         with statement_timeout():
-            kinds, jobs = found.survey(count=MAX_AT_ONCE + 1, samples=MAX_LISTED, is_timed=True)
+            kinds, jobs = found.survey(
+                count=MAX_AT_ONCE + 1, samples=MAX_LISTED, is_timed=True, messages=reads
+            )
         hidden = [(EVERYTHING, "1"), (AS_OF, as_of.isoformat())]
         back = request.get_full_path()
         if FROM_FAILURES in request.POST and has_perm(request, "view_failuregroup"):
@@ -241,10 +244,7 @@ class JobAdmin(ActingAdmin):
     @admin.display(description=gettext_lazy("type and arguments"))
     def call(self, job: Job) -> SafeString:
         """Return the job's type, and the start of its arguments."""
-        preview = getattr(job, "preview", "")
-        return format_html(
-            '<div>{0} <span class="bw-note" title="{1}">{1}</span></div>', job.wire_name, preview
-        )
+        return _with_note(job.wire_name, getattr(job, "preview", ""))
 
     @admin.display(description=gettext_lazy("queue"))
     def queue_name(self, job: Job) -> SafeString:
@@ -276,10 +276,17 @@ class JobAdmin(ActingAdmin):
         """Return the last attempt's error, or the reason why the job ended without success."""
         error: str = getattr(job, "error", "")
         if error:
-            return error.rpartition(".")[2]
+            return _with_note(error.rpartition(".")[2], getattr(job, "message", None) or "")
         if job.cause is None or job.state == JobState.SUCCEEDED:
             return cells.NOTHING
         return monitor.cause_label(job.cause)
+
+
+def _with_note(text: str, note: str) -> SafeString:
+    html = (
+        '<div>{0} <span class="bw-note" title="{1}">{1}</span></div>' if note else "<div>{0}</div>"
+    )
+    return format_html(html, text, note)
 
 
 def _retention_note() -> str:

@@ -32,7 +32,7 @@ from backwave_django.models import Job
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.jobs import selection
-from backwave_django.monitor.jobs.details import short_payloads
+from backwave_django.monitor.jobs.details import previews
 from backwave_django.monitor.jobs.search import Sieve
 from backwave_django.monitor.pagination import Cursor, Page, Segment, read_page, search_page
 from backwave_django.monitor.stats.counts import timing_counts
@@ -162,9 +162,10 @@ class JobChangeList(KeysetChangeList):
             job.error = errors.get(job.pk, "")
             job.badge = cells.job_badge(job, now=now, waiting=waiting.get(job.pk, ""))
         if "call" in self.list_display:
-            payloads = short_payloads([job.pk for job in self.page.rows])
+            found = previews([job.pk for job in self.page.rows])
             for job in self.page.rows:
-                job.preview = preview_of(payloads.get(job.pk))
+                payload, job.message = found.get(job.pk, (None, None))
+                job.preview = preview_of(payload)
 
     def read(self, **place: Cursor | None) -> Page:
         """Scan a bounded number of jobs if no index finds those that match."""

@@ -95,6 +95,7 @@ class JobPage:
             "job": job,
             "badge": cells.job_badge(job, now=clock, waiting=waiting.get(job.pk, "")),
             "more_reasons": [each.text for each in found.reasons if each.text != found.headline],
+            "limits": found.limits if has_perm(self._request, "view_limit") else (),
             "steps": list(self._steps(clock)),
             "facts": tuple(self._facts(job, clock)),
             "lease_facts": tuple(self._lease_facts(clock)),

@@ -27,8 +27,9 @@ from backwave_django.models import (
 )
 from backwave_django.monitor.jobs.checkpoints import SavedSteps, saved_steps
 from backwave_django.monitor.jobs.claim_context import ClaimContext
-from backwave_django.monitor.jobs.explain import headline, iter_reasons, why
+from backwave_django.monitor.jobs.explain import blocking_limits, headline, iter_reasons, why
 from backwave_django.monitor.jobs.selection import of_tenant
+from backwave_django.monitor.messages import last_error
 from backwave_django.monitor.pumps import PumpView, view
 from backwave_django.store import load_database
 from backwave_django.store.tenant_jobs import foreign_jobs
@@ -81,6 +82,8 @@ class JobDetail(NamedTuple):
     parents: tuple[Relative, ...]
     children: tuple[Relative, ...]
     saved: SavedSteps
+    #: The queue and the limit keys whose limits block the job.
+    limits: tuple[str, ...]
 
     @property
     def headline(self) -> str:
@@ -138,14 +141,17 @@ def read_job(
         parents=_relatives(job_id, here="child_id", there="parent_id") if job.has_parents else (),
         children=_relatives(job_id, here="parent_id", there="child_id") if job.has_children else (),
         saved=saved_steps(job, clock=clock) if job.has_saved else SavedSteps(),
+        limits=blocking_limits(job, clock, around),
     )
 
 
-def short_payloads(job_ids: Sequence[UUID]) -> dict[UUID, str]:
-    """Return the payloads of those jobs whose payloads are short. Sensitive."""
+def previews(job_ids: Sequence[UUID]) -> dict[UUID, tuple[str | None, str | None]]:
+    """Return each job's payload if it is short, and the start of its last message. Sensitive."""
     jobs = Job.objects.using(get_config().database).filter(pk__in=job_ids)
-    found = jobs.values_list("pk", Left("payload", SHORT_PAYLOAD + 1))
-    return {job_id: text for job_id, text in found if len(text) <= SHORT_PAYLOAD}
+    found = jobs.values_list(
+        "pk", Left("payload", SHORT_PAYLOAD + 1), Left(last_error("message"), 200)
+    )
+    return {pk: (text if len(text) <= SHORT_PAYLOAD else None, said) for pk, text, said in found}
 
 
 def _lease(job_id: UUID, *, log: bool) -> Lease | None:

@@ -17,12 +17,13 @@ from backwave_django.core.lifecycle.checkpoints import Wait, WaitKind
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import REQUEUEABLE, TERMINAL, Cause, JobState
 from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
-from backwave_django.core.limits.keys import keys_of, own_keys
+from backwave_django.core.limits.keys import keys_of, own_keys, queue_of
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.ports import Reason
 from backwave_django.jobs.validators import is_found
 from backwave_django.models import Dependency, Job, Lease, Outcome, Pump, Queue
 from backwave_django.monitor import remedies
+from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.formats import format_duration, format_instant
 from backwave_django.monitor.jobs.checkpoints import saved_at, waits_of
 from backwave_django.monitor.jobs.claim_context import MAX_HOLDERS, ClaimContext
@@ -100,6 +101,23 @@ def explain(job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
     jobs = Job.objects.using(get_config().database).defer("payload", "output")
     job = jobs.filter(pk=job_id).first()
     return () if job is None or foreign_jobs(pk=job_id) else why(job, clock=clock)
+
+
+def blocking_reasons(job_ids: Sequence[UUID], *, pauses: bool) -> list[str]:
+    """Return the distinct reasons that keep scheduled jobs from starting now."""
+    rows = Job.objects.using(get_config().database).defer("payload", "output")
+    jobs, clock = list(rows.filter(pk__in=job_ids, state=JobState.SCHEDULED)), database_clock()
+    around = ClaimContext(jobs, clock=clock, pauses=pauses)
+    reasons = (reason for job in jobs for reason in _explain_scheduled(job, clock, around))
+    return list(dict.fromkeys(reason.text for reason in reasons if reason.blocks))
+
+
+def blocking_limits(job: Job, clock: datetime, around: ClaimContext) -> tuple[str, ...]:
+    """Return the queue and the limit keys whose limit, rate or hold blocks a scheduled job."""
+    views = around.limits.items() if job.state == JobState.SCHEDULED else ()
+    return tuple(
+        queue_of(key) or key for key, view in views if any(_limit_reasons(view, clock, around))
+    )
 
 
 def _explain_ended(job: Job) -> Iterator[Reason]:

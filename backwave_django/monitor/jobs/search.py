@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+from itertools import pairwise
 from typing import Any, Final
 from unicodedata import normalize
 
@@ -33,17 +34,17 @@ _QUOTE: Final = r"""(?:\\?["'])"""
 #: Between a name and its value. The list writes ``a="b"``, and JSON ``"a": "b"``.
 _IS: Final = rf"{_QUOTE}?\s?[=:]\s?{_QUOTE}?"
 
-#: What may not stand before and after each kind of text. Actions select jobs by a search, so
-#: ``ORD-41`` must not find ``ORD-410``, nor ``ann@example.com`` find ``joann@example.com``.
-_EDGES: Final = {
-    r"(?i)(?=.*[a-f])[0-9a-f]{8}[0-9a-f-]*": ("", ""),  # the start of an ID
-    r"[\w.+-]+@[\w-]+\.[\w.-]+": (r"(?<![\w.+-])", r"(?![\w-]|\.\w)"),
-    r"(?s)\w+\s?=.*\w": (r"(?<!\w)", r"(?![\w@]|[-.]\w)"),
-    r"(?s).*": (r"(?:(?<!\d)|(?!\d))", r"(?:(?<!\d)|(?![-.]?\d))"),
-}
-#: A UUID or a hash, in which any short number may occur by chance.
-_RANDOM: Final = re.compile(r"(?i)\b[0-9a-f]{8}-[0-9a-f-]{27}\b|\b(?=\d*[a-f])[0-9a-f]{12,}\b")
-#: What a search treats alike: the kinds of quotes, of blanks, and of separators between arguments.
+#: A word of a search. Blanks in quotes, in a list and between a name and its value do not end it.
+_TERM: Final = re.compile(r"""(?:(?:"[^"]*"|(?<!\w)'[^']*')(?::\s)?|\[[^\]]*\]|\s=\s|\S)+""")
+#: A character of an identifier. East Asian scripts are left out, because they use no blanks.
+_CHAR: Final = r"[^\W\u2e80-\U0010ffff]"
+#: The edges of an identifier. Actions select jobs by a search, so ``ORD-41`` must not find
+#: ``ORD-41b`` or ``X-ORD-41``. JSON's line breaks are edges too, and so is the end of a date.
+_START: Final = rf"(?:(?<!{_CHAR})(?<!{_CHAR}-)(?<!\d\.)|(?<=\\[nrt]))"
+_END: Final = rf"(?:(?!-?{_CHAR}|\.\d)|(?=T\d\d:))"
+#: The start of a UUID or a hash, which people search for by its first characters.
+_LONG_ID: Final = r"(?=[0-9a-f]{8}(?:-[0-9a-f]{4}-[0-9a-f-]{22}|[0-9a-f]{16}))"
+#: The differences that a search ignores: kinds of quotes, blanks and separators.
 _LOOSE: Final = {
     rf"{_QUOTE}?,\s*{_QUOTE}?": rf"{_QUOTE}?,\s*{_QUOTE}?",
     _IS: _IS,
@@ -53,9 +54,10 @@ _LOOSE: Final = {
 
 
 class Sieve:
-    """Jobs that have ``text`` or are ``named``, and whose message has the code ``message``.
+    """A filter for jobs that have all words of ``text`` or match ``named``, and have ``message``.
 
-    Raises ``InvalidOption`` for a text or a code that no job can have.
+    ``message`` is a code from ``code_of``. Raises ``InvalidOption`` for a text or a code that no
+    job can have.
     """
 
     def __init__(self, *, text: str, message: str, named: Q | None) -> None:
@@ -63,23 +65,30 @@ class Sieve:
             raise InvalidOption("search", "...", f"use a text of up to {MAX_CHARS} characters")
         if message and not re.fullmatch("[0-9a-f]{12}", message):
             raise InvalidOption("message", message, "use a code that backwave_failures prints")
-        self._message, self._named, self._is_number = message, named, text.isdecimal()
-        # Celery stores a UUID without hyphens.
-        forms = {normalize("NFC", text), normalize("NFD", text), getattr(as_id(text), "hex", text)}
-        self._forms = sorted({text, *forms} - {""})
-        escaped = (json.dumps(form, ensure_ascii=False)[1:-1] for form in self._forms)
-        self._pattern = re.compile("|".join(map(_pattern, {*self._forms, *escaped})), re.I)
+        self._text, self._message, self._named = text, message, named
+        terms = [_unquoted(term.rstrip(",")) for term in _TERM.findall(text) if term.strip(",")]
+        self._phrase, self._terms = _compile(text), [_compile(term) for term in terms or [text]]
+        self._pairs = [
+            _compile_pair(word, number)
+            for word, number in pairwise(terms)
+            if number.isdecimal() and not re.search(r"[\d=]", word)
+        ]
 
     def candidates(self, jobs: QuerySet[Job]) -> QuerySet[Job]:
         """Return the jobs that may match, with the values that ``accepts`` reads."""
         jobs = jobs.annotate(said=last_error("message"))
         if self._message:
             jobs = jobs.filter(fingerprint__isnull=False)
-        if not self._forms:
+        if not self._text:
             return jobs
         whole = Concat("error_class", Value(": "), "message", "traceback", output_field=TextField())
-        errors = failed_attempts().alias(whole=whole).filter(self._may_have("whole"))
-        has_error = IsNull(Subquery(errors.values("pk")[:1]), rhs=False)
+        # JSON stores these words as they are. Each may be in the arguments or in the error.
+        words = sorted(re.split(r"""[\s"'\\=:,\x00-\x1f]+""", self._text), key=len)[-3:]
+        has_words = Q()
+        for pattern in map(_in_any_case, words):
+            errors = failed_attempts().alias(whole=whole).filter(whole__regex=pattern)
+            has_error = IsNull(Subquery(errors.values("pk")[:1]), rhs=False)
+            has_words &= Q(start__regex=pattern) | (Q(fingerprint__isnull=False) & Q(has_error))
         jobs = jobs.annotate(
             raised=last_error("error_class"),
             traced=last_error("traceback"),
@@ -87,51 +96,84 @@ class Sieve:
             is_named=self._named or Value(value=False),
         )
         is_long = ~Q(start=Left("payload", _SHORT))
-        in_payload = is_long | Q(start__regex=_MASKED) | self._may_have("start")
-        in_error = Q(fingerprint__isnull=False) & Q(has_error)
-        return jobs.filter(in_payload | in_error | (self._named or Q()))
+        return jobs.filter(is_long | Q(start__regex=_MASKED) | has_words | (self._named or Q()))
 
     def accepts(self, job: Any) -> bool:
         """Return whether one of the candidates matches."""
         if self._message and code_of(fold(job.said)) != self._message:
             return False
-        if not self._forms or job.is_named:
+        if not self._text or job.is_named:
             return True
         error = ": ".join(filter(None, (job.raised, job.said)))
-        return any(map(self._has, [error, *raised_in(job.traced), _arguments(job)]))
+        texts = [error, *raised_in(job.traced), _arguments(job)]
 
-    def _has(self, text: str) -> bool:
-        return bool(self._pattern.search(_RANDOM.sub("…", text) if self._is_number else text))
+        def has(pattern: re.Pattern[str]) -> bool:
+            return any(map(pattern.search, texts))
 
-    def _may_have(self, column: str) -> Q:
-        """Match texts with the longest words of a form, which JSON stores as they are."""
-        either = Q()
-        for form in self._forms:
-            words = sorted(re.split(r"""[\s"'\\=:,\x00-\x1f]+""", form), key=len)[-3:]
-            either |= Q(*((f"{column}__regex", _in_any_case(word[:50])) for word in words))
-        return either
+        is_other = (has(with_any) and not has(with_own) for with_any, with_own in self._pairs)
+        return has(self._phrase) or (all(map(has, self._terms)) and not any(is_other))
+
+
+def _unquoted(text: str) -> str:
+    return re.sub(r"""(?s)^(["'])(.+)\1$""", r"\2", text)
+
+
+def _forms(text: str) -> set[str]:
+    """Return the spellings of a text that jobs may have. Celery stores a UUID without hyphens."""
+    return {text, normalize("NFC", text), normalize("NFD", text), getattr(as_id(text), "hex", text)}
 
 
 def _in_any_case(word: str) -> str:
     """Return a pattern for every database. Some know the cases only of ASCII letters."""
-    return "(?i)" + "".join(
-        re.escape(char) if char.isascii() else f"({char}|{char.lower()}|{char.upper()})"
-        for char in word
-    )
+
+    def cases(char: str) -> str:
+        return re.escape(char) if char.isascii() else f"({char}|{char.lower()}|{char.upper()})"
+
+    return "(?i)" + "|".join("".join(map(cases, form[:50])) for form in sorted(_forms(word)))
+
+
+def _compile(text: str) -> re.Pattern[str]:
+    escaped = {json.dumps(form, ensure_ascii=False)[1:-1] for form in _forms(text)}
+    return re.compile("|".join(map(_pattern, _forms(text) | escaped)), re.I)
+
+
+def _compile_pair(word: str, number: str) -> tuple[re.Pattern[str], re.Pattern[str]]:
+    """Return the patterns of ``word`` as the name of any number, and as the name of ``number``.
+
+    With them, ``order 41`` does not find the job that has order 7 and amount 41.
+    """
+    name = rf"{_loose(word)}(?:\w*(?:{_QUOTE}:\s?|\s?=\s?|\s#?){_QUOTE}?|(?<!\w))"
+    return re.compile(rf"{name}[\w-]*\d", re.I), re.compile(name + _pattern(number), re.I)
+
+
+def _loose(text: str) -> str:
+    def loosen(part: re.Match[str]) -> str:
+        return [*_LOOSE.values()][part.lastindex - 1] if part.lastindex else re.escape(part[0])
+
+    return re.sub("".join(f"({each})|" for each in _LOOSE) + ".", loosen, text)
 
 
 def _pattern(text: str) -> str:
     """Return the pattern that finds a text in JSON or in an error."""
-    if (
-        text.isdecimal()
-    ):  # Without this, the status 503 would find order 15034, or a price of 5.503.
-        return rf"(?<!\d)(?<!\d[.:])0*{text}(?![.:]?\d)"
+    if argument := re.fullmatch(r"(?s)(\w+)\s?=\s?(.+)", text):
+        name, value = argument[1], _unquoted(argument[2])
+        end = r"(?![\w@]|[-.]\w)" if value[-1].isalnum() else ""
+        whole = rf"{_QUOTE}{_loose(value)}{_QUOTE}(?!\w)|{_loose(value)}{end}"
+        in_list = r"(?:\[(?:[^\]]*?,\s*)?)?"
+        return rf"{_START}{name}{_QUOTE}?\s?[=:]\s?{in_list}(?:{whole}|{_QUOTE}?{_id_start(value)})"
+    if text.isdecimal():  # 41 finds the number of INV-0041, but no part of a time or a price.
+        whole = rf"(?<!\d:)(?:[^\W\d]|-)*0*{text}(?!:\d){_END}"
+        return f"{_START}(?:{whole}|{_id_start(text)})"
+    if re.fullmatch(r"[\w.+-]+@[\w-]+\.[\w.-]+", text):
+        return rf"(?<![\w.+-]){re.escape(text)}(?![\w-]|\.\w)"
+    start = _START if re.match(r"(?=\w)\S*\d", text) else ""
+    end = _END if re.search(r"\d\S*(?<=\w)$", text) else ""
+    return f"{start}(?:{_loose(text)}{end}|{_id_start(text)})"
 
-    def loosen(part: re.Match[str]) -> str:
-        return [*_LOOSE.values()][part.lastindex - 1] if part.lastindex else re.escape(part[0])
 
-    before, after = next(edges for kind, edges in _EDGES.items() if re.fullmatch(kind, text))
-    return before + re.sub("".join(f"({each})|" for each in _LOOSE) + ".", loosen, text) + after
+def _id_start(text: str) -> str:
+    """Return the pattern of a UUID or hash that starts with ``text``. It may match nothing."""
+    return _LONG_ID + text if re.fullmatch(r"(?i)[0-9a-f]{8}[0-9a-f-]*", text) else "(?!)"
 
 
 def _arguments(job: Any) -> str:

@@ -20,7 +20,7 @@ from uuid import UUID
 from django.db.models import BooleanField, Func, OuterRef, Q, QuerySet, Subquery, TextField, Value
 from django.db.models.expressions import RawSQL
 from django.db.models.fields.json import KeyTextTransform
-from django.db.models.functions import Cast, Coalesce, Collate
+from django.db.models.functions import Cast, Coalesce, Collate, Left
 from django.db.models.lookups import In, IsNull
 
 from backwave_django.conf import get_config
@@ -39,6 +39,7 @@ from backwave_django.monitor.database import TIMEOUT_SECONDS, connection, statem
 from backwave_django.monitor.formats import read_instant, read_time
 from backwave_django.monitor.jobs.search import Sieve
 from backwave_django.monitor.limits import has_key
+from backwave_django.monitor.messages import MAX_READ, fold, last_error
 from backwave_django.monitor.pagination import Segment, scan, walk
 from backwave_django.store import load_database
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -337,6 +338,8 @@ class Kind(NamedTuple):
     state: str
     is_parent: bool = False
     has_key: bool = False
+    #: The folded error message, if it was read. Sensitive.
+    message: str = ""
 
 
 class Selection:
@@ -366,18 +369,18 @@ class Selection:
         ]
 
     def survey(
-        self, *, count: int, samples: int, is_timed: bool = False
+        self, *, count: int, samples: int, is_timed: bool = False, messages: bool = False
     ) -> tuple[Counter[Kind], list[Job]]:
-        """Return how many jobs of each kind there are, and some by name.
+        """Return how many jobs of each kind there are, up to ``count``, and ``samples`` jobs.
 
-        They are counted up to ``count`` in all, in a constant number of statements. A search for a
-        text takes more. If it ``is_timed`` and does not end in time, it raises
-        ``StatementTimeout``.
+        This takes a constant number of statements, except in a search for a text. A search that
+        ``is_timed`` and is too slow raises ``StatementTimeout``. ``messages`` reads messages.
         """
         kinds: Counter[Kind] = Counter()
         jobs: list[Job] = []
-        is_parent = _has(Dependency.objects.filter(parent_id=OuterRef("pk")))
-        flags = {"is_parent": is_parent, "has_key": Q(unique_key__isnull=False)}
+        has_child = _has(Dependency.objects.filter(parent_id=OuterRef("pk")))
+        flags: dict[str, Any] = {"is_parent": has_child, "has_key": Q(unique_key__isnull=False)}
+        flags["message"] = Left(last_error("message"), MAX_READ) if messages else Value("")
         until = monotonic() + TIMEOUT_SECONDS if is_timed else inf
         for rows, segment in self._parts:
             left = count - kinds.total()
@@ -391,13 +394,11 @@ class Selection:
             else:
                 sifted = islice(self._sifted(rows, segment, until=until, **flags), left)
                 found = map(attrgetter("pk", *Kind._fields), sifted)
-            for job_id, *values in found:
-                kind = Kind(*values)
+            for job_id, name, queue, state, is_parent, keyed, message in found:
+                kind = Kind(name, queue, state, is_parent, keyed, fold(message))
                 kinds[kind] += 1
                 if len(jobs) < samples:
-                    jobs.append(
-                        Job(pk=job_id, wire_name=kind.wire_name, queue=kind.queue, state=kind.state)
-                    )
+                    jobs.append(Job(pk=job_id, wire_name=name, queue=queue, state=state))
         return kinds, jobs
 
     def ids(self) -> Iterator[UUID]:

@@ -2,9 +2,12 @@
 
 import pytest
 from django.contrib.admin.models import LogEntry
+from django.contrib.auth.models import User
 from django.test import Client
 from django.urls import reverse
+from django.utils import timezone
 
+from backwave_django import operations
 from backwave_django.admin.jobs.selection import MAX_LISTED
 from backwave_django.models import Job, OperatorAction
 from tests.admin.conftest import VIEW, confirm, text_of, told
@@ -123,7 +126,25 @@ def test_run_now_makes_jobs_due(person):
     job = JobFactory.create(due_at="2099-01-01T00:00Z")
     client = person(*VIEW, "run_job_now")
     response = client.post(LIST, confirmed("run_now", job), follow=True)
-    assert told(response) == ["1 job is due now."]
+    (message,) = told(response)
+    assert message.startswith("1 job is due now. No pump is running. Start one:")
+
+
+def test_run_now_says_what_blocks_the_job_and_its_page_links_to_the_limit(admin_client, person):
+    job = JobFactory.create(due_at="2099-01-01T00:00Z", limit_key="api:7")
+    link = f"{reverse('admin:backwave_limit_changelist')}?q=api%3A7"
+    assert link not in text_of(admin_client.get(page("change", job)))
+    by = {"actor": operations.actor_for(User.objects.get(), reason="secret"), "now": timezone.now()}
+    operations.set_limit("api:7", number=0, **by)
+    operations.pause(job.queue, **by)
+    client = person("view_job", "run_job_now")
+    (message,) = told(client.post(LIST, confirmed("run_now", job), follow=True))
+    assert message.startswith(
+        "1 job is due now. Queue default is paused. Limit key api:7 is at its limit: 0 of 0"
+    )
+    assert link not in text_of(client.get(page("change", job)))
+    assert link in text_of(admin_client.get(page("change", job)))
+    assert "api:7</th>" in text_of(admin_client.get(link))
 
 
 def test_refusal_of_one_job_is_reported_in_words(person):

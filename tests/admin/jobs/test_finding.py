@@ -53,6 +53,18 @@ def outage():
         ("cannot reach {}", ("10.0.0.1:443", "a@b.example", "http://x/y?z", "0x7f3a"), 1),
         ("timed out at {}", ("2027-03-01T14:30:00+01:00", "14:30", "503.2"), 1),
         ("the provider said {}", (404, 429, 503), 3),
+        ("Shipment {} is lost", (404, 503, 77, 15034), 1),
+        ("no parcel={}", (404, 503, 77), 1),
+        ("Stripe {}", ("404 Not Found", "410 Not Found", "550 5.1.1", "551 5.1.1"), 4),
+        ("{0} {0}, HTTP {0}, SMTP {0}", (450, 550), 2),
+        ("request failed: {}", (404, 503), 2),
+        ("Stripe returned {}", (404, 503), 2),
+        ("<Response [{}]>", (404, 503), 2),
+        ("'{}'", ("address1", "address2", "ord4711", "ord4712"), 3),
+        ('null value in column "{}"', ("address1", "address2", "line_1", "line_2"), 4),
+        ("NOT NULL constraint failed: shop_order.{}", ("address1", "address2"), 2),
+        ("{{'{}': ['This field is required.']}}", ("address1", "address2"), 2),
+        ("user '{}' is locked", ("bob1", "bob2"), 1),
         ("{}", ("Error code: 131026", "Error code: 131047", "HTTP503", "http_401"), 4),
         ("<Order object ({})> is locked", (412, 77), 1),
         ("host='{0[0]}' on {0[1]}", [("a.fr", "Jan 31, 10:00 AM"), ("b.nl", "Feb 1, 1:00 PM")], 1),
@@ -100,7 +112,18 @@ def test_search_finds_what_pages_show_and_no_secret(admin_client):
 @pytest.mark.parametrize(
     ("term", "same", "others"),
     [
-        ("ORD-41", "ORD-41", ["ORD-410", "ORD-4137"]),
+        ("ORD-41", "ORD-41", ["ORD-410", "ORD-41b", "XORD-41", "X-ORD-41", "ORD-41-b", "ORD-41_2"]),
+        ("ORD-41", "see\nORD-41.", []),
+        ("ORD-41", "订单ORD-41失败", []),
+        ("AB123456", "AB123456", ["AB1234567", "CAB123456"]),
+        ("41", "INV-0041", ["41b", "41-2", "7-41", "A741"]),
+        ("2027-03-01", "2027-03-01T14:30", ["2027-03-011"]),
+        ("timeout", "ReadTimeout", []),
+        ("lost ORD-41", "ORD-41 is lost", ["lost ORD-41b", "ORD-41"]),
+        ('"is lost" parcel', "parcel is lost", ["lost is parcel"]),
+        ("order 41", "order 41", ["order 7, amount 41", "order=7, amount=41"]),
+        ("order: 41 failed", "order: 41 failed", ["order: 7 failed, amount: 41"]),
+        ("to=6f1c2b9e", str(KEY), ["6f1c2b9e1"]),
         ("to=ORD-41", "ORD-41", ["ORD-410", "ORD-41-2", "ORD-41b"]),
         ("2026-0041", "2026-0041", ["2026-00410", "12026-0041"]),
         ("INV-7-3", "INV-7-3", ["INV-7-3-1"]),
@@ -124,13 +147,55 @@ def test_search_finds_arguments_as_the_list_or_python_writes_them(term):
     assert monitor.find_jobs({"search": term}, now=timezone.now()) == [job.pk]
 
 
+@pytest.mark.parametrize(
+    ("term", "same", "other"),
+    [
+        ("name=Acme", {"name": "Acme"}, {"name": "Acme Corp"}),
+        ("name=Acme Corp", {"name": "Acme Corp"}, {"name": "Acme Corp Ltd"}),
+        ("name=Acme", {"name": ["Bolt", "Acme"]}, {"name": ["Bolt"], "to": ["x", "Acme"]}),
+        ("ids=9002", {"ids": [9001, 9002]}, {"ids": [19002], "n": 9002}),
+        ("ids=[1, 2]", {"ids": [1, 2]}, {"ids": [1, 5, 2]}),
+        ("order 41", {"amount": 7, "order_id": 41}, {"order": 7, "amount": 41}),
+        ("acme 41", {"to": "Acme", "n": 7, "order": 41}, {"to": "Bolt", "order": 41}),
+        ('c=1, a="b c"', {"a": "b c", "c": 1}, {"a": "b", "c": 1}),
+        ('"a": "b"', {"a": "b"}, {"a": "c", "d": "b"}),
+    ],
+)
+def test_search_tells_arguments_apart(term, same, other):
+    job, _other = (JobFactory(payload=encode_call((), call)) for call in (same, other))
+    assert monitor.find_jobs({"search": term}, now=timezone.now()) == [job.pk]
+
+
+def test_words_of_a_search_may_be_in_the_arguments_and_in_the_error():
+    line = "503 Server Error: can't reach url: https://a.example/v2?id=7 (host='a', port=443)"
+    job, _other = fail(line), fail("404 Not Found")
+    Job.objects.update(payload=encode_call((), {"order": 4711}))
+    for term in ("4711 unreached", ",,", '""'):
+        assert monitor.find_jobs({"search": term}, now=timezone.now()) == []
+    for term in ("4711 reach", "httperror 4711 503", f"requests.HTTPError: {line}"):
+        assert monitor.find_jobs({"search": term}, now=timezone.now()) == [job.pk]
+
+
+def test_requeue_of_a_failure_says_that_it_has_several_messages(admin_client, outage):
+    address = f"{LIST}?type={outage[0][0].wire_name}&fingerprint=ab12&state=dead_lettered"
+    sent = {"action": "requeue", "everything": "1"}
+    assert "have 2 different error messages" in text_of(admin_client.post(address, sent))
+    Outcome.objects.update(message="503 Unavailable")
+    assert "different error messages" not in text_of(admin_client.post(address, sent))
+
+
+def test_list_shows_messages_only_with_the_permission(admin_client, person, outage):
+    assert "404 Not Found for url" in text_of(admin_client.get(LIST))
+    assert "Not Found" not in person().get(LIST).content.decode()
+
+
 def test_failures_names_the_causes_behind_one_message(admin_client):
     FailureGroupFactory.create(fingerprint="ab12")
     for cause in ("TimeoutError: slow", "ValueError: bad") * 2:
         chain = f"Traceback (most recent call last):\n  File\n{cause}\n\nRuntimeError: sync failed"
         Outcome.objects.filter(job=fail("sync failed")).update(traceback=chain)
     assert "among them TimeoutError, ValueError." in text_of(admin_client.get(FAILURES))
-    assert "as one phrase" in text_of(admin_client.post(LIST, {"q": "slow bad"}, follow=True))
+    assert "all your words" in text_of(admin_client.post(LIST, {"q": "slow bad"}, follow=True))
 
 
 def test_search_finds_the_cause_of_an_error_but_not_its_code():
