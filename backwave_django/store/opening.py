@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
 from django.db import DatabaseError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -18,14 +18,12 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from backwave_django.conf import Config, get_config
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.observers import observers
-from backwave_django.store.sql.executor import Executor
+from backwave_django.store.sql.executor import Executor, R
 
 if TYPE_CHECKING:
     from backwave_django.store.backends.base import Database
     from backwave_django.store.sql.statements import Dialect, Statement
     from backwave_django.store.store import DatabaseStore
-
-R = TypeVar("R", bound=tuple[Any, ...])
 
 
 class DjangoExecutor(Executor):

@@ -111,7 +111,7 @@ class Watched:
                         self._lose(renewal.lease_id)
             case e.StoreFaulted(commands=commands):
                 self._faulted(commands)
-            case e.Recovered() | e.Disposed() | e.Expired() | e.Settled() | e.Purged():
+            case e.Swept():
                 self.in_flight.pop(0)
                 self._answer()
             case e.AttemptBegan(lease_id=lease_id):

@@ -254,16 +254,16 @@ def swept(count: int = 0, *, full: bool = False) -> SweepAnswer:
     return SweepAnswer(count=count, full=full, clock=T0)
 
 
-def recovered(count: int = 0) -> e.Recovered:
-    return e.Recovered(answer=swept(count))
+def recovered(count: int = 0) -> e.Swept:
+    return e.Swept(answer=swept(count))
 
 
-def expired(count: int = 0, *, full: bool = False) -> e.Expired:
-    return e.Expired(answer=swept(count, full=full))
+def expired(count: int = 0, *, full: bool = False) -> e.Swept:
+    return e.Swept(answer=swept(count, full=full))
 
 
-def settled(count: int = 0, *, full: bool = False) -> e.Settled:
-    return e.Settled(answer=swept(count, full=full))
+def settled(count: int = 0, *, full: bool = False) -> e.Swept:
+    return e.Swept(answer=swept(count, full=full))
 
 
 def fault(*commands: c.Command, fatal: bool = False) -> e.StoreFaulted:
@@ -295,10 +295,10 @@ _QUIET: dict[type[c.StoreCommand], e.Event] = {
     c.Claim: claimed(),
     c.Heartbeat: beaten(),
     c.Recover: recovered(),
-    c.Dispose: e.Disposed(answer=swept()),
+    c.Dispose: e.Swept(answer=swept()),
     c.ExpireLeases: expired(),
     c.Settle: settled(),
-    c.Purge: e.Purged(answer=swept()),
+    c.Purge: e.Swept(answer=swept()),
 }
 
 

@@ -53,31 +53,31 @@ class Heartbeat(Struct, frozen=True, kw_only=True):
 
 
 class Recover(Struct, frozen=True, kw_only=True):
-    """Release the leases that this pump owns but does not hold. Answered by ``Recovered``."""
+    """Release the leases that this pump owns but does not hold. Answered by ``Swept``."""
 
     held: tuple[UUID, ...]
 
 
 class Dispose(Struct, frozen=True, kw_only=True):
-    """End the leases of dead pumps. Answered by ``Disposed``."""
+    """End the leases of dead pumps. Answered by ``Swept``."""
 
     pumps: tuple[UUID, ...]
 
 
 class ExpireLeases(Struct, frozen=True, kw_only=True):
-    """Sweep expired leases. Answered by ``Expired``."""
+    """Sweep expired leases. Answered by ``Swept``."""
 
     limit: int
 
 
 class Settle(Struct, frozen=True, kw_only=True):
-    """Sweep the settle queue and passed deadlines. Answered by ``Settled``."""
+    """Sweep the settle queue and passed deadlines. Answered by ``Swept``."""
 
     limit: int
 
 
 class Purge(Struct, frozen=True, kw_only=True):
-    """Delete rows past their retention. Answered by ``Purged``."""
+    """Delete rows past their retention. Answered by ``Swept``."""
 
     limit: int
 
@@ -162,20 +162,10 @@ class Exit(Struct, frozen=True, kw_only=True):
     unrecorded: int
 
 
-StoreCommand: TypeAlias = (
-    Claim
-    | Report
-    | Release
-    | Heartbeat
-    | Recover
-    | Dispose
-    | ExpireLeases
-    | Settle
-    | Purge
-    | LoadSchedules
-    | LoadDueSchedules
-    | EnqueueRuns
-)
+Sweep: TypeAlias = Recover | Dispose | ExpireLeases | Settle | Purge
+ScheduleCommand: TypeAlias = LoadSchedules | LoadDueSchedules | EnqueueRuns
+UpkeepCommand: TypeAlias = Dispose | ExpireLeases | Settle | Purge | ScheduleCommand
+StoreCommand: TypeAlias = Claim | Report | Release | Heartbeat | Recover | UpkeepCommand
 LocalCommand: TypeAlias = (
     Execute | SignalStopping | SignalCancel | Abandon | ReplaceSlot | Halt | Exit
 )

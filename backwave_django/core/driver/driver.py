@@ -6,11 +6,12 @@ and the test harness are its callers, and obey the same commands.
 
 from collections.abc import Iterator
 from datetime import datetime, timedelta
+from typing import get_args
 from uuid import UUID
 from zlib import crc32
 
 from backwave_django.core.bounds import DRAIN_NOTICE, EXIT_GRACE
-from backwave_django.core.contract import ClaimAnswer, ReportAnswer
+from backwave_django.core.contract import ClaimAnswer, ReportAnswer, SweepAnswer
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver import verdicts
@@ -23,14 +24,6 @@ from backwave_django.core.driver.upkeep import OwedSweeps, StoreContact, Upkeep
 from backwave_django.core.lifecycle.leases import BeatAnswer, LeaseHealth
 from backwave_django.core.lifecycle.outcomes import Verdict
 from backwave_django.core.schedules.schedule import RunsAnswer, SchedulesAnswer
-
-_SWEEPS: dict[type, type[c.StoreCommand]] = {
-    e.Recovered: c.Recover,
-    e.Disposed: c.Dispose,
-    e.Expired: c.ExpireLeases,
-    e.Settled: c.Settle,
-    e.Purged: c.Purge,
-}
 
 
 class Driver:
@@ -137,8 +130,8 @@ class Driver:
                 self._contact.note_hint(now=self._now)
             case e.HeartbeatReturned():
                 return self._on_heartbeat_returned(event.answer)
-            case e.Recovered() | e.Disposed() | e.Expired() | e.Settled() | e.Purged():
-                self._on_sweep_returned(event)
+            case e.Swept():
+                self._on_swept(event.answer)
             case e.SchedulesLoaded():
                 self._on_schedules_loaded(event.answer)
             case e.RunsEnqueued():
@@ -239,17 +232,15 @@ class Driver:
                 commands += self._slots.signal(renewal.lease_id, c.CancelReason.OPERATOR)
         return commands + self._on_drain_requested() if answer.drain_requested else commands
 
-    def _on_sweep_returned(
-        self, event: e.Recovered | e.Disposed | e.Expired | e.Settled | e.Purged
-    ) -> None:
-        command = self._in_flight.pop_answered(_SWEEPS[type(event)])
+    def _on_swept(self, answer: SweepAnswer) -> None:
+        command = self._in_flight.pop_answered(*get_args(c.Sweep))
         self._contact.note_answer(now=self._now)
         if isinstance(command, c.Recover):
             self._contact.recover = False
-        elif event.answer.full:
+        elif answer.full:
             self._upkeep.repeat(command)
-        was_owed = self._owed.note_sweep(command, event.answer, idle=self._held.empty())
-        if was_owed or (event.answer.count and not isinstance(command, c.Purge)):
+        was_owed = self._owed.note_sweep(command, answer, idle=self._held.empty())
+        if was_owed or (answer.count and not isinstance(command, c.Purge)):
             self._pacing.ask(now=self._now)  # swept jobs may be due
 
     def _on_schedules_loaded(self, answer: SchedulesAnswer) -> None:
@@ -291,25 +282,14 @@ class Driver:
     def _on_store_faulted(self, event: e.StoreFaulted) -> tuple[c.Command, ...]:
         for command in event.commands:
             self._in_flight.pop_faulted(command)
-            match command:
-                case c.Claim():
-                    self._pacing.ask(now=self._now)
-                case c.Report() | c.Release():
-                    self._has_released = False
-                    self._busy_retry.at = self._now if self._held.busy else None
-                case (
-                    c.Dispose()
-                    | c.ExpireLeases()
-                    | c.Settle()
-                    | c.Purge()
-                    | c.LoadSchedules()
-                    | c.LoadDueSchedules()
-                    | c.EnqueueRuns()
-                ):
-                    self._upkeep.note_fault(command)
-                case _:
-                    continue  # a fault asks for a heartbeat and a recovery anyway
-        self._contact.note_fault(now=self._now)
+            if isinstance(command, c.Claim):
+                self._pacing.ask(now=self._now)
+            elif isinstance(command, c.Report | c.Release):
+                self._has_released = False
+                self._busy_retry.at = self._now if self._held.busy else None
+            elif isinstance(command, c.UpkeepCommand):
+                self._upkeep.note_fault(command)
+        self._contact.note_fault(now=self._now)  # This asks for a heartbeat and a recovery.
         return self._halt(event.problem) if event.fatal else ()
 
     def _halt(self, reason: str) -> tuple[c.Command, ...]:

@@ -64,59 +64,45 @@ class AttemptSucceeded(Struct, frozen=True):
     log: str | None = None
 
 
-class AttemptFailed(Struct, frozen=True, kw_only=True):
+class FunctionEnded(Struct, frozen=True, kw_only=True):
+    """The fields of each event for a job function that ran, but did not succeed."""
+
+    lease_id: UUID
+    started_at: datetime
+    finished_at: datetime
+    tags: str | None = None
+    output: str | None = None
+    log: str | None = None
+
+
+class AttemptFailed(FunctionEnded, frozen=True, kw_only=True):
     """The job function raised.
 
     ``retry_after`` replaces the policy's wait; ``gave_up`` ends all tries. ``holds`` are as in
     ``Outcome``.
     """
 
-    lease_id: UUID
-    started_at: datetime
-    finished_at: datetime
     failure: Failure
     retry_after: timedelta | None = None
     gave_up: bool = False
     holds: tuple[tuple[str, timedelta], ...] = ()
-    tags: str | None = None
-    output: str | None = None
-    log: str | None = None
 
 
-class AttemptOutputRefused(Struct, frozen=True, kw_only=True):
+class AttemptOutputRefused(FunctionEnded, frozen=True, kw_only=True):
     """The job function returned a value that is too large to store, or is not JSON."""
 
-    lease_id: UUID
-    started_at: datetime
-    finished_at: datetime
     failure: Failure
-    tags: str | None = None
-    output: str | None = None
-    log: str | None = None
 
 
-class AttemptCancelled(Struct, frozen=True, kw_only=True):
+class AttemptCancelled(FunctionEnded, frozen=True, kw_only=True):
     """The job function raised ``Cancelled``. The meaning depends on the signal that it received."""
 
-    lease_id: UUID
-    started_at: datetime
-    finished_at: datetime
-    tags: str | None = None
-    output: str | None = None
-    log: str | None = None
 
-
-class AttemptSnoozed(Struct, frozen=True, kw_only=True):
+class AttemptSnoozed(FunctionEnded, frozen=True, kw_only=True):
     """The job function asked to be run again after ``delay``. ``waits`` names its waits."""
 
-    lease_id: UUID
-    started_at: datetime
-    finished_at: datetime
     delay: timedelta
     waits: str = ""
-    tags: str | None = None
-    output: str | None = None
-    log: str | None = None
 
 
 class AttemptUnroutable(Struct, frozen=True, kw_only=True):
@@ -212,32 +198,8 @@ class HeartbeatReturned(Struct, frozen=True, kw_only=True):
     answer: BeatAnswer
 
 
-class Recovered(Struct, frozen=True, kw_only=True):
-    """Leases whose claim was never answered are released."""
-
-    answer: SweepAnswer
-
-
-class Disposed(Struct, frozen=True, kw_only=True):
-    """The leases of dead pumps are ended."""
-
-    answer: SweepAnswer
-
-
-class Expired(Struct, frozen=True, kw_only=True):
-    """A sweep for expired leases was answered."""
-
-    answer: SweepAnswer
-
-
-class Settled(Struct, frozen=True, kw_only=True):
-    """A sweep of the settle queue and of deadlines was answered."""
-
-    answer: SweepAnswer
-
-
-class Purged(Struct, frozen=True, kw_only=True):
-    """A purge was answered."""
+class Swept(Struct, frozen=True, kw_only=True):
+    """The store answered a ``Sweep``. Each round trip carries one sweep at most."""
 
     answer: SweepAnswer
 
@@ -298,9 +260,20 @@ AttemptReported: TypeAlias = (
 #: For ``isinstance``, which would otherwise build a union for each attempt.
 SUCCESSES: Final = (AttemptSucceeded, AttemptCommitted)
 AttemptEnded: TypeAlias = AttemptReported | AttemptCommitted
-#: Events other than store answers and the ends of attempts.
-Notification: TypeAlias = (
-    AttemptBegan
+StoreAnswer: TypeAlias = (
+    Claimed
+    | ReportReturned
+    | HeartbeatReturned
+    | Swept
+    | SchedulesLoaded
+    | RunsEnqueued
+    | StoreFaulted
+)
+Event: TypeAlias = (
+    AttemptEnded
+    | AttemptsEnded
+    | StoreAnswer
+    | AttemptBegan
     | JobTypesMeasured
     | ProgressSaved
     | DueHinted
@@ -308,39 +281,8 @@ Notification: TypeAlias = (
     | CancelHinted
     | DeadPumpsFound
     | LostJobsFound
-)
-
-StoreAnswer: TypeAlias = (
-    Claimed
-    | ReportReturned
-    | HeartbeatReturned
-    | Recovered
-    | Disposed
-    | Expired
-    | Settled
-    | Purged
-    | SchedulesLoaded
-    | RunsEnqueued
-    | StoreFaulted
-)
-
-Event: TypeAlias = (
-    AttemptEnded
-    | AttemptsEnded
-    | Notification
     | Ticked
     | InboxEmpty
-    | Claimed
-    | ReportReturned
-    | HeartbeatReturned
-    | Recovered
-    | Disposed
-    | Expired
-    | Settled
-    | Purged
-    | SchedulesLoaded
-    | RunsEnqueued
-    | StoreFaulted
     | DrainRequested
     | FinishRequested
 )

@@ -6,13 +6,12 @@ from typing import TypeAlias
 from backwave_django.core.bounds import MAX_UNROUTABLE_DELAY, MIN_SNOOZE, MIN_UNROUTABLE_DELAY
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
-from backwave_django.core.lifecycle.crashes import Loss, after_crash, after_loss
+from backwave_django.core.lifecycle.crashes import Loss, NextState, after_crash, after_loss
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry, due_after
 from backwave_django.core.lifecycle.states import Cause, JobState
 
-RETURNED = (OutcomeKind.SUCCEEDED, JobState.SUCCEEDED)
 _Ended: TypeAlias = e.AttemptFailed | e.AttemptCancelled | e.AttemptSnoozed | e.AttemptReleased
 
 
@@ -47,16 +46,9 @@ def judge(
         case e.AttemptUnroutable():
             return judge_unroutable(event, job=job, now=now)
         case e.AttemptUndecodable():
-            return Outcome(
-                lease_id=event.lease_id,
-                job_id=job.job_id,
-                kind=OutcomeKind.UNDECODABLE,
-                state=JobState.QUARANTINED,
-                cause=Cause.UNDECODABLE,
-                started_at=event.started_at,
-                finished_at=max(now, event.started_at),
-                failure=event.failure,
-            )
+            then = NextState(JobState.QUARANTINED, cause=Cause.UNDECODABLE)
+            outcome = _end_now(job, then, event.started_at, kind=OutcomeKind.UNDECODABLE, now=now)
+            return outcome._replace(failure=event.failure)
         case _:
             return _judge_early_end(event, job=job, signalled=signalled, now=now)
 
@@ -100,22 +92,13 @@ def judge_timeout(
 
     If ``final`` is true, the job is dead-lettered even if it has attempts left.
     """
-    policy = Retry.decode(job.retry)
-    due_at = None
-    if not final:
-        due_at = due_after(policy, job_id=job.job_id, attempt=job.attempt, now=now)
-    seconds = f"{after.total_seconds():g}"
-    return Outcome(
-        lease_id=job.lease_id,
-        job_id=job.job_id,
-        kind=OutcomeKind.TIMED_OUT,
-        state=JobState.DEAD_LETTERED if due_at is None else JobState.SCHEDULED,
-        cause=Cause.TIMED_OUT if due_at is None else None,
-        due_at=due_at,
-        started_at=started_at,
-        finished_at=max(now, started_at),
-        failure=Failure("backwave_django.JobTimedOut", f"exceeded its timeout of {seconds} s"),
-    )
+    due_at = due_after(Retry.decode(job.retry), job_id=job.job_id, attempt=job.attempt, now=now)
+    then = NextState(JobState.SCHEDULED, due_at)
+    if final or due_at is None:
+        then = NextState(JobState.DEAD_LETTERED, cause=Cause.TIMED_OUT)
+    message = f"exceeded its timeout of {after.total_seconds():g} s"
+    outcome = _end_now(job, then, started_at, kind=OutcomeKind.TIMED_OUT, now=now)
+    return outcome._replace(failure=Failure("backwave_django.JobTimedOut", message))
 
 
 def judge_death(
@@ -127,17 +110,7 @@ def judge_death(
     else:
         loss = Loss(job.job_id, job.due_at, job.lost, job.at_most_once, job.retry)
         kind, ending, failure = OutcomeKind.LAPSED, after_loss(loss, now=now), None
-    return Outcome(
-        lease_id=event.lease_id,
-        job_id=job.job_id,
-        kind=kind,
-        state=ending.state,
-        cause=ending.cause,
-        due_at=ending.due_at,
-        started_at=event.started_at,
-        finished_at=max(now, event.started_at),
-        failure=failure,
-    )
+    return _end_now(job, ending, event.started_at, kind=kind, now=now)._replace(failure=failure)
 
 
 def judge_release(job: LeasedJob, *, started_at: datetime, ran: bool, now: datetime) -> Outcome:
@@ -146,38 +119,37 @@ def judge_release(job: LeasedJob, *, started_at: datetime, ran: bool, now: datet
     ``ran`` means that the job function may have begun. An ``at_most_once`` job is then
     dead-lettered.
     """
-    over = ran and job.at_most_once
-    return Outcome(
-        lease_id=job.lease_id,
-        job_id=job.job_id,
-        kind=OutcomeKind.RELEASED,
-        state=JobState.DEAD_LETTERED if over else JobState.SCHEDULED,
-        cause=Cause.INTERRUPTED if over else None,
-        due_at=None if over else job.due_at,
-        started_at=started_at,
-        finished_at=max(now, started_at),
-    )
+    then = NextState(JobState.SCHEDULED, job.due_at)
+    if ran and job.at_most_once:
+        then = NextState(JobState.DEAD_LETTERED, cause=Cause.INTERRUPTED)
+    return _end_now(job, then, started_at, kind=OutcomeKind.RELEASED, now=now)
 
 
 def judge_unroutable(event: e.AttemptUnroutable, *, job: LeasedJob, now: datetime) -> Outcome:
     """Return an outcome that leaves the job to other pumps. The wait grows the longer it lasts."""
     unroutable_for = now - (job.unroutable_since or now)
     rest = min(max(unroutable_for, MIN_UNROUTABLE_DELAY), MAX_UNROUTABLE_DELAY)
+    then = NextState(JobState.SCHEDULED, now + rest)
+    outcome = _end_now(job, then, event.started_at, kind=OutcomeKind.UNROUTABLE, now=now)
+    return outcome._replace(failure=event.failure, unroutable=event.reason)
+
+
+def _end_now(
+    job: LeasedJob, then: NextState, started_at: datetime, *, kind: OutcomeKind, now: datetime
+) -> Outcome:
+    """Build the outcome of an attempt whose job function has reported no end time."""
     return Outcome(
-        lease_id=event.lease_id,
+        lease_id=job.lease_id,
         job_id=job.job_id,
-        kind=OutcomeKind.UNROUTABLE,
-        state=JobState.SCHEDULED,
-        due_at=now + rest,
-        started_at=event.started_at,
-        finished_at=max(now, event.started_at),
-        failure=event.failure,
-        unroutable=event.reason,
+        kind=kind,
+        started_at=started_at,
+        finished_at=max(now, started_at),
+        **then._asdict(),
     )
 
 
 def _build_outcome(
-    event: e.AttemptFailed | e.AttemptCancelled | e.AttemptSnoozed | e.AttemptOutputRefused,
+    event: e.FunctionEnded,
     job: LeasedJob,
     kind: OutcomeKind,
     *,

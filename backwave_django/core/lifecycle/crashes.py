@@ -29,7 +29,7 @@ SUSPECTED_FOR: Final = timedelta(hours=1)
 
 
 class NextState(NamedTuple):
-    """The state of a job after its process died: due again, or ended with a cause."""
+    """The state of a job after an attempt: due again, or ended with a cause."""
 
     state: JobState
     due_at: datetime | None = None

@@ -81,10 +81,7 @@ class Observers(Protocol):
 class NoObservers:
     """No observer at all."""
 
-    @property
-    def states(self) -> frozenset[JobState]:
-        """None."""
-        return frozenset()
+    states: frozenset[JobState] = frozenset()
 
     def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
         """Return nothing."""

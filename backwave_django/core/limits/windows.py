@@ -56,7 +56,8 @@ class _Span(Struct, frozen=True):
         return (begins, ends) if begins < ends else None
 
     def __str__(self) -> str:
-        days = "" if len(self.days) == len(_DAYS) else f"{_days_in_words(self.days)} "
+        names = ",".join(_DAYS[day] for day in sorted(self.days))
+        days = "" if len(self.days) == len(_DAYS) else f"{names} "
         # An end past midnight is written as the clock shows it; a day ends at 24:00.
         ends = self.ends if self.ends <= _MIDNIGHT else self.ends - _MIDNIGHT
         return f"{days}{_clock(self.begins)}-{_clock(ends)}"
@@ -199,10 +200,6 @@ def _days(words: str, text: str) -> frozenset[int]:
         length = (_DAYS.index(last) - begins) % 7 if dash else 0
         days.update((begins + step) % 7 for step in range(length + 1))
     return frozenset(days)
-
-
-def _days_in_words(days: frozenset[int]) -> str:
-    return ",".join(_DAYS[day] for day in sorted(days))
 
 
 def _clock(minutes: int) -> str:

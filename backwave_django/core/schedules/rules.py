@@ -77,19 +77,15 @@ def first_plan(rule: Rule, *, created_at: datetime, now: datetime) -> datetime |
 
 def in_words(span: timedelta) -> str:
     """Return a span in the largest unit that measures it without a remainder."""
-    for unit, one in (("day", timedelta(days=1)), ("hour", timedelta(hours=1))):
+    for unit in ("day", "hour", "minute"):
+        one = timedelta(**{f"{unit}s": 1})
         if not span % one:
             return f"{span // one} {unit}s" if span > one else unit
-    if not span % timedelta(minutes=1):
-        minutes = span // timedelta(minutes=1)
-        return f"{minutes} minutes" if minutes > 1 else "minute"
     seconds = span.total_seconds()
     return "second" if seconds == 1 else f"{seconds:g} seconds"
 
 
-@lru_cache(maxsize=1024)
-def _cron(expression: str, timezone: str) -> Cron:
-    return Cron(expression, timezone)
+_cron = lru_cache(maxsize=1024)(Cron)
 
 
 def _interval(seconds: float) -> timedelta:

@@ -28,7 +28,7 @@ def apply_decision(
     ``overlaps`` is true if a job of the schedule is unfinished. ``taken`` is true if the scheduled
     time already has a job.
     """
-    if row is None or not row.is_active or not _as_seen(row, decision.seen):
+    if row is None or not row.is_active or _compared(row) != _compared(decision.seen):
         return None, RunResult.STALE
     moved = replace(
         row,
@@ -259,13 +259,9 @@ def _shape(spec: ScheduleSpec) -> str:
     return sha256(parts.encode()).hexdigest()[:16]
 
 
-def _as_seen(row: ScheduleRow, seen: ScheduleRow) -> bool:
-    """Return whether the row is still as a pump saw it when it decided."""
-    return (row.cursor, row.next_at, row.spec.rule) == (
-        seen.cursor,
-        seen.next_at,
-        seen.spec.rule,
-    )
+def _compared(row: ScheduleRow) -> object:
+    """Return the values that must not change between a pump's decision and its write."""
+    return row.cursor, row.next_at, row.spec.rule
 
 
 def _note_skip(row: ScheduleRow, tick: datetime, reason: SkipReason) -> ScheduleRow:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from backwave_django.compat.outcomes import without_details
 from backwave_django.conf import get_config
-from backwave_django.core.contract import ReportAnswer, Store, TurnFailed
+from backwave_django.core.contract import ReportAnswer, Store, SweepAnswer, TurnFailed
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.errors import StoreBroken, StoreUnavailable
@@ -197,41 +197,32 @@ class StoreClient:
                 return self._report_returned(command, reported)
             case c.Heartbeat():
                 return self._beat(command, now=now, sent_at=sent_at)
-            case c.Dispose():
-                return self._dispose(command, now=now, sent_at=sent_at)
             case c.LoadSchedules() | c.LoadDueSchedules() | c.EnqueueRuns():
                 return self._execute_schedules(command, now=now, sent_at=sent_at)
             case _:
-                return self._execute_sweep(command, now=now, sent_at=sent_at)
+                swept = self._sweep(command, now=now)
+                return e.Swept(answer=self._observe_clock(swept, sent_at=sent_at))
 
-    def _execute_sweep(
-        self,
-        command: c.Recover | c.ExpireLeases | c.Settle | c.Purge,
-        *,
-        now: datetime,
-        sent_at: float,
-    ) -> e.Event:
+    def _sweep(self, command: c.Sweep, *, now: datetime) -> SweepAnswer:
         store = self.store
         match command:
             case c.Recover():
-                answer = store.recover(pump_id=self._info.id, held=command.held, now=now)
-                return e.Recovered(answer=self._observe_clock(answer, sent_at=sent_at))
+                return store.recover(pump_id=self._info.id, held=command.held, now=now)
+            case c.Dispose():
+                answer = store.dispose(pumps=command.pumps, now=now)
+                for pump_id in command.pumps:
+                    # Retire them last: while their leases exist, the next node must find them too.
+                    store.retire(pump_id=pump_id, problem=DIED, now=now)
+                return answer
             case c.ExpireLeases():
-                answer = store.expire_leases(limit=command.limit, now=now)
-                return e.Expired(answer=self._observe_clock(answer, sent_at=sent_at))
+                return store.expire_leases(limit=command.limit, now=now)
             case c.Settle():
-                answer = store.settle(limit=command.limit, now=now)
-                return e.Settled(answer=self._observe_clock(answer, sent_at=sent_at))
+                return store.settle(limit=command.limit, now=now)
             case c.Purge():
-                answer = store.purge(limit=command.limit, now=now)
-                return e.Purged(answer=self._observe_clock(answer, sent_at=sent_at))
+                return store.purge(limit=command.limit, now=now)
 
     def _execute_schedules(
-        self,
-        command: c.LoadSchedules | c.LoadDueSchedules | c.EnqueueRuns,
-        *,
-        now: datetime,
-        sent_at: float,
+        self, command: c.ScheduleCommand, *, now: datetime, sent_at: float
     ) -> e.Event:
         if isinstance(command, c.LoadDueSchedules):
             due = self.store.load_due_schedules(command.query, now=now)
@@ -282,13 +273,6 @@ class StoreClient:
             logger.debug("could not store the counts of attempts, retrying: %s", error)
         except StoreBroken:
             logger.exception("could not store the counts of %d attempts", len(counts))
-
-    def _dispose(self, command: c.Dispose, *, now: datetime, sent_at: float) -> e.Event:
-        answer = self.store.dispose(pumps=command.pumps, now=now)
-        for pump_id in command.pumps:
-            # Retire them last: while their leases exist, the next node must find them too.
-            self.store.retire(pump_id=pump_id, problem=DIED, now=now)
-        return e.Disposed(answer=self._observe_clock(answer, sent_at=sent_at))
 
     def _observe_clock(self, answer: Answer, *, sent_at: float) -> Answer:
         """Adjust the clock to a response before the response is used."""

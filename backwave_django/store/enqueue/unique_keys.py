@@ -219,7 +219,8 @@ def _resolve(
     replaceable = _replaceable(jobs, live)
     if replaceable:
         # A holder cannot start under our lock. One that started just before is no longer replaced.
-        locked = _lock(session, replaceable.values())
+        rows = session.executor.fetch(_MAKE_ROOM, {"jobs": sorted(replaceable.values())})
+        locked = {row.id for row in rows}
         live = _live(session, jobs, keys)
         _check_came_later(jobs, live, locked, last_try=last_try)
     plan = _Plan(live, _terminal(session, jobs, keys), awaited)
@@ -229,17 +230,12 @@ def _resolve(
     keys.superseded = plan.superseded - locked
     if plan.inserted:
         session.database.lock_keys(session.executor, plan.winners.keys() - live.keys() - held)
-        _insert(session, plan, keys, clock=clock, last_try=last_try)
+        won = insert_related(session, plan.inserted, superseded=keys.superseded, clock=clock)
+        if lost := [job for job in plan.inserted if job.id not in won]:
+            _yield_to_live(session, plan, lost, keys, last_try=last_try)
+        _yield_to_terminal(session, plan, won, keys)
     keys.holders = plan.holders
     append_cancelled(session, sorted(keys.superseded), cause=Cause.SUPERSEDED, now=clock)
-
-
-def _insert(session: Session, plan: _Plan, keys: Keys, *, clock: datetime, last_try: bool) -> None:
-    won = insert_related(session, plan.inserted, superseded=keys.superseded, clock=clock)
-    lost = [job for job in plan.inserted if job.id not in won]
-    if lost:
-        _yield_to_live(session, plan, lost, keys, last_try=last_try)
-    _yield_to_terminal(session, plan, won, keys)
 
 
 def _live(session: Session, jobs: Sequence[NewJob], keys: Keys) -> dict[str, tuple[UUID, bool]]:
@@ -288,11 +284,6 @@ def _replaceable(jobs: Sequence[NewJob], live: Mapping[str, tuple[UUID, bool]]) 
     return {key: job_id for key, (job_id, may_go) in live.items() if may_go and key in replacing}
 
 
-def _lock(session: Session, holders: Iterable[UUID]) -> set[UUID]:
-    """Lock those of the holders that may still be replaced."""
-    return {row.id for row in session.executor.fetch(_MAKE_ROOM, {"jobs": sorted(holders)})}
-
-
 def _check_came_later(
     jobs: Sequence[NewJob],
     live: dict[str, tuple[UUID, bool]],
@@ -338,9 +329,5 @@ def _yield_to_terminal(session: Session, plan: _Plan, won: set[UUID], keys: Keys
         if holder is not None:
             plan.answer_with(holder, instead_of=job.id)
             late.append(job.id)
-    _delete_inserted(session, late)
-
-
-def _delete_inserted(session: Session, ids: Sequence[UUID]) -> None:
-    if ids:
-        session.executor.execute(_REMOVE, {"jobs": list(ids)})
+    if late:
+        session.executor.execute(_REMOVE, {"jobs": late})

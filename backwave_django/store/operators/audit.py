@@ -1,7 +1,8 @@
 """The audit of operator actions: one row each, in the transaction that carried it out."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from datetime import datetime
 from typing import Any, Final
 
@@ -23,12 +24,11 @@ VALUES (%(at)s, %(actor_name)s, %(actor_id)s, %(source)s, %(action)s, %(target_k
 
 
 class Audit(Struct):
-    """Collects an operator's actions, and writes them together."""
+    """The entries for the operator log that one transaction has collected."""
 
-    session: Session
-    actor: Actor
+    actor: Actor | None
     now: datetime
-    _rows: list[dict[str, Any]] = field(default_factory=list)
+    rows: list[dict[str, Any]] = field(default_factory=list)
 
     def note(
         self,
@@ -38,8 +38,10 @@ class Audit(Struct):
         after: Mapping[str, object],
         result: ActionResult = ActionResult.DONE,
     ) -> None:
-        """Add one action on a target: its kind and its name."""
-        self._rows.append(
+        """Add an entry, unless there is no actor. ``target`` is a kind and a name."""
+        if self.actor is None:
+            return
+        self.rows.append(
             {
                 "at": self.now,
                 "actor_name": self.actor.name,
@@ -56,10 +58,14 @@ class Audit(Struct):
             }
         )
 
-    def write(self) -> None:
-        """Write all rows; to be called in the transaction of the actions."""
-        self.session.executor.execute_many(_WRITE, self._rows)
-        self._rows = []
+
+@contextmanager
+def audited(session: Session, actor: Actor | None, now: datetime) -> Iterator[Audit]:
+    """Open a transaction, and write the entries that the block has noted before it commits."""
+    with session.executor.transaction():
+        audit = Audit(actor, now)
+        yield audit
+        session.executor.execute_many(_WRITE, audit.rows)
 
 
 def _user_key(user_id: str | None) -> object:

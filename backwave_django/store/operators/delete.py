@@ -8,7 +8,7 @@ from uuid import UUID
 
 from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.states import TERMINAL
-from backwave_django.store.operators.audit import Audit
+from backwave_django.store.operators.audit import audited
 from backwave_django.store.operators.jobs import Locked, answer_for, answers_to, lock_jobs
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -27,11 +27,10 @@ def delete(
     session: Session, job_ids: Sequence[UUID], *, actor: Actor, now: datetime
 ) -> tuple[ActionAnswer, ...]:
     """Delete ended jobs; see ``Store.delete``."""
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         found = lock_jobs(session, job_ids)
         unneeded = session.executor.fetch(_UNNEEDED, {"jobs": list(found)}) if found else []
         free = {job.id for job in unneeded}
-        audit = Audit(session, actor, now)
         answers = {}
         for job_id in dict.fromkeys(job_ids):
             job = found.get(job_id)
@@ -42,7 +41,6 @@ def delete(
             elif actor.part_of is None:  # else the entry on the whole action counts it
                 audit.note("delete", ("job", ""), {}, {}, answer.result)
         delete_jobs(session, unneeded)
-        audit.write()
     return answers_to(job_ids, answers)
 
 

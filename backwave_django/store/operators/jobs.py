@@ -13,7 +13,7 @@ from backwave_django.core.actions import ActionAnswer, ActionResult, Actor
 from backwave_django.core.lifecycle.states import CANCELLABLE, Cause, JobState
 from backwave_django.store.enqueue.lines import cancel_in_line
 from backwave_django.store.hints import announce, announce_cancel
-from backwave_django.store.operators.audit import Audit
+from backwave_django.store.operators.audit import audited
 from backwave_django.store.report.dependents import cancel_rows, settle_dependents
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -35,7 +35,7 @@ _LEASES, _FREE_LEASES = (
     for how in ("lock", "skip_locked")
 )
 _ASK: Final = Statement("UPDATE {lease} SET cancel_requested = {true} WHERE id {any:leases}")
-_MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(due)s WHERE id = %(job)s")
+MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(due)s WHERE id = %(job)s")
 _MOVE: Final = Statement(
     "UPDATE {job} SET queue = %(queue)s, priority = %(priority)s WHERE id = %(job)s"
 )
@@ -107,18 +107,18 @@ def cancel(
     session: Session, job_ids: Sequence[UUID], *, actor: Actor, now: datetime
 ) -> tuple[ActionAnswer, ...]:
     """Cancel waiting jobs; ask running ones to stop; see ``Store.cancel``."""
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         before, asked = cancel_each(session, dict.fromkeys(job_ids), now=now)
         done = [job.id for job in before.values() if job.state in CANCELLABLE]
         settle_dependents(session, done, now=now)
-        audit = Audit(session, actor, now)
         answers = {}
         for job_id in dict.fromkeys(job_ids):
-            answers[job_id] = answer = _answer_cancel(job_id, before.get(job_id), asked)
-            view = _state_before(job_id, before, asked)
+            job = before.get(job_id)
+            answers[job_id] = answer = _answer_cancel(job_id, job, asked)
+            state = JobState.LEASED if job_id in asked else job and job.state
+            view = {"state": str(state)} if state else {}
             after = {"state": str(answer.state)} if answer.state else {}
             audit.note("cancel", ("job", str(job_id)), view, after, answer.result)
-        audit.write()
         if asked:
             announce_cancel(session)
     return answers_to(job_ids, answers)
@@ -173,44 +173,28 @@ def _answer_cancel(job_id: UUID, job: Locked | None, asked: set[UUID]) -> Action
     return replace(answer, state=JobState.CANCELLED) if answer.result.changed else answer
 
 
-def _state_before(
-    job_id: UUID, before: Mapping[UUID, Locked], asked: set[UUID]
-) -> dict[str, object]:
-    if job_id in asked:
-        return {"state": str(JobState.LEASED)}
-    job = before.get(job_id)
-    return {} if job is None else {"state": str(job.state)}
-
-
 def run_now(
     session: Session, job_ids: Sequence[UUID], *, actor: Actor, now: datetime
 ) -> tuple[ActionAnswer, ...]:
     """Make scheduled jobs due now; see ``Store.run_now``."""
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         found = lock_jobs(session, job_ids)
-        audit = Audit(session, actor, now)
-        answers, due = {}, []
+        answers, due = {}, {}
         for job_id in dict.fromkeys(job_ids):
-            job = found.get(job_id)
+            after = job = found.get(job_id)
             answers[job_id] = answer = answer_for(job_id, job, {JobState.SCHEDULED}, "made due")
-            at = min(job.due_at, now) if job is not None else now
-            if answer.result is ActionResult.DONE:
-                due.append({"job": job_id, "due": at})
-            elif job is not None:
-                at = job.due_at
-            before = _due_view(job, None if job is None else job.due_at)
-            audit.note("run_now", ("job", str(job_id)), before, _due_view(job, at), answer.result)
-        session.executor.execute_many(_MAKE_DUE, due)
-        audit.write()
-        made = (found[job_id] for job_id, a in answers.items() if a.result is ActionResult.DONE)
-        announce(session, [(job.queue, -job.priority) for job in made])
+            if job is not None and answer.result is ActionResult.DONE:
+                after = due[job_id] = job._replace(due_at=min(job.due_at, now))
+            target = ("job", str(job_id))
+            audit.note("run_now", target, _due_view(job), _due_view(after), answer.result)
+        rows = [{"job": job.id, "due": job.due_at} for job in due.values()]
+        session.executor.execute_many(MAKE_DUE, rows)
+        announce(session, [(job.queue, -job.priority) for job in due.values()])
     return answers_to(job_ids, answers)
 
 
-def _due_view(job: Locked | None, due_at: datetime | None) -> dict[str, object]:
-    if job is None or due_at is None:
-        return {}
-    return {"state": str(job.state), "due_at": due_at.isoformat()}
+def _due_view(job: Locked | None) -> dict[str, object]:
+    return {} if job is None else {"state": str(job.state), "due_at": job.due_at.isoformat()}
 
 
 def move(
@@ -223,9 +207,8 @@ def move(
     now: datetime,
 ) -> tuple[ActionAnswer, ...]:
     """Change the queue or priority of waiting jobs; see ``Store.move``."""
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         found = lock_jobs(session, job_ids)
-        audit = Audit(session, actor, now)
         answers, moved = {}, {}
         for job_id in dict.fromkeys(job_ids):
             job = found.get(job_id)
@@ -240,7 +223,6 @@ def move(
             audit.note("move", target, _queue_view(job), _queue_view(after), answer.result)
         rows = [{"job": j.id, "queue": j.queue, "priority": j.priority} for j in moved.values()]
         session.executor.execute_many(_MOVE, rows)
-        audit.write()
         due = [job for job in moved.values() if job.state is JobState.SCHEDULED]
         announce(session, [(job.queue, -job.priority) for job in due])
     return answers_to(job_ids, answers)

@@ -15,7 +15,7 @@ from backwave_django.core.limits.keys import (
 )
 from backwave_django.core.limits.rates import stored_rate
 from backwave_django.core.limits.windows import Window
-from backwave_django.store.operators.audit import Audit
+from backwave_django.store.operators.audit import audited
 from backwave_django.store.operators.queues import ADD_QUEUE
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -55,7 +55,7 @@ def set_limit(
     """Limit a queue, a limit key or a pattern; see ``Store.set_limit``."""
     validate_number(change.get("number"))
     row = {"key": key, "source": source_of(key)}
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         session.executor.execute(_ADD, row)
         found = session.executor.fetch(_READ, row)
         before = Cap(found[0][0], stored_rate(found[0][1])) if found else UNLIMITED
@@ -64,22 +64,18 @@ def set_limit(
             session.executor.execute(_FORGET, row)
         else:
             session.executor.execute(_SET, {**row, **cap_view(after)})
-        audit = Audit(session, actor, now)
         audit.note("set_limit", audit_target(key), cap_view(before), cap_view(after))
-        audit.write()
 
 
 def lift_hold(session: Session, key: str, *, actor: Actor, now: datetime) -> bool:
     """End the hold of a limit key; see ``Store.lift_hold``."""
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         found = session.executor.fetch(_HELD, {"key": key})
         if not found or found[0].until <= now:
             return False
         session.executor.execute(_LIFT, {"key": key})
-        audit = Audit(session, actor, now)
         before = {"held_until": found[0].until.isoformat()}
         audit.note("lift_hold", audit_target(key), before, {"held_until": None})
-        audit.write()
     return True
 
 
@@ -94,10 +90,8 @@ def set_window(
 ) -> None:
     """Serve a queue at some times only; see ``Store.set_window``."""
     text = None if window is None else str(Window.parse(window))
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         session.executor.execute(ADD_QUEUE, {"queue": queue})
         ((before,),) = session.executor.fetch(_WINDOW, {"queue": queue})
         session.executor.execute(_SET_WINDOW, {"queue": queue, "window": text})
-        audit = Audit(session, actor, now)
         audit.note("set_window", ("queue", queue), {"window": before}, {"window": text})
-        audit.write()

@@ -7,7 +7,7 @@ from uuid import UUID
 from backwave_django.core.actions import ActionResult, Actor
 from backwave_django.core.durations import stored_duration
 from backwave_django.core.lifecycle.leases import is_running
-from backwave_django.store.operators.audit import Audit
+from backwave_django.store.operators.audit import audited
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -62,8 +62,8 @@ def pause(
     session: Session, queue: str, *, until: datetime | None, actor: Actor, now: datetime
 ) -> None:
     """Stop claims from ``queue``; see ``Store.pause``."""
-    with session.executor.transaction():
-        before, audit = _lock_queue(session, queue), Audit(session, actor, now)
+    with audited(session, actor, now) as audit:
+        before = _lock_queue(session, queue)
         end = before.paused_until
         if before.paused and until is not None and (end is None or end > until):
             audit.note(
@@ -73,16 +73,14 @@ def pause(
             row = {"queue": queue, "until": until, "who": actor.name, "reason": actor.reason}
             session.executor.execute(_PAUSE, row | {"now": now})
             audit.note("pause", ("queue", queue), before.view(), _lock_queue(session, queue).view())
-        audit.write()
 
 
 def resume(session: Session, queue: str, *, actor: Actor, now: datetime) -> None:
     """Let ``queue`` be claimed again; see ``Store.resume``."""
-    with session.executor.transaction():
-        before, audit = _lock_queue(session, queue), Audit(session, actor, now)
+    with audited(session, actor, now) as audit:
+        before = _lock_queue(session, queue)
         session.executor.execute(_RESUME, {"queue": queue})
         audit.note("resume", ("queue", queue), before.view(), _lock_queue(session, queue).view())
-        audit.write()
 
 
 def _lock_queue(session: Session, queue: str) -> _Pause:
@@ -93,7 +91,7 @@ def _lock_queue(session: Session, queue: str) -> _Pause:
 
 def request_drain(session: Session, pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
     """Ask a pump to drain; see ``Store.request_drain``."""
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         running = [
             pump
             for pump in session.executor.fetch(_PUMP, {"pump": pump_id})
@@ -104,7 +102,6 @@ def request_drain(session: Session, pump_id: UUID, *, actor: Actor, now: datetim
                 now=now,
             )
         ]
-        audit = Audit(session, actor, now)
         target = ("pump", str(pump_id))
         for pump in running:
             session.executor.execute(_DRAIN, {"pump": pump_id})
@@ -112,5 +109,4 @@ def request_drain(session: Session, pump_id: UUID, *, actor: Actor, now: datetim
             audit.note("drain", target, before, {"drain_requested": True})
         if not running:
             audit.note("drain", target, {}, {}, ActionResult.GONE)
-        audit.write()
     return bool(running)

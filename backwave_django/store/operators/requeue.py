@@ -21,7 +21,7 @@ from backwave_django.core.lifecycle.states import REQUEUEABLE, JobState
 from backwave_django.core.lifecycle.workflows import TRIAL_TYPE, Edge, requeued_parent
 from backwave_django.store.enqueue.dependencies import read_states
 from backwave_django.store.hints import announce
-from backwave_django.store.operators.audit import Audit
+from backwave_django.store.operators.audit import Audit, audited
 from backwave_django.store.operators.jobs import (
     Locked,
     answer_not_found,
@@ -201,10 +201,10 @@ def requeue(
     now: datetime,
 ) -> tuple[ActionAnswer, ...]:
     """Requeue terminal jobs; see ``Store.requeue``."""
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         ids, edges, jobs = _lock_with_dependents(session, job_ids)
         requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
-        requeuer.may_repeat, audit = may_repeat, Audit(session, actor, now)
+        requeuer.may_repeat = may_repeat
         more = describe_start(from_beginning=from_beginning, from_step=from_step)
         order = _parents_first(in_key_order(ids, jobs), edges)
         answers = _requeue_each(requeuer, order, named=set(job_ids), audit=audit, more=more)
@@ -215,7 +215,6 @@ def requeue(
         elif from_step is not None:
             for job_id in back:
                 forget_from(session, job_id, from_step)
-        audit.write()
         due = (jobs[job_id] for job_id, a in answers.items() if a.state is JobState.SCHEDULED)
         announce(session, [(job.queue, -job.priority) for job in due])
     return answers_to(job_ids, answers)

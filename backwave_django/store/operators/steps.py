@@ -26,14 +26,19 @@ from backwave_django.core.lifecycle.checkpoints import (
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.checkpoints import read_checkpoints, read_waits
 from backwave_django.store.hints import announce
-from backwave_django.store.operators.audit import Audit
-from backwave_django.store.operators.jobs import Locked, answer_not_found, answer_refused, lock_jobs
+from backwave_django.store.operators.audit import audited
+from backwave_django.store.operators.jobs import (
+    MAKE_DUE,
+    Locked,
+    answer_not_found,
+    answer_refused,
+    lock_jobs,
+)
 from backwave_django.store.sql.faults import database_errors, is_duplicate
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import delete_where
 
-_MAKE_DUE: Final = Statement("UPDATE {job} SET due_at = %(due)s WHERE id = %(job)s")
 _SAVE: Final = Statement(
     """
 INSERT INTO {checkpoint} (job_id, name, value, version, run, saves, saved_at)
@@ -75,7 +80,7 @@ def send_event(
     session: Session, job_id: UUID, name: str, value: str, *, actor: Actor | None, now: datetime
 ) -> ActionAnswer:
     """Save an event, and wake the job that waits for it; see ``Store.send_event``."""
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         if session.database.take_write_lock is not None:
             session.executor.execute(session.database.take_write_lock, {})
         # A report of the job comes either before this lock, or after our commit.
@@ -85,10 +90,7 @@ def send_event(
         else:
             result, detail = _deliver(session, job, name, value, now=now)
             answer = ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
-        if actor is not None:
-            audit = Audit(session, actor, now)
-            audit.note("send_event", ("job", str(job_id)), {}, {"event": name}, answer.result)
-            audit.write()
+        audit.note("send_event", ("job", str(job_id)), {}, {"event": name}, answer.result)
     return answer
 
 
@@ -120,7 +122,7 @@ def end_wait(
     session: Session, job_id: UUID, name: str | None, *, actor: Actor, now: datetime
 ) -> ActionAnswer:
     """End a job's sleep, or time its wait for an event out; see ``Store.end_wait``."""
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         job, after = lock_jobs(session, [job_id]).get(job_id), {}
         if job is None:
             answer = answer_not_found(job_id)
@@ -135,9 +137,7 @@ def end_wait(
                 after = {"wait": wait.name}
                 _end(session, job, waits, wait, now=now)
             answer = ActionAnswer(job_id=job_id, result=result, state=job.state, detail=detail)
-        audit = Audit(session, actor, now)
         audit.note("end_wait", ("job", str(job_id)), {}, after, answer.result)
-        audit.write()
     return answer
 
 
@@ -163,7 +163,7 @@ def _waits_of(session: Session, job: Locked) -> Sequence[Wait]:
 
 
 def _wake(session: Session, job: Locked, *, now: datetime) -> None:
-    session.executor.execute(_MAKE_DUE, {"job": job.id, "due": min(job.due_at, now)})
+    session.executor.execute(MAKE_DUE, {"job": job.id, "due": min(job.due_at, now)})
     announce(session, [(job.queue, -job.priority)])
 
 

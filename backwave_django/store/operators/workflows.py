@@ -31,7 +31,7 @@ from backwave_django.core.lifecycle.workflows import (
 )
 from backwave_django.store.enqueue.enqueue import enqueue
 from backwave_django.store.hints import announce, announce_cancel
-from backwave_django.store.operators.audit import Audit
+from backwave_django.store.operators.audit import audited
 from backwave_django.store.operators.jobs import cancel_each, lock_jobs
 from backwave_django.store.operators.requeue import Requeuer, edges_into, in_key_order
 from backwave_django.store.operators.steps import forget_all
@@ -180,17 +180,15 @@ class _Action(Struct):
         self, name: str, act: Callable[[_Action], WorkflowAnswer], **more: object
     ) -> WorkflowAnswer:
         """Run the action, unless the workflow is gone, and audit it whatever the result."""
-        with self.session.executor.transaction():
+        with audited(self.session, self.actor, self.now) as audit:
             before = self.members()
             known = self.session.executor.fetch(_WORKFLOW, {"id": self.workflow_id})
             answer = self._attempt(act) if known else self.answer(ActionResult.GONE)
             after = _view(self.members()) | more
             if answer.restarted_as is not None:
                 after["restarted_as"] = str(answer.restarted_as)
-            audit = Audit(self.session, self.actor, self.now)
             target = ("workflow", str(self.workflow_id))
             audit.note(name, target, _view(before), after, answer.result)
-            audit.write()
         return answer
 
     def _attempt(self, act: Callable[[_Action], WorkflowAnswer]) -> WorkflowAnswer:

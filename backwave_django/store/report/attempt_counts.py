@@ -4,7 +4,7 @@ The driver does not use these counts, so they are not part of the storage contra
 the rows. So each transaction here is short, and locks them in sorted order.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from datetime import datetime
 from typing import Final
 
@@ -30,20 +30,16 @@ _FORGET: Final = delete_where("attempt_count", "period > %(all_time)s AND period
 
 def add_attempts(session: Session, counts: Iterable[AttemptCount]) -> None:
     """Add to the counts of their periods and of all time."""
-    rows = sorted(row for count in counts for row in _with_total(count))
+    rows = list(counts)
+    rows += [count._replace(key=count.key._replace(period=ALL_TIME)) for count in rows]
     if rows:
         with session.executor.transaction():
-            session.executor.execute_many(_ADD, [_parameters(row) for row in rows])
+            session.executor.execute_many(_ADD, [_parameters(row) for row in sorted(rows)])
 
 
 def forget_attempts(session: Session, *, before: datetime) -> None:
     """Delete the counts of earlier periods. Those of all time stay."""
     session.executor.execute(_FORGET, {"all_time": ALL_TIME, "horizon": before})
-
-
-def _with_total(count: AttemptCount) -> Iterator[AttemptCount]:
-    yield count
-    yield count._replace(key=count.key._replace(period=ALL_TIME))
 
 
 def _parameters(count: AttemptCount) -> dict[str, object]:

@@ -50,7 +50,9 @@ class _Child(NamedTuple):
     priority: int
 
 
-class _Queued(NamedTuple):
+class Queued(NamedTuple):
+    """A row of the settle queue."""
+
     id: int
     parent_id: UUID
 
@@ -121,7 +123,7 @@ AND (SELECT d.id FROM {dependency} d WHERE d.parent_id = o.id AND {open:d} LIMIT
 _QUEUED: Final = in_turn(
     "SELECT id FROM {settle} WHERE parent_id {any:parents}",
     lock_found("settle", columns=", t.parent_id"),
-    rows=_Queued,
+    rows=Queued,
 )
 
 
@@ -166,7 +168,7 @@ def settle_dependents(
     level = list(parents)
     while level:
         # One more than may be settled shows whether any is left.
-        found = _open_edges(session, level, bound + 1)
+        found = session.executor.fetch(OPEN, {"parents": level, "limit": bound + 1})
         edges = found[:bound]
         bound -= len(edges)
         locked = _lock_children(session, edges)
@@ -197,10 +199,6 @@ def queue_parents(session: Session, parents: Sequence[UUID]) -> None:
     """Leave the edges of ``parents`` to the sweep."""
     if parents:
         session.executor.execute(_QUEUE, {"parents": list(parents)})
-
-
-def _open_edges(session: Session, parents: Sequence[UUID], limit: int) -> list[_Edge]:
-    return session.executor.fetch(OPEN, {"parents": list(parents), "limit": limit})
 
 
 def _lock_children(session: Session, edges: Sequence[_Edge]) -> dict[UUID, _Child]:

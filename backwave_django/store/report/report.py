@@ -133,21 +133,16 @@ def _apply_refused(
 ) -> tuple[list[Reported], datetime]:
     """Apply the rest of an outcome when the database refuses a value in it."""
     if outcome.state is JobState.SUCCEEDED:
-        milder = outcome._replace(
+        outcome = outcome._replace(
             kind=OutcomeKind.OUTPUT_REFUSED,
             state=JobState.DEAD_LETTERED,
             cause=Cause.OUTPUT_REFUSED,
             failure=Failure(_REFUSED, make_storable(problem)),
         )
-    else:
-        milder = outcome
-    bare = milder._replace(output=None, tags=None, log=None, failure=_clean_failure(milder.failure))
+    failure = outcome.failure and Failure(*map(make_storable, outcome.failure))
+    bare = outcome._replace(output=None, tags=None, log=None, failure=failure)
     remember_failures(session, [bare], now=now)
     return apply_and_settle(session, [bare], fence=fence, now=now)
-
-
-def _clean_failure(failure: Failure | None) -> Failure | None:
-    return None if failure is None else Failure(*map(make_storable, failure))
 
 
 def report_inside(

@@ -9,7 +9,7 @@ from backwave_django.core.schedules import transitions
 from backwave_django.core.schedules.schedule import DeclareRow, ScheduleRow, ScheduleSpec
 from backwave_django.jobs.schedules import follow_job_type
 from backwave_django.logs import SafeLogger
-from backwave_django.store.operators.audit import Audit
+from backwave_django.store.operators.audit import Audit, audited
 from backwave_django.store.schedules.rows import (
     insert_schedule,
     lock_or_insert,
@@ -81,7 +81,7 @@ def save_schedule(
     session: Session, spec: ScheduleSpec, *, actor: Actor, now: datetime
 ) -> ScheduleAnswer:
     """Create or change a schedule; see ``Store.save_schedule``."""
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         row = _lock_one(session, spec.name)
         moved, result, detail = transitions.apply_edit(row, spec, now=now)
         if moved is not None and row is not None:
@@ -89,20 +89,13 @@ def save_schedule(
         elif moved is not None and not insert_schedule(session, moved):
             moved, result, detail = None, ActionResult.CONFLICT, "the name was just taken"
         action = "create" if row is None else "change"
-        return _audit(
-            Audit(session, actor, now),
-            action,
-            spec.name,
-            (result, detail),
-            before=transitions.view(row),
-            after=transitions.view(moved or row),
-        )
+        before, after = transitions.view(row), transitions.view(moved or row)
+        return _audit(audit, action, spec.name, (result, detail), before=before, after=after)
 
 
 def delete_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Delete a schedule; see ``Store.delete_schedule``."""
-    audit = Audit(session, actor, now)
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         row = _lock_one(session, name)
         if row is None:
             return _audit(audit, "delete", name, _GONE)
@@ -116,8 +109,7 @@ def delete_schedule(session: Session, name: str, *, actor: Actor, now: datetime)
 
 def trigger_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Enqueue one job of a schedule now; see ``Store.trigger_schedule``."""
-    audit = Audit(session, actor, now)
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         row = _lock_one(session, name)
         if row is None:
             return _audit(audit, "trigger", name, _GONE)
@@ -135,30 +127,32 @@ def trigger_schedule(session: Session, name: str, *, actor: Actor, now: datetime
 
 def pause_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Stop a schedule from enqueueing jobs; see ``Store.pause_schedule``."""
-    return _switch(Audit(session, actor, now), "pause", name, transitions.pause)
+    return _switch(session, "pause", name, transitions.pause, actor=actor, now=now)
 
 
 def resume_schedule(session: Session, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Let a schedule enqueue jobs again; see ``Store.resume_schedule``."""
     resumed = partial(transitions.resume, now=now)
-    return _switch(Audit(session, actor, now), "resume", name, resumed)
+    return _switch(session, "resume", name, resumed, actor=actor, now=now)
 
 
 def acknowledge_schedule(
     session: Session, name: str, *, actor: Actor, now: datetime
 ) -> ScheduleAnswer:
     """End the report of a skipped run; see ``Store.acknowledge_schedule``."""
-    return _switch(Audit(session, actor, now), "acknowledge", name, transitions.acknowledge)
+    return _switch(session, "acknowledge", name, transitions.acknowledge, actor=actor, now=now)
 
 
 def _switch(
-    audit: Audit,
+    session: Session,
     action: str,
     name: str,
     change: Callable[[ScheduleRow], tuple[ScheduleRow | None, ActionResult, str]],
+    *,
+    actor: Actor,
+    now: datetime,
 ) -> ScheduleAnswer:
-    session = audit.session
-    with session.executor.transaction():
+    with audited(session, actor, now) as audit:
         row = _lock_one(session, name)
         if row is None:
             return _audit(audit, action, name, _GONE)
@@ -191,8 +185,7 @@ def _audit(
     before: Mapping[str, object] | None = None,
     after: Mapping[str, object] | None = None,
 ) -> ScheduleAnswer:
-    """Write the audit row, and return the answer."""
+    """Add an entry to the operator log, and return the answer for the operator."""
     result, detail = outcome
     audit.note(action, ("schedule", name), before or {}, after or {}, result)
-    audit.write()
     return ScheduleAnswer(name=name, result=result, detail=detail)

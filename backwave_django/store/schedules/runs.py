@@ -18,7 +18,6 @@ from backwave_django.core.schedules.schedule import (
     RunResult,
     RunRow,
     RunsAnswer,
-    ScheduleRow,
     SchedulesAnswer,
 )
 from backwave_django.jobs.schedules import follow_job_type
@@ -90,11 +89,7 @@ def load_due_schedules(session: Session, query: DueQuery, *, now: datetime) -> S
 def load_schedules(session: Session, *, after: str, limit: int) -> SchedulesAnswer:
     """Return the next schedules to check for edits; see ``Store.load_schedules``."""
     rows = read_unsaved_schedules(session, after=after, limit=limit)
-    return SchedulesAnswer(
-        schedules=tuple(rows),
-        full=len(rows) == limit,
-        clock=session.clock(),
-    )
+    return SchedulesAnswer(schedules=tuple(rows), full=len(rows) == limit, clock=session.clock())
 
 
 def enqueue_runs(session: Session, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
@@ -113,11 +108,12 @@ def enqueue_runs(session: Session, decisions: Sequence[Decision], *, now: dateti
                 overlaps=decision.name in overlapping,
                 taken=(decision.name, decision.tick) in taken,
             )
-            row = follow_job_type(row) if row and result is RunResult.MINTED else row
-            job = _job(session, row, decision, result, now=now)
-            jobs += [] if job is None else [job]
+            job_id = None
+            if row is not None and result is RunResult.MINTED:
+                row, job_id = follow_job_type(row), session.new_id()
+                jobs.append(row.job(job_id, tick=decision.tick, now=now))
             moved += [] if row is None else [row]
-            answers.append(RunRow(decision.name, result, None if job is None else job.id))
+            answers.append(RunRow(decision.name, result, job_id))
         update_schedules(session, moved)
         add_jobs(session, jobs)
     for decision, answer in zip(decisions, answers, strict=True):
@@ -168,16 +164,3 @@ def _find_enqueued_runs(session: Session, decisions: Iterable[Decision]) -> set[
     names = sorted({tick.schedule for tick in ticks})
     instants = sorted({tick.scheduled_for for tick in ticks if tick.scheduled_for is not None})
     return set(session.executor.fetch(_TAKEN, {"names": names, "ticks": instants}))
-
-
-def _job(
-    session: Session,
-    row: ScheduleRow | None,
-    decision: Decision,
-    result: RunResult,
-    *,
-    now: datetime,
-) -> NewJob | None:
-    if row is None or result is not RunResult.MINTED:
-        return None
-    return row.job(session.new_id(), tick=decision.tick, now=now)

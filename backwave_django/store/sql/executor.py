@@ -16,7 +16,6 @@ if TYPE_CHECKING:  # Every process loads this module, and most run no statement.
     from backwave_django.store.sql.values import Values
 
 R = TypeVar("R", bound=tuple[Any, ...])
-Row = tuple[Any, ...]
 Query = tuple["Statement[Any]", "Mapping[str, object]"]
 
 

@@ -14,13 +14,12 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.jobs.ids import new_id
-from backwave_django.store.sql.executor import Executor
+from backwave_django.store.sql.executor import Executor, R
 from backwave_django.store.sql.faults import database_errors, is_deadlock
 from backwave_django.store.sql.rows import Applied, Fence, Lane
 from backwave_django.store.sql.statements import Dialect, Statement
 
 T = TypeVar("T")
-R = TypeVar("R", bound=tuple[Any, ...])
 
 #: A conflict may have changed at each try. When many transactions compete for a few keys, a plain
 #: enqueue can see that three times in a row.

@@ -7,15 +7,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from copy import copy
 from functools import cache
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic
 from uuid import UUID
 
 from backwave_django.core.bounds import MAX_BATCH
-from backwave_django.store.sql.executor import Executor
+from backwave_django.store.sql.executor import Executor, R
 from backwave_django.store.sql.faults import database_errors, is_duplicate
 from backwave_django.store.sql.statements import Id, Statement, Steps
-
-R = TypeVar("R", bound=tuple[Any, ...])
 
 
 def in_turn(*texts: str, rows: type[Any] = tuple) -> Steps:

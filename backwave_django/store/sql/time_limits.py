@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import count
 from typing import Any, Final
 
 from django.db import OperationalError, transaction
@@ -80,7 +81,8 @@ def by_variable(connection: Any, *, seconds: float) -> Iterator[None]:
 def by_steps(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[None]:
     """Give up SQLite's statements after about ``seconds`` of work. Raises ``StatementTimeout``."""
     connection.ensure_connection()
-    connection.connection.set_progress_handler(_counter(seconds), _STEPS_PER_CALL)
+    calls, most = count(1), int(_CALLS_PER_SECOND * seconds)
+    connection.connection.set_progress_handler(lambda: next(calls) > most, _STEPS_PER_CALL)
     try:
         yield
     except OperationalError as error:
@@ -89,15 +91,3 @@ def by_steps(connection: BaseDatabaseWrapper, *, seconds: float) -> Iterator[Non
         raise StatementTimeout(seconds) from error
     finally:
         connection.connection.set_progress_handler(None, 0)
-
-
-def _counter(seconds: float) -> Callable[[], int]:
-    """Return a handler that ends the statement when it was called too often."""
-    left = int(_CALLS_PER_SECOND * seconds)
-
-    def called() -> int:
-        nonlocal left
-        left -= 1
-        return int(left < 0)
-
-    return called

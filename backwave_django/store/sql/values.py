@@ -6,14 +6,14 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, tzinfo
 from enum import Enum
-from functools import lru_cache, partial
+from functools import lru_cache
 from types import NoneType
-from typing import Any, Final, TypeVar, get_args, get_type_hints
+from typing import Any, Final, get_args, get_type_hints
 from uuid import UUID
 
+from backwave_django.store.sql.executor import R
 from backwave_django.store.sql.statements import Statement
 
-R = TypeVar("R", bound=tuple[Any, ...])
 Converter = Callable[[Any], Any]
 
 _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
@@ -164,9 +164,6 @@ def _converter(kind: Any, converters: Mapping[type, Converter]) -> Converter | N
         members = {member.value: member for member in kind}
         # A row may contain anything. A value that this release does not know reads as the first
         # member.
-        return partial(_known, members, next(iter(kind)))
+        first = next(iter(kind))
+        return lambda value: members.get(value, first)
     return converters.get(kind)
-
-
-def _known(members: Mapping[Any, Enum], first: Enum, value: Any) -> Enum:
-    return members.get(value, first)

@@ -9,7 +9,12 @@ from msgspec import Struct
 from backwave_django.core.contract import SweepAnswer
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.store.report.dependents import leave_queue, queue_parents, settle_dependents
+from backwave_django.store.report.dependents import (
+    Queued,
+    leave_queue,
+    queue_parents,
+    settle_dependents,
+)
 from backwave_django.store.report.history import APPEND, END, line
 from backwave_django.store.report.observers import observe_ends
 from backwave_django.store.sql.pauses import give_way
@@ -22,11 +27,6 @@ from backwave_django.store.upkeep.due import Sweep, find_due_sweep
 _FIRST: Final = UUID(int=0)
 
 
-class _LeftOver(NamedTuple):
-    id: int
-    parent_id: UUID
-
-
 _LEFT_OVER: Final = """
 SELECT s.id, s.parent_id FROM {settle} s LEFT JOIN {job} p ON p.id = s.parent_id
 WHERE p.id IS NULL OR p.state IN {terminal}
@@ -34,8 +34,8 @@ ORDER BY s.id LIMIT %(limit)s
 """
 LEFT_OVER: Final = Statement(
     _LEFT_OVER + "{skip_locked:s}",
-    _LeftOver,
-    stepwise=in_turn(_LEFT_OVER, lock_found("settle", columns=", t.parent_id"), rows=_LeftOver),
+    Queued,
+    stepwise=in_turn(_LEFT_OVER, lock_found("settle", columns=", t.parent_id"), rows=Queued),
 )
 
 

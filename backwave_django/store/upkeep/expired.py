@@ -7,7 +7,7 @@ from uuid import UUID
 
 from backwave_django.core.contract import SweepAnswer
 from backwave_django.core.lifecycle.attempt_counts import Counts
-from backwave_django.core.lifecycle.crashes import Loss, after_loss
+from backwave_django.core.lifecycle.crashes import Loss, NextState, after_loss
 from backwave_django.core.lifecycle.outcomes import LOST, Outcome, OutcomeKind, Verdict
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.store.hints import announce_any
@@ -132,7 +132,7 @@ def recover(session: Session, *, pump_id: UUID, held: Sequence[UUID], now: datet
     kept = set(held)
     found = session.executor.fetch(_OF_PUMPS, {"pumps": [pump_id]})
     ends = [
-        _build_release(lease, now=now)
+        _build_outcome(lease, OutcomeKind.RELEASED, NextState(JobState.SCHEDULED, now), now=now)
         for lease in found
         if lease.id not in kept and lease.acquired_at <= now
     ]
@@ -210,32 +210,20 @@ def _end_lapsed(
     return len(ended), clock
 
 
+def _build_outcome(lease: _Lease, kind: OutcomeKind, then: NextState, *, now: datetime) -> Outcome:
+    return Outcome(
+        lease_id=lease.id,
+        job_id=lease.job_id,
+        kind=kind,
+        started_at=lease.acquired_at,
+        finished_at=now,
+        **then._asdict(),
+    )
+
+
 def _build_loss(lease: _Lease, job: _Lost, *, now: datetime) -> Outcome:
-    loss = Loss(job.id, job.due_at, job.lost, job.at_most_once, retry=lease.retry)
-    ending = after_loss(loss, now=now)
-    return Outcome(
-        lease_id=lease.id,
-        job_id=lease.job_id,
-        kind=OutcomeKind.LAPSED,
-        state=ending.state,
-        cause=ending.cause,
-        due_at=ending.due_at,
-        started_at=lease.acquired_at,
-        finished_at=now,
-        failure=LOST,
-    )
-
-
-def _build_release(lease: _Lease, *, now: datetime) -> Outcome:
-    return Outcome(
-        lease_id=lease.id,
-        job_id=lease.job_id,
-        kind=OutcomeKind.RELEASED,
-        state=JobState.SCHEDULED,
-        due_at=now,
-        started_at=lease.acquired_at,
-        finished_at=now,
-    )
+    then = after_loss(Loss(job.id, job.due_at, job.lost, job.at_most_once, lease.retry), now=now)
+    return _build_outcome(lease, OutcomeKind.LAPSED, then, now=now)._replace(failure=LOST)
 
 
 def _put_back(session: Session, *, limit: int, now: datetime) -> int:

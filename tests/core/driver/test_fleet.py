@@ -35,9 +35,7 @@ class Fleet:
         if isinstance(command, c.Heartbeat):
             return e.HeartbeatReturned(answer=replace(beaten().answer, peers=self.peers))
         if not isinstance(command, c.Claim):
-            return (
-                settled() if isinstance(command, c.Settle) else e.Expired(answer=settled().answer)
-            )
+            return settled()
         self.polls += 1
         taken = [each for each in self.due if each <= self.now][: command.request.limit]
         del self.due[: len(taken)]

@@ -76,7 +76,7 @@ def recovered(driver, *, now):
     """What a driver says once it is in contact again after a fault."""
     driver.step(e.Ticked(), now=now)
     driver.step(beaten(), now=now)
-    return driver.step(e.Recovered(answer=settled().answer), now=now)
+    return driver.step(e.Swept(answer=settled().answer), now=now)
 
 
 def test_a_driver_leaves_schedules_alone_by_default():
@@ -243,4 +243,4 @@ def test_dead_pumps_that_are_found_twice_go_before_the_sweeps_once():
     for _ in range(2):
         driver.step(e.DeadPumpsFound(pumps=(UUID(int=7),)), now=T0)
     assert driver.step(loaded(), now=T0) == (c.Dispose(pumps=(UUID(int=7),)),)
-    assert driver.step(e.Disposed(answer=settled().answer), now=T0) == (SETTLE,)
+    assert driver.step(e.Swept(answer=settled().answer), now=T0) == (SETTLE,)

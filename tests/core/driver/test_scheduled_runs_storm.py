@@ -186,14 +186,14 @@ class Pump:
         store, now = self.storm.store, self.clock()
         match command:
             case c.Recover(held=held):
-                return e.Recovered(answer=store.recover(pump_id=self.id, held=held, now=now))
+                return e.Swept(answer=store.recover(pump_id=self.id, held=held, now=now))
             case c.ExpireLeases(limit=limit):
-                return e.Expired(answer=store.expire_leases(limit=limit, now=now))
+                return e.Swept(answer=store.expire_leases(limit=limit, now=now))
             case c.Settle(limit=limit):
-                return e.Settled(answer=store.settle(limit=limit, now=now))
+                return e.Swept(answer=store.settle(limit=limit, now=now))
             case _:
                 assert isinstance(command, c.Purge)
-                return e.Purged(answer=store.purge(limit=command.limit, now=now))
+                return e.Swept(answer=store.purge(limit=command.limit, now=now))
 
 
 def _info(pump_id: UUID, *, now: datetime) -> PumpInfo:

@@ -66,9 +66,9 @@ class World:
                 beat = Beat(pump_id=PUMP, leases=leases, lease_duration=3 * DAY)
                 return e.HeartbeatReturned(answer=store.heartbeat(beat, now=now))
             case c.ExpireLeases(limit=limit):
-                return e.Expired(answer=store.expire_leases(limit=limit, now=now))
+                return e.Swept(answer=store.expire_leases(limit=limit, now=now))
             case c.Settle(limit=limit):
-                return e.Settled(answer=store.settle(limit=limit, now=now))
+                return e.Swept(answer=store.settle(limit=limit, now=now))
             case c.LoadDueSchedules() | c.LoadSchedules():
                 return e.SchedulesLoaded(answer=load(store, command, now=now))
             case _:

@@ -98,7 +98,7 @@ def test_dead_pumps_are_retired_once_their_leases_are_ended(exchange, pump):
     note.enqueue()
     until(lambda: has_claimed(exchange, pump))
     answered = exchange.ask(c.Dispose(pumps=(pump.info.id,)))
-    assert isinstance(answered, e.Disposed)
+    assert isinstance(answered, e.Swept)
     assert answered.answer.count == 1
     assert Pump.objects.get().problem == "its process has died"
 

@@ -62,7 +62,7 @@ REACTIONS = (
     Mutation(
         "what must not start twice is started again after a shutdown",
         "driver.verdicts:judge_release",
-        "over = ran and job.at_most_once",
-        "over = False",
+        "if ran and job.at_most_once:",
+        "if False:",
     ),
 )

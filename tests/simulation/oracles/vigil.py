@@ -100,7 +100,7 @@ class Vigil:
                 return
             case e.InboxEmpty() | e.Ticked():
                 return
-            case e.Expired(answer=answer) | e.Settled(answer=answer) if not answer.count:
+            case e.Swept(answer=answer) if not answer.count:
                 return
         node.notes.hasty = 0
 

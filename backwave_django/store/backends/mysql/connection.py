@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from zlib import crc32
 
 from django.db import transaction
@@ -16,7 +16,7 @@ from django.db import transaction
 from backwave_django.core.errors import ConfigurationError
 from backwave_django.core.signals import GiveUp
 from backwave_django.store.sql.connecting import connect_as_django
-from backwave_django.store.sql.executor import OwnConnection, Query
+from backwave_django.store.sql.executor import OwnConnection, R
 from backwave_django.store.sql.faults import (
     MYSQL_NO_SAVEPOINT,
     database_errors,
@@ -27,8 +27,6 @@ from backwave_django.store.sql.faults import (
 from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.transactions import atomic_keeping_error
 from backwave_django.store.sql.values import TextValues, Values
-
-R = TypeVar("R", bound=tuple[Any, ...])
 
 #: A healthy server gives up on a lock before its client gives up on the server, and reports why.
 _SERVERS_SHARE: Final = 0.8
@@ -151,20 +149,12 @@ class MySQLPump(OwnConnection):
 
         return self._send(send)
 
-    def relax(self) -> None:
-        """Do nothing, because no planner setting was made."""
-
     def fetch(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
         """Run one statement and return its rows."""
         if statement.steps is not None:
             return statement.steps(self, parameters)
         self.execute(statement, parameters)
         return self.values.rows(statement, self._cursor)
-
-    def fetch_all(self, *queries: Query) -> list[list[Any]]:
-        """Run statements in order and at one commit; return the rows of each."""
-        with self.transaction():
-            return [self.fetch(*query) for query in queries]
 
     def execute(self, statement: Statement[Any], parameters: Mapping[str, object]) -> int:
         """Run one statement and return how many rows it changed."""

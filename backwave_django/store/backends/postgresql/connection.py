@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from secrets import randbits
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 import psycopg
@@ -17,15 +17,13 @@ from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
 from backwave_django.store.sql.connecting import connect_as_django, log_fallback
-from backwave_django.store.sql.executor import OwnConnection, Query
+from backwave_django.store.sql.executor import OwnConnection, Query, R
 from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.values import Values
 
 if TYPE_CHECKING:
     from psycopg.abc import PQGen
 
-
-R = TypeVar("R", bound=tuple[Any, ...])
 
 #: The claim and report statements must never scan the backlog. They are planned once for each
 #: connection, because planning takes longer than a small batch. Their plans must therefore not
@@ -170,8 +168,7 @@ class PostgresPump(OwnConnection):
     def fetch_all(self, *queries: Query) -> list[list[Any]]:
         """Run statements in order, in one round trip and at one commit; return the rows of each."""
         if self._pooler or self._inside or not psycopg.Pipeline.is_supported():
-            with self.transaction():
-                return [self.fetch(*query) for query in queries]
+            return super().fetch_all(*queries)
         # Between two syncs the server makes all statements one transaction.
         with self._open().connection.pipeline():
             cursors = [self._run(*query, place=place) for place, query in enumerate(queries)]

@@ -6,16 +6,14 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from django.db import connections
 
 from backwave_django.store.sql.connecting import connect_as_django
-from backwave_django.store.sql.executor import OwnConnection
+from backwave_django.store.sql.executor import OwnConnection, R
 from backwave_django.store.sql.statements import Dialect, Statement
 from backwave_django.store.sql.values import TextValues, Values
-
-R = TypeVar("R", bound=tuple[Any, ...])
 
 _TRY_MILLISECONDS = 100
 

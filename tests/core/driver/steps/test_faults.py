@@ -197,7 +197,7 @@ def test_leases_of_dead_pumps_are_ended_without_that_wait():
 def test_disposed_work_is_polled_for_at_once():
     driver = rested(pool_size=1)
     driver.step(e.DeadPumpsFound(pumps=DISPOSE.pumps), now=T0)
-    assert driver.step(e.Disposed(answer=swept(3)), now=T0) == (claim(1),)
+    assert driver.step(e.Swept(answer=swept(3)), now=T0) == (claim(1),)
 
 
 def test_a_faulted_disposal_comes_after_heartbeat_and_recovery():
@@ -249,9 +249,9 @@ def test_purges_come_round_once_a_minute():
     driver.step(TICK, now=at(60))
     asked = driver.step(beaten(), now=at(60))
     assert asked == (c.Purge(limit=1_000),)
-    assert driver.step(e.Purged(answer=swept(1_000, full=True)), now=at(60)) == ()
+    assert driver.step(e.Swept(answer=swept(1_000, full=True)), now=at(60)) == ()
     assert driver.step(IDLE, now=at(60)) == asked
-    assert driver.step(e.Purged(answer=swept(3)), now=at(60)) == ()
+    assert driver.step(e.Swept(answer=swept(3)), now=at(60)) == ()
 
 
 def test_swept_leases_are_polled_for_at_once():

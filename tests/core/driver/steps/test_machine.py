@@ -1,6 +1,5 @@
 """Any history whatever: the driver keeps its promises, whoever tells it what in which order."""
 
-from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 from uuid import UUID
@@ -243,17 +242,9 @@ class Histories(RuleBasedStateMachine):
     @asked
     @rule(count=st.integers(0, 2), full=st.booleans())
     def sweep_answered(self, count, full):
-        answers: dict[type[c.StoreCommand], Callable[..., e.Event]] = {
-            c.Recover: e.Recovered,
-            c.Dispose: e.Disposed,
-            c.ExpireLeases: e.Expired,
-            c.Settle: e.Settled,
-            c.Purge: e.Purged,
-        }
-        made = answers.get(type(self.watched.in_flight[0]))
-        if made is not None:
+        if isinstance(self.watched.in_flight[0], c.Sweep):
             answer = SweepAnswer(count=count, full=full, clock=self.watched.now)
-            self.watched.tell(made(answer=answer))
+            self.watched.tell(e.Swept(answer=answer))
 
     @asked
     @rule(fatal=st.integers(0, 30))
