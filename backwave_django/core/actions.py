@@ -16,7 +16,7 @@ KEY_SUCCEEDED = "another job with its unique key has succeeded since"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Actor:
-    """The person or program that requested an operator action, and its source.
+    """The person or program that requested an operator action, and where the request came from.
 
     ``source`` is ``admin``, ``command``, ``api``, ``code`` or ``trial``; ``user_id`` is the key of
     a user as text, when there is one. ``part_of`` is the entry of the operator log that sums up
@@ -88,7 +88,8 @@ class ScheduleAnswer(Struct, frozen=True, kw_only=True):
 class WorkflowAnswer:
     """The result of an operator action on one workflow, with a sentence for the operator.
 
-    ``jobs`` are those that the action changed or created. ``restarted_as`` is a restart's new ID.
+    ``jobs`` are the jobs that the action changed or created. After a restart, ``restarted_as`` is
+    the ID of the new workflow.
 
     >>> flow = backwave.chain(add.s(1, 2), add.s(3, 4)).enqueue()
     >>> len(flow.cancel(actor="maria").jobs)

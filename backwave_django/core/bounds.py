@@ -84,7 +84,7 @@ VAIN_HINTS_REST = 5
 #: A pump rests after this many hints or due times in a row have led to empty polls. One job that
 #: another pump takes causes two, and so does the echo of its own job with a needless hint.
 VAIN_POLLS = 3
-#: Between them, the resting pumps of a queue poll about this often while jobs are announced.
+#: While jobs are announced, one of a queue's resting pumps polls about this often.
 TURN_GAP = timedelta(milliseconds=25)
 #: Jobs claimed after a hint start before their pump claims again, because both need the
 #: interpreter. A short job ends meanwhile, and is reported with the next claim.
@@ -100,7 +100,7 @@ MAX_RATE = 1_000_000
 MAX_RATE_PERIOD = timedelta(days=366)
 #: The clocks of pumps may differ by this much, so a bucket may take this much longer to fill.
 MAX_RATE_SKEW = timedelta(seconds=1)
-#: Most jobs get their places by themselves, so only those that have waited this long reserve any.
+#: A job reserves places under limits only after waiting this long, because most need none.
 RESERVE_AFTER = timedelta(seconds=1)
 #: Ended holds and reservations explain for this long why jobs have waited, and whose turn it is.
 KEEP_ENDED_FOR = timedelta(days=1)

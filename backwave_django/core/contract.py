@@ -198,9 +198,9 @@ class Store(Protocol):
     def read_checkpoints(
         self, *, job_id: UUID, names: Sequence[str] | None = None
     ) -> list[SavedValue]:
-        """Return the values that a job has saved under ``names``, in the order of their first save.
+        """Return a job's checkpoints with these ``names``, in the order of their first save.
 
-        Without ``names``, this returns all of them with empty values.
+        Without ``names``, return all of the job's checkpoints, but with empty values.
         """
 
     def save_checkpoint(
@@ -212,10 +212,10 @@ class Store(Protocol):
         max_wait: timedelta | None,
         now: datetime,
     ) -> bool:
-        """Save a value in the open transaction that holds the writes it describes.
+        """Save a checkpoint in the open transaction that holds the job's own writes.
 
-        ``checkpoint.saves`` is how often the caller knows the value to have been written. If it was
-        written since, or the lease no longer exists, this returns false. The caller must then roll
+        ``checkpoint.saves`` is the number of earlier saves that the caller knows of. If the stored
+        number differs, or the lease no longer exists, this returns false. The caller must then roll
         the transaction back.
 
         If ``setbacks`` are given, they replace the job's, and the job loses its deadline. The store
@@ -225,7 +225,7 @@ class Store(Protocol):
     def save_late(
         self, job_id: UUID, values: Sequence[Checkpoint], *, run: int, now: datetime
     ) -> bool:
-        """Save new values of the run ``run``, whose lease has ended. Saved values stay as they are.
+        """Save new checkpoints for a run whose lease has ended. Existing ones stay unchanged.
 
         This returns false and saves nothing if the job is running, has succeeded or does not exist,
         or if a later run has saved something.
@@ -271,19 +271,19 @@ class Store(Protocol):
         """
 
     def register(self, pump: PumpInfo, *, now: datetime) -> datetime:
-        """Write the pump's registry row again; return the database's clock.
+        """Create or overwrite the pump's row in the registry. Return the database's clock.
 
         If an operator has asked the pump to drain, that request stays.
         """
 
     def retire(self, *, pump_id: UUID, problem: str, now: datetime) -> None:
-        """Note that the pump stopped (``problem`` empty) or halted. Its leases stay.
+        """Record that the pump stopped, or halted if there is a ``problem``. Its leases stay.
 
-        A pump that has ``DIED`` counts as stopped if it had been told to shut down.
+        With the problem ``DIED``, the pump counts as stopped if it had been told to shut down.
         """
 
     def heartbeat(self, beat: Beat, *, now: datetime) -> BeatAnswer:
-        """Renew the listed leases to ``now + lease_duration`` and exchange status.
+        """Renew the listed leases to ``now + lease_duration``, and store the pump's status.
 
         A lease that is gone, or owned by another pump, is ``lost``; one whose row is held by
         another transaction is ``busy``. Updates the registry row, and stores the progress and the
@@ -296,7 +296,7 @@ class Store(Protocol):
         """
 
     def recover(self, *, pump_id: UUID, held: Sequence[UUID], now: datetime) -> SweepAnswer:
-        """Release this pump's leases that are not among ``held``: due now, no attempt used.
+        """Release the pump's leases that ``held`` omits, due now and without using an attempt.
 
         A requested cancellation wins (``cancelled``, cause ``operator``). Leases acquired after
         ``now`` stay. This call may reach the store late, after the pump has claimed more jobs, and
@@ -336,10 +336,10 @@ class Store(Protocol):
     def purge(self, *, limit: int, now: datetime) -> SweepAnswer:
         """Delete ended jobs past their retention, oldest first, with all their related rows.
 
-        A job stays up to a day longer than an unfinished or requeueable job needs it. The store
-        also deletes old operator actions, long unseen pumps without leases, and buckets that have
-        been full for ``PURGE_INTERVAL``. It deletes holds and reservations ``KEEP_ENDED_FOR`` after
-        their end. The answer counts only jobs.
+        A job stays while an unfinished or requeueable job needs it, and up to a day longer. The
+        store also deletes old operator actions, long unseen pumps without leases, and token buckets
+        that have been full for ``PURGE_INTERVAL``. It deletes holds and reservations
+        ``KEEP_ENDED_FOR`` after their end. The answer counts only jobs.
         """
 
     def cancel(
@@ -364,7 +364,7 @@ class Store(Protocol):
         actor: Actor,
         now: datetime,
     ) -> tuple[ActionAnswer, ...]:
-        """Requeue ended jobs that did not succeed: ``spent`` 0, due now, no deadline. Audited.
+        """Requeue ended jobs that did not succeed: due now, all attempts, no deadline. Audited.
 
         - A job continues from its checkpoints. ``from_beginning`` deletes them, except for events.
         - ``from_step`` deletes that step and all later checkpoints, except for events. The answer
@@ -383,7 +383,7 @@ class Store(Protocol):
     def run_now(
         self, job_ids: Sequence[UUID], *, actor: Actor, now: datetime
     ) -> tuple[ActionAnswer, ...]:
-        """Make scheduled jobs due now; one that is due already keeps its place. Audited."""
+        """Make scheduled jobs due now. A job that is already due keeps its place. Audited."""
 
     def move(
         self,
@@ -396,20 +396,20 @@ class Store(Protocol):
     ) -> tuple[ActionAnswer, ...]:
         """Give scheduled and awaiting jobs another queue or priority. Audited.
 
-        ``None`` leaves one of them as it is. ``priority`` is as for an enqueue, high first.
+        If ``queue`` or ``priority`` is ``None``, the jobs keep that value. Higher priorities go
+        first, as in an enqueue.
         """
 
     def delete(
         self, job_ids: Sequence[UUID], *, actor: Actor, now: datetime
     ) -> tuple[ActionAnswer, ...]:
-        """Delete terminal jobs with everything that belongs to them.
+        """Delete ended jobs with their related rows. Audited, without the deleted jobs' IDs.
 
-        Audited, without the ids of the jobs that were deleted.
-        ``refused`` while a dependent, or another job of the workflow, has not ended.
+        The answer is ``refused`` while a dependent, or another job of the workflow, has not ended.
         """
 
     def cancel_workflow(self, workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
-        """Cancel every member that waits, and ask those that run to stop. Audited."""
+        """Cancel the workflow's waiting jobs, and ask its running jobs to stop. Audited."""
 
     def retry_workflow(
         self, workflow_id: UUID, *, scope: RetryScope, actor: Actor, now: datetime
@@ -453,7 +453,7 @@ class Store(Protocol):
         """
 
     def lift_hold(self, key: str, *, actor: Actor, now: datetime) -> bool:
-        """End the hold of a limit key, and return whether it had one. Audited if it had."""
+        """End the hold on a limit key. Return whether the key was held. Audited only then."""
 
     def set_window(self, queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:
         """Serve ``queue`` at the local times of ``window`` only. Audited.
@@ -463,32 +463,33 @@ class Store(Protocol):
         """
 
     def request_drain(self, pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
-        """Ask a pump to drain; false when no such live pump is registered. Audited."""
+        """Ask a pump to shut down gracefully. Return false if it is not running. Audited."""
 
     def load_due_schedules(self, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
-        """Return active schedules whose next time is at or before ``query.until``, or ``now``.
+        """Return the active schedules that are due by ``query.until``, or else by ``now``.
 
-        Order: by that time, then by name, as the store sorts texts. A schedule with a problem is
-        left out unless the pump knows its job type. The cost does not grow with the schedules that
-        are not due.
+        They are sorted by due time, then by name in the store's collation. A schedule with a
+        problem is left out unless the pump knows its job type. The cost does not grow with the
+        schedules that are not due.
         """
 
     def load_schedules(self, *, after: str, limit: int) -> SchedulesAnswer:
         """Return the next ``limit`` active schedules after the name ``after``, due or not.
 
-        Those that code has saved are left out. Order: by name, as the store sorts texts.
+        They are sorted by name in the store's collation. Schedules from ``put_schedule`` are left
+        out.
         """
 
     def put_schedule(self, spec: ScheduleSpec, *, owner: str, now: datetime) -> ScheduleAnswer:
         """Create or change a schedule that code saves at run time.
 
-        The same values change nothing. Only a new rule changes the next run, and nothing changes
-        whether the schedule is paused. A schedule of another owner is ``refused``. Calls for one
-        name wait for each other, and none fails.
+        Saving the same values again changes nothing. Only a new rule changes the next run, and a
+        paused schedule stays paused. A schedule of another owner is ``refused``. Concurrent calls
+        for one name wait for each other, and none fails.
         """
 
     def drop_schedule(self, name: str, *, owner: str) -> ScheduleAnswer:
-        """Delete a schedule that code has saved; its jobs stay. ``refused`` for another owner's."""
+        """Delete a saved schedule, but not its jobs. ``refused`` if it has another owner."""
 
     def acknowledge_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
         """Clear a schedule's ``missed_at``; ``refused`` if it has none. Audited."""
@@ -513,7 +514,7 @@ class Store(Protocol):
         now: datetime,
         aliases: Mapping[str, Sequence[str]] | None = None,
     ) -> tuple[DeclareRow, ...]:
-        """Create the schedules that an owner's code declares, and bring the rest in line with it.
+        """Create or update an owner's schedules, so that they match the declared ``specs``.
 
         A schedule that the owner no longer declares is retired. With ``only_missing``, existing
         schedules stay as they are. A schedule whose rule has changed, or that was retired, starts
@@ -526,28 +527,30 @@ class Store(Protocol):
         """
 
     def save_schedule(self, spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:
-        """Make or change a schedule that belongs to the database, not to code. Audited.
+        """Create or change a schedule for an operator. Audited.
 
-        ``refused`` for one that is declared in code.
+        The answer is ``refused`` if the schedule is declared in code.
         """
 
     def delete_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
-        """Delete a schedule that belongs to the database, or is retired; its jobs stay. Audited."""
+        """Delete a schedule, unless code still declares it. Its jobs stay. Audited."""
 
     def trigger_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
-        """Make one job of the schedule, due now, without a scheduled time. Audited.
+        """Enqueue one job of the schedule, due now and without a scheduled time. Audited.
 
-        The cursor stays. ``conflict`` with ``no_overlap`` while a job of the schedule is not
-        terminal; ``refused`` for a retired schedule. Paused ones can be triggered.
+        The cursor does not move, and the schedule may be paused. The answer is ``refused`` if the
+        schedule is retired. With ``no_overlap``, it is ``conflict`` while a job of the schedule is
+        unfinished.
         """
 
     def pause_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
         """Stop the schedule from enqueueing jobs. Audited."""
 
     def resume_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
-        """Restart a paused schedule from now. Runs during the pause do not count as missed.
+        """Restart a paused schedule from now. Audited.
 
-        Audited. ``refused`` for a retired one, and for one that is not paused.
+        Runs during the pause do not count as missed. The answer is ``refused`` if the schedule is
+        retired, or is not paused.
         """
 
 
@@ -577,7 +580,7 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
 
 
 class ClaimAnswer(Struct, frozen=True, kw_only=True):
-    """The leased jobs in claim order.
+    """The store's answer to a claim: the leased jobs, in claim order.
 
     ``short`` means that the store looked everywhere and found fewer jobs than requested.
     ``next_due`` advises when to claim again. It is the earliest of these times, or ``None``:
@@ -598,7 +601,7 @@ class ClaimAnswer(Struct, frozen=True, kw_only=True):
 
 
 class ReportAnswer(Struct, frozen=True, kw_only=True):
-    """One row per reported outcome, in order."""
+    """The store's answer to a report: one row for each outcome, in the same order."""
 
     rows: tuple[Reported, ...]
     clock: datetime

@@ -1,7 +1,7 @@
-"""Cron rules: five fields read on the clocks of one time zone, as instants in UTC.
+"""Cron rules: five fields of local time in one zone, which give scheduled times in UTC.
 
-The rules are Debian's. ``cronsim`` reads the expression and walks over wall clock times; what a
-wall clock time means where clocks are changed is decided here:
+The rules are those of Debian's cron. ``cronsim`` lists the local times that match an expression.
+This module decides what they mean when clocks change:
 
 - A rule whose minute or hour begins with ``*`` follows the clock as it really runs: a repeated time
   matches twice, and a skipped time never.
@@ -55,7 +55,7 @@ _SHORT_NAME = 3
 
 
 class _Field(Struct, frozen=True):
-    """The syntax of one field. It has ``count`` values, so a longer step never repeats."""
+    """The syntax of one cron field. ``count`` is its number of values, and its longest step."""
 
     name: str
     hint: str
@@ -65,7 +65,7 @@ class _Field(Struct, frozen=True):
     names: tuple[str, ...] = ()
 
     def respelled(self, text: str) -> str:
-        """Return the field with short names, and without ranges that pass its end."""
+        """Return ``text`` with three-letter names, and with ranges like ``22-2`` split in two."""
         if text == "?" and self in {_MONTH_DAY, _WEEK_DAY}:
             return "*"
         short = re.sub("[A-Z]+", lambda word: short_name(word[0], self.names), text)
@@ -132,7 +132,7 @@ _FIELDS = (_MINUTE, _HOUR, _MONTH_DAY, _MONTH, _WEEK_DAY)
 
 
 class Cron(Struct, frozen=True, dict=True):
-    """A cron rule in a time zone. Raises ``InvalidOption`` that names what is wrong with either."""
+    """A cron expression in a time zone. Raises ``InvalidOption`` if either is invalid."""
 
     expression: str
     timezone: str = "UTC"
@@ -161,7 +161,7 @@ class Cron(Struct, frozen=True, dict=True):
         return self._fixed_ticks(instant) if self._fixed else self._running_ticks(instant)
 
     def loses_run(self, tick: datetime, following: datetime) -> bool:
-        """Return whether a clock change between two runs leaves a named hour with fewer runs."""
+        """Return whether clocks skip runs of a fixed hour between ``tick`` and ``following``."""
         begin, end = (at.astimezone(self._zone).replace(tzinfo=UTC) for at in (tick, following))
         if end - begin <= following - tick or self.expression.split()[1] == "*":
             return False
@@ -210,7 +210,7 @@ class Cron(Struct, frozen=True, dict=True):
     def _ticks_until_change(
         self, since: datetime, wall: datetime
     ) -> Generator[datetime, None, datetime | None]:
-        """Yield scheduled times after ``wall`` until the clocks change; return that instant."""
+        """Yield the scheduled times after ``wall`` until clocks change. Return when they do."""
         offset = _offset(since, self._zone)
         for shown in CronSim(self.expression, wall):
             tick = shown.replace(tzinfo=UTC) - offset
@@ -242,12 +242,12 @@ def read_cron(text: str) -> str:
 
 
 def short_name(word: str, names: tuple[str, ...]) -> str:
-    """Return the first three letters of a word that begins one of ``names``; others whole."""
+    """Return three letters of ``word`` if it abbreviates one of ``names``, otherwise ``word``."""
     return word[:_SHORT_NAME] if any(name.startswith(word) for name in names) else word
 
 
 def read_zone(text: str) -> str:
-    """Return the IANA name of a time zone, in any letter case. Raises ``InvalidOption``."""
+    """Return the IANA name of a zone typed in any letter case. Raises ``InvalidOption``."""
     name = same_word(text, ["UTC"]) or trim(text)
     try:
         zone_of(name)
@@ -278,7 +278,7 @@ def zone_of(name: str) -> tzinfo:
 
 
 def _fields(expression: str) -> list[str]:
-    """Return the five fields, in capitals. Raises ``InvalidOption`` that names the wrong one."""
+    """Return the five fields in capitals. Raises ``InvalidOption``, naming the invalid field."""
     texts = expression.upper().split()
     if len(texts) != len(_FIELDS):
         raise InvalidOption("cron", expression, f"{_SHAPE}; this has {len(texts)}")
@@ -312,7 +312,6 @@ def _offset(instant: datetime, zone: tzinfo) -> timedelta:
 
 
 def _wall(instant: datetime, zone: tzinfo) -> datetime:
-    """Return the wall clock time in the zone."""
     return instant.astimezone(zone).replace(tzinfo=None)
 
 
@@ -327,7 +326,7 @@ def first_shown(wall: datetime, zone: tzinfo) -> datetime:
 
 
 def _change(since: datetime, until: datetime, zone: tzinfo) -> datetime | None:
-    """Return when clocks are first changed after ``since``, if by ``until``."""
+    """Return the first clock change after ``since`` and up to ``until``, or ``None``."""
     offset = _offset(since, zone)
     while since < until:
         # No zone has changed its clocks to and fro within a day.
@@ -339,7 +338,7 @@ def _change(since: datetime, until: datetime, zone: tzinfo) -> datetime | None:
 
 
 def _bisect(since: datetime, until: datetime, zone: tzinfo) -> datetime:
-    """Return the second of the one change of clocks after ``since`` and by ``until``."""
+    """Return the exact second of the only clock change between ``since`` and ``until``."""
     offset = _offset(since, zone)
     since = since.replace(microsecond=0)
     while until - since > _SECOND:

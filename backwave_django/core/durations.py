@@ -63,19 +63,19 @@ def as_duration(
 
 
 def as_delay(value: object, *, option: str, minimum: timedelta = ZERO) -> timedelta:
-    """``as_duration`` for the time until a job is due, which a ``timedelta`` may make longer."""
+    """Read the time until a job is due, like ``as_duration``. A ``timedelta`` may be longer."""
     maximum = _MAX_TIMEDELTA if isinstance(value, timedelta) else MAX_DURATION
     return as_duration(value, option=option, minimum=minimum, maximum=maximum)
 
 
 def as_wait(value: object, *, option: str) -> timedelta:
-    """``as_delay`` for waits that code computes, such as ``reset_at - now``: one may be over."""
+    """Read a computed wait, such as ``reset_at - now``, like ``as_delay``. Negative means 0."""
     found = _convert(value)
     return ZERO if found is not None and found < ZERO else as_delay(value, option=option)
 
 
 def as_timeout(value: object, *, option: str) -> timedelta:
-    """``as_wait`` for the time that a call blocks, which may be infinite."""
+    """Read how long a call may block, like ``as_wait``. Infinity means ``MAX_DURATION``."""
     is_endless = value == inf or (isinstance(value, timedelta) and value > MAX_DURATION)
     return MAX_DURATION if is_endless else as_wait(value, option=option)
 

@@ -188,7 +188,7 @@ def not_an_option(name: str, valid: Collection[str], habits: Habits) -> str:
 
 
 def with_flag_advice(message: str) -> str:
-    """Return an error of argparse, with a line for each flag of another queue's worker."""
+    """Return argparse's ``message``, with advice for each flag known from other task queues."""
     if not message.startswith("unrecognized arguments"):
         return message
     # RQ takes its queues without a flag.
@@ -198,9 +198,9 @@ def with_flag_advice(message: str) -> str:
 
 
 def explaining(habits: Habits, *, private: Collection[str] = ()) -> Callable[[C], C]:
-    """Let a class add advice to the ``AttributeError`` for a name of another queue.
+    """Return a class decorator that adds the advice of ``habits`` to an ``AttributeError``.
 
-    The names in ``private`` have gained an underscore, and still work without it.
+    Each name in ``private`` is an old name, and gives the attribute with an underscore in front.
     """
 
     def find(self: object, name: str) -> Any:

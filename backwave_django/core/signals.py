@@ -90,7 +90,7 @@ class GiveUp(AttemptSignal):
 
 
 class CannotReplay(GiveUp, UsageError):
-    """Dead-letters a job whose function would go wrong if it started again from the top.
+    """Dead-letters a job that cannot safely resume from its saved steps.
 
     A retry would skip or repeat work, and might then succeed.
     """

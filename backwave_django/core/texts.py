@@ -1,4 +1,4 @@
-"""Texts and JSON values on their way in and out: as typed, as stored, as shown.
+"""Helpers that clean texts and JSON values for input, storage and display.
 
 PostgreSQL refuses a NUL, and half of a surrogate pair is no text in any encoding.
 """
@@ -21,7 +21,7 @@ def trim(text: str) -> str:
 
 
 def same_word(text: str, words: Iterable[str]) -> str | None:
-    """Return the only one of ``words`` that ``text`` is, apart from blanks and letter case."""
+    """Return the word that ``text`` matches, ignoring blanks and case; ``None`` if not unique."""
     known, word = set(words), trim(text)
     if word in known:
         return word
@@ -48,7 +48,7 @@ def shell_word(text: str) -> str:
 
 
 def flaw(text: str) -> str | None:
-    """Return the first character in ``text`` that databases refuse, with its index, or ``None``."""
+    """Describe the first character in ``text`` that databases refuse, or return ``None``."""
     if text.isascii() and _NUL not in text:
         return None  # nearly every text, and this is all it costs
     found = re.search(_REFUSED, text)
@@ -59,7 +59,7 @@ def flaw(text: str) -> str | None:
 
 
 def is_storable(text: str) -> bool:
-    """Return whether every database keeps ``text``."""
+    """Return whether every supported database can store ``text``."""
     return flaw(text) is None
 
 

@@ -29,7 +29,7 @@ def after_function(
 
 
 def after_fence(outcome: Outcome, row: Reported) -> e.AttemptReleased | None:
-    """Return ``None`` to commit, or the event to report after the rollback.
+    """Return ``None`` if the outcome was applied, or else the event to report after rollback.
 
     If the lease is gone, the store refuses the release, and the pump reports that.
     """
@@ -44,7 +44,7 @@ def after_fault(outcome: Outcome) -> e.AttemptReleased:
 def after_unanswered_commit(
     lease_id: UUID, *, started_at: datetime, recorded: bool
 ) -> e.AttemptCommitted | e.AttemptReleased:
-    """Return the event for an unanswered commit. ``recorded`` is the result of a later check."""
+    """Return the event for a commit without an answer. ``recorded`` says if it took effect."""
     if recorded:
         return e.AttemptCommitted(lease_id=lease_id)
     return e.AttemptReleased(lease_id=lease_id, started_at=started_at, ran=True)

@@ -1,4 +1,4 @@
-"""Which jobs take turns on few threads, and how long outcomes wait for each other.
+"""Batching: short jobs share a few threads, and their outcomes are reported together.
 
 Threads that compute slow each other down, because they pass the GIL on at each database call. So
 short jobs that mostly compute share a few threads, and are *held back* until one is free. While
@@ -16,12 +16,15 @@ from backwave_django.core.limits.keys import NO_LIMIT
 
 #: How long outcomes wait after a claim.
 GATHER: Final = timedelta(milliseconds=50)
-#: So many jobs for each thread keep it busy during a round trip.
+#: The number of waiting jobs that keeps one thread busy during a round trip.
 RESERVE: Final = 3
 
 
 class Batching:
-    """The held-back jobs of one pump. ``threads`` says how many keep a core busy, by job type."""
+    """The jobs of one pump that wait for a shared thread, and the delay of the next report.
+
+    ``threads`` maps each job type to the number of its threads that keep one CPU core busy.
+    """
 
     def __init__(self, *, pool_size: int) -> None:
         self._pool_size = pool_size
@@ -37,7 +40,7 @@ class Batching:
         self._at_most_once.update([job.lease_id for job in jobs if job.at_most_once])
 
     def hold_back(self, jobs: list[LeasedJob], *, now: datetime) -> dict[UUID, int]:
-        """Hold back the jobs that can wait. Return, by lease, how many threads each may share.
+        """Choose the jobs that may wait for a thread. Map their leases to their thread limits.
 
         The process may die while a job waits. So ``at_most_once`` jobs, and jobs that were lost
         before, are never held back. Nor are jobs with a deadline or a limit key.
@@ -59,7 +62,7 @@ class Batching:
         return held
 
     def _reserve_for(self, threads: int) -> int:
-        """Return how many jobs may still wait at a report: about a third of the pool at most."""
+        """Return how many jobs may still be waiting at a report, up to a third of the pool."""
         return max(threads, min(RESERVE * threads, self._pool_size // 3))
 
     def awaited(self) -> int:
@@ -67,7 +70,7 @@ class Batching:
         return len(self._held_back) - self._reserve if self.until else 0
 
     def update(self, running: Mapping[UUID, object], *, now: datetime) -> None:
-        """Forget the attempts that have ended, and end the wait if it is over.
+        """Forget the attempts that have ended, and end the report's delay if it is over.
 
         While the pump has an ``at_most_once`` job, it delays no report. If the process died during
         the delay, that job would be dead-lettered although it had finished.

@@ -16,14 +16,14 @@ from backwave_django.core.driver.events import DueHinted
 
 
 class QueueQuota(NamedTuple):
-    """Claim at most ``limit`` jobs from ``queues``, the first of which comes first."""
+    """One claim's part of the free slots: at most ``limit`` jobs of ``queues``, in this order."""
 
     queues: tuple[str, ...]
     limit: int
 
 
 class Dispatcher:
-    """Splits free slots into claims. A queue pays for its slots even if it has no due jobs."""
+    """Splits a pump's free slots between its queues. Empty queues use up their credit too."""
 
     def __init__(self, *, queues: tuple[str, ...], weights: Mapping[str, int] | None) -> None:
         self._queues = queues
@@ -31,7 +31,7 @@ class Dispatcher:
         self._credit = dict.fromkeys(queues, 0)
 
     def shares(self, free: int) -> tuple[QueueQuota, ...]:
-        """Return the claims that fill ``free`` slots, every one of them offered to some queue."""
+        """Return the quotas for claims that together ask for ``free`` jobs."""
         if self._weights is None or len(self._queues) == 1:
             return (QueueQuota(self._queues, free),)
         slots = dict.fromkeys(self._queues, 0)
@@ -57,7 +57,7 @@ MAX_HINTED_LANES = 64
 
 
 class Claiming:
-    """Builds claims, and applies the stop rule. ``open`` says whether more will be claimed."""
+    """Builds a pump's claims, and applies its stop rule. ``open`` is false once claims end."""
 
     def __init__(self, config: DriverConfig) -> None:
         self._config = config
@@ -70,12 +70,12 @@ class Claiming:
         self.open = True
 
     def note_hints(self, hints: Sequence[DueHinted]) -> None:
-        """Note lanes for the next claim to look at."""
+        """Remember the hinted queues and priorities, where the next claim looks first."""
         for hint in hints[: MAX_HINTED_LANES - len(self._hinted)]:
             self._hinted[(hint.queue, hint.priority)] = None
 
     def take_back(self, config: DriverConfig, *, reopen: bool) -> None:
-        """Use ``config`` from now on, and do not count the job that was released for lack of it."""
+        """Switch to ``config``, and do not count the job that was claimed under the old one."""
         self._config = config
         self._begun -= 1
         self.open = reopen and not self._is_finished
@@ -114,7 +114,7 @@ class Claiming:
         )
 
     def move_cursors(self, asked: ClaimRequest, answer: ClaimAnswer) -> None:
-        """Keep the cursors that a claim has moved.
+        """Remember the limit key and the share at which a claim stopped, for the next claim.
 
         Queues with weights get one claim each. An empty claim returns its cursors unchanged, and
         must not overwrite those that another claim has moved.
@@ -125,7 +125,7 @@ class Claiming:
             self._share_cursor = answer.share_cursor
 
     def note_answer(self, answer: ClaimAnswer, *, idle: bool, now: datetime) -> None:
-        """Record an answer. ``idle`` means that the pump holds no jobs."""
+        """Count claimed jobs, and apply the stop rule. ``idle``: the pump holds no jobs."""
         self._begun += len(answer.jobs)
         stop = self._config.stop
         nothing_due = answer.next_due is None or answer.next_due > now

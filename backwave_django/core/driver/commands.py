@@ -28,7 +28,7 @@ class Claim(Struct, frozen=True, kw_only=True):
 
 
 class Report(Struct, frozen=True, kw_only=True):
-    """Apply outcomes under their fences. Answered by ``ReportReturned``.
+    """Apply each outcome whose lease still exists. Answered by ``ReportReturned``.
 
     When a ``Claim`` follows in the same tuple the pump may merge the two.
     """
@@ -53,7 +53,7 @@ class Heartbeat(Struct, frozen=True, kw_only=True):
 
 
 class Recover(Struct, frozen=True, kw_only=True):
-    """Release the leases that this pump owns but does not hold. Answered by ``Swept``."""
+    """Release the pump's leases that are missing from ``held``. Answered by ``Swept``."""
 
     held: tuple[UUID, ...]
 
@@ -71,7 +71,7 @@ class ExpireLeases(Struct, frozen=True, kw_only=True):
 
 
 class Settle(Struct, frozen=True, kw_only=True):
-    """Sweep the settle queue and passed deadlines. Answered by ``Swept``."""
+    """Settle dependents, and end jobs whose deadline has passed. Answered by ``Swept``."""
 
     limit: int
 
@@ -146,13 +146,13 @@ class ReplaceSlot(Struct, frozen=True, kw_only=True):
 
 
 class Halt(Struct, frozen=True, kw_only=True):
-    """Stop this pump, loudly. Nothing follows."""
+    """Stop this pump because of an error. No command follows."""
 
     reason: str
 
 
 class Exit(Struct, frozen=True, kw_only=True):
-    """Stop this pump: it drained. Nothing follows.
+    """Stop this pump after a graceful shutdown. No command follows.
 
     ``abandoned`` counts job functions that are still running. ``unrecorded`` counts outcomes that
     the store has not confirmed.

@@ -77,22 +77,22 @@ class Driver:
 
     @property
     def finishing(self) -> bool:
-        """Whether it claims no more, and lets its jobs take as long as they need."""
+        """Whether the pump claims no more jobs, and lets its running jobs take any time."""
         return not (self._claiming.open or self.draining)
 
     @property
     def unrecorded(self) -> tuple[UUID, ...]:
-        """The jobs whose outcomes no store has taken yet."""
+        """The IDs of the jobs whose outcomes the store has not confirmed yet."""
         return tuple(outcome.job_id for outcome in self._held.outcomes())
 
     @property
     def timeout_at(self) -> datetime | None:
-        """At or before the next timeout of a running job; ``None`` if none has one."""
+        """A time no later than the next timeout of a running job, or ``None`` without one."""
         return self._slots.look_at
 
     @property
     def awaited_ends(self) -> int:
-        """How many attempt ends the pump may collect before it reports them, until ``wake_at``."""
+        """How many more attempts should end before the next report, unless ``wake_at`` comes."""
         return 0 if self.draining else self._slots.batching.awaited()
 
     @property
@@ -401,7 +401,7 @@ class Driver:
         return self._in_flight.issue((*report, *self._claims(report), *maintenance, *news))
 
     def _flush_due(self, event: e.Event) -> bool:
-        """Return whether the buffered outcomes go now, or wait for others."""
+        """Return whether to report the buffered outcomes now, instead of waiting for more."""
         buffered = len(self._held.buffered)
         return buffered > 0 and (
             (isinstance(event, e.InboxEmpty) and not self.awaited_ends)

@@ -30,7 +30,7 @@ class InboxEmpty(Struct, frozen=True, kw_only=True):
 
 
 class DueHinted(Struct, frozen=True, kw_only=True):
-    """Some ``jobs`` may be due in ``queue`` at ``priority``. Only a hint: it may be wrong."""
+    """A wake-up notification: ``jobs`` jobs may be due in ``queue``. It may be wrong."""
 
     queue: str
     priority: int
@@ -38,7 +38,7 @@ class DueHinted(Struct, frozen=True, kw_only=True):
 
 
 class LanesHinted(Struct, frozen=True, kw_only=True):
-    """Several hints at once, each of them once."""
+    """Several wake-up notifications that arrived together, without duplicates."""
 
     hints: tuple[DueHinted, ...]
 
@@ -78,8 +78,8 @@ class FunctionEnded(Struct, frozen=True, kw_only=True):
 class AttemptFailed(FunctionEnded, frozen=True, kw_only=True):
     """The job function raised.
 
-    ``retry_after`` replaces the policy's wait; ``gave_up`` ends all tries. ``holds`` are as in
-    ``Outcome``.
+    ``retry_after`` replaces the wait of the retry policy. With ``gave_up``, the job is not retried.
+    ``holds`` are as in ``Outcome``.
     """
 
     failure: Failure
@@ -123,7 +123,7 @@ class AttemptUndecodable(Struct, frozen=True, kw_only=True):
 
 
 class AttemptReleased(Struct, frozen=True, kw_only=True):
-    """No attempt is used: the job function did not start, or a later attempt continues it.
+    """An attempt was given back unused: its function did not start, or continues later.
 
     ``ran`` means that a job function may have begun.
     """
@@ -139,7 +139,7 @@ class AttemptReleased(Struct, frozen=True, kw_only=True):
 
 
 class AttemptCrashed(Struct, frozen=True, kw_only=True):
-    """The job function killed the process that it had to itself."""
+    """The job function ran in a process of its own, and killed that process."""
 
     lease_id: UUID
     started_at: datetime
@@ -147,7 +147,7 @@ class AttemptCrashed(Struct, frozen=True, kw_only=True):
 
 
 class AttemptLost(Struct, frozen=True, kw_only=True):
-    """The process of an attempt died together with others, so the cause is unknown."""
+    """The attempt's process died along with other processes, so the cause is unknown."""
 
     lease_id: UUID
     started_at: datetime
@@ -162,7 +162,7 @@ class AttemptBegan(Struct, frozen=True, kw_only=True):
 
 
 class JobTypesMeasured(Struct, frozen=True):
-    """The job types that mostly compute, each with how many threads of them keep a core busy."""
+    """The pump has measured how many threads of each CPU-bound job type keep a core busy."""
 
     threads: Mapping[str, int]
 
@@ -174,7 +174,7 @@ class AttemptCommitted(Struct, frozen=True, kw_only=True):
 
 
 class ProgressSaved(Struct, frozen=True, kw_only=True):
-    """A running job function saved progress, which changed its job's setbacks to ``setbacks``."""
+    """A running job saved progress, which changed its counts of failed and lost attempts."""
 
     lease_id: UUID
     setbacks: Setbacks
@@ -205,7 +205,7 @@ class Swept(Struct, frozen=True, kw_only=True):
 
 
 class SchedulesLoaded(Struct, frozen=True, kw_only=True):
-    """The store answered with schedules, some or all of them."""
+    """The store answered ``LoadSchedules`` or ``LoadDueSchedules``."""
 
     answer: SchedulesAnswer
 
@@ -217,7 +217,7 @@ class RunsEnqueued(Struct, frozen=True, kw_only=True):
 
 
 class StoreFaulted(Struct, frozen=True, kw_only=True):
-    """``commands`` got no answer. ``fatal`` when a retry will not help."""
+    """The store did not answer ``commands``. ``fatal`` means that a retry will not help."""
 
     commands: tuple[Command, ...]
     problem: str
@@ -239,7 +239,7 @@ class DrainRequested(Struct, frozen=True, kw_only=True):
 
 
 class FinishRequested(Struct, frozen=True, kw_only=True):
-    """The pump is to claim no more, now or once it is idle. Running jobs get no deadline."""
+    """The pump must stop claiming, now or once it is idle. Running jobs may take any time."""
 
     when_idle: bool
 

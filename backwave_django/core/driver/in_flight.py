@@ -9,7 +9,7 @@ _C = TypeVar("_C", bound="StoreCommand")
 
 
 class InFlight:
-    """The one round trip in flight, and the slots that its claims may fill."""
+    """The unanswered store commands. ``reserved`` counts the slots that their claims may fill."""
 
     def __init__(self) -> None:
         self._commands: list[StoreCommand] = []
@@ -29,7 +29,7 @@ class InFlight:
         return any(isinstance(command, kind) for command in self._commands)
 
     def pop_answered(self, *kinds: type[_C]) -> _C:
-        """Take the oldest command of these kinds out of flight."""
+        """Remove and return the oldest command of these kinds."""
         for command in self._commands:
             if isinstance(command, kinds):
                 self._remove(command)
@@ -37,7 +37,7 @@ class InFlight:
         raise AssertionError(f"an answer to {kinds}, none of which is in flight")
 
     def pop_faulted(self, command: Command) -> None:
-        """Take out a command that will not be answered."""
+        """Remove a command that will get no answer."""
         assert command in self._commands, "a fault of a command that is not in flight"
         self._remove(command)
 

@@ -30,14 +30,14 @@ _PRIVATE: Final = frozenset(
 
 
 class _Segment(NamedTuple):
-    """A copy of a driver, and its steps since then. A step that raised keeps the error's name."""
+    """A copy of a driver, and its steps since then: time, event, and commands or error name."""
 
     driver: Driver
     steps: list[tuple[datetime, e.Event, tuple[Command, ...] | str]]
 
 
 class Recorder:
-    """Passes events to a driver, and keeps the current segment and the one before."""
+    """Passes events to a driver, and keeps the last two segments of its steps."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
@@ -59,7 +59,7 @@ class Recorder:
         return commands
 
     def recording(self) -> dict[str, Any]:
-        """Return the driver as it was some steps ago, and these steps, as JSON values."""
+        """Return an earlier state of the driver, and all its steps since then, as JSON values."""
         steps = [
             {"now": describe(now), "event": describe(event), "decision": describe(decision)}
             for segment in self._segments
@@ -107,7 +107,7 @@ def without_rows(problem: str) -> str:
 
 
 def _public(name: str, part: object) -> object:
-    """Replace a private text by one that passes for JSON, because a schedule's tags must."""
+    """Return a field's value without customer data. ``"{}"`` stands in, as tags must be JSON."""
     if name.lstrip("_") in {"problem", "reason"} and type(part) is str:
         return without_rows(part)
     # The driver tells jobs without a limit from others.
@@ -115,7 +115,7 @@ def _public(name: str, part: object) -> object:
 
 
 def _copy_mutable(value: Any) -> Any:
-    """Copy what can change. ``deepcopy`` would also copy each job, which takes much longer."""
+    """Copy the mutable parts of ``value``. ``deepcopy`` would slowly copy each job too."""
     kind = type(value)
     if kind is dict:
         return {key: _copy_mutable(each) for key, each in value.items()}

@@ -77,23 +77,23 @@ class HeldLeases:
         return (*live, *self.buffered, *self.busy)
 
     def held(self) -> tuple[UUID, ...]:
-        """Return every lease this pump knows of, void ones included."""
+        """Return every lease that this pump knows, even if its result will be discarded."""
         return tuple(dict.fromkeys((*self.running, *self.buffered, *self.busy)))
 
     def live(self) -> Iterator[RunningAttempt]:
-        """Iterate over the attempts whose end still counts."""
+        """Iterate over the running attempts whose result will not be discarded."""
         return (attempt for attempt in self.running.values() if not attempt.void)
 
     def batch(self, size: int) -> tuple[Outcome, ...]:
-        """Return the oldest ``size`` outcomes that are not busy."""
+        """Return the oldest ``size`` outcomes, except those whose rows were locked."""
         return tuple(islice(self.buffered.values(), size))
 
     def outcomes(self) -> tuple[Outcome, ...]:
-        """Return every outcome that no store has taken yet."""
+        """Return every outcome that the store has not confirmed yet."""
         return (*self.buffered.values(), *self.busy.values())
 
     def empty(self) -> bool:
-        """Return whether nothing is left whose end counts."""
+        """Return whether the pump has no outcome to report, now or from a running attempt."""
         return not (self.buffered or self.busy or any(True for _ in self.live()))
 
 
@@ -118,7 +118,7 @@ class Slots:
         self._suspicion.configure(config.own_process, on_loop=config.on_loop)
 
     def begin(self, jobs: tuple[LeasedJob, ...], *, now: datetime) -> tuple[c.Execute, ...]:
-        """Give each job to a slot, and some of them a process of their own."""
+        """Give each job a slot, and return the command that starts these jobs."""
         if not jobs:
             return ()
         if self.news_at is None and self._config.news_interval is not None:
@@ -141,7 +141,7 @@ class Slots:
     def _watch_timeouts(
         self, jobs: list[LeasedJob], *, held_back: Mapping[UUID, int], now: datetime
     ) -> tuple[UUID, ...]:
-        """Start the timeouts of ``jobs``. Return the leases whose timeouts wait for their start."""
+        """Start the jobs' timeouts. Return the leases that wait for a thread, and start later."""
         waiting = []
         for job in jobs:
             if (timeout := self._config.timeout_of(job)) is None:
@@ -156,7 +156,7 @@ class Slots:
         return tuple(waiting)
 
     def start_timeout_of(self, lease_id: UUID, *, at: datetime) -> None:
-        """Let the timeout of a job function run from ``at`` on."""
+        """Start the timeout of a job function that began at ``at``."""
         attempt = self._held.running.get(lease_id)
         if attempt is not None and (timeout := self._config.timeout_of(attempt.job)) is not None:
             attempt.unstarted_timeout, attempt.timeout_at = None, at + timeout
@@ -187,7 +187,7 @@ class Slots:
         return (c.SignalCancel(lease_id=lease_id, reason=reason),)
 
     def signal_all(self, reason: c.CancelReason) -> tuple[c.Command, ...]:
-        """Ask every job function whose end still counts to stop."""
+        """Ask every running job function to stop, unless its result is discarded anyway."""
         leases = [attempt.job.lease_id for attempt in self._held.live()]
         return tuple(command for lease in leases for command in self.signal(lease, reason))
 
@@ -209,13 +209,13 @@ class Slots:
         holdings.replaced.discard(lease_id)
 
     def recount(self, lease_id: UUID, *, setbacks: Setbacks) -> None:
-        """Update the setbacks of a running job."""
+        """Update a running job's counts of used, lost and crashed attempts."""
         attempt = self._held.running.get(lease_id)
         if attempt is not None:
             attempt.job = attempt.job._replace(**setbacks._asdict())
 
     def release(self, *, now: datetime) -> None:
-        """Release every attempt whose end still counts, and stop waiting for it."""
+        """Release the leases of all running attempts, and discard their later results."""
         for attempt in tuple(self._held.live()):
             attempt.void = True
             self._held.buffered[attempt.job.lease_id] = verdicts.judge_release(
@@ -223,7 +223,7 @@ class Slots:
             )
 
     def overdue(self, *, now: datetime) -> tuple[c.Command, ...]:
-        """Time out overdue attempts, and replace the slots of those that ignored the timeout."""
+        """Time out overdue attempts, and free the slots of functions that ignore a timeout."""
         if self.look_at is None or now < self.look_at:
             return ()
         self.look_at = None

@@ -34,11 +34,11 @@ SETTLE = Settle(limit=SWEEP_BATCH)
 class ScheduleWatcher:
     """Decides when one pump reads schedules, and which.
 
-    The pump reads the due schedules, page by page. In each round of upkeep, it also reviews one
-    page of the others, because somebody may have edited their rows.
+    The pump reads the due schedules, page by page. In each round of upkeep, it also *reviews* one
+    page of all schedules, because somebody may have edited their rows.
 
-    ``known`` maps the wire names that this process can run to the newest payload version of each:
-    the pump enqueues runs for those. ``None`` leaves schedules to others.
+    ``known`` maps each wire name whose runs this pump enqueues to its newest payload version. With
+    ``None``, the pump leaves all schedules to other pumps.
     """
 
     def __init__(self, *, known: Mapping[str, int] | None) -> None:
@@ -79,7 +79,7 @@ class ScheduleWatcher:
     def follow_due(
         self, asked: DueQuery, answer: SchedulesAnswer, *, now: datetime
     ) -> Iterator[StoreCommand]:
-        """Yield the reads that follow a page of due schedules."""
+        """Yield the next reads after a page of due schedules: the next page, and the review."""
         self.is_paging = answer.full
         if answer.full:
             last = answer.schedules[-1]
@@ -90,7 +90,7 @@ class ScheduleWatcher:
             yield self._review
 
     def follow_review(self, answer: SchedulesAnswer, *, has_found: bool) -> Iterator[StoreCommand]:
-        """Yield the next page of the review if this one had edits. Otherwise it can wait."""
+        """Move the search for edited schedules on. Yield its next read if it found edits."""
         self._review = replace(self._review, after=answer.schedules[-1].name if answer.full else "")
         if answer.full and has_found:
             yield self._review
@@ -101,10 +101,10 @@ MAX_BACKOFF = timedelta(seconds=10)
 
 
 class StoreContact:
-    """Whether the store answers, since when, and when to try again.
+    """A pump's contact with the store: when to send a heartbeat, and to retry after a fault.
 
-    After a fault the order is heartbeat, recover, then the rest: pumps renew the leases that
-    expired during an outage before any pump sweeps.
+    After a fault, the pump first sends a heartbeat, then ``Recover``, then all other commands. So
+    pumps renew the leases that expired during an outage before any pump sweeps them.
     """
 
     def __init__(self, *, config: DriverConfig, now: datetime) -> None:
@@ -215,7 +215,7 @@ class OwedSweeps:
         return [] if waits else self._commands()
 
     def note_work(self) -> None:
-        """Record that jobs may end, and release others."""
+        """Record that jobs have run. Their ends may leave dependents for a sweep to settle."""
         # Twice, because the store may answer one sweep from what it saw a moment ago.
         self._settles = 2 * self._applies
         self._has_swept = False
@@ -225,7 +225,7 @@ class OwedSweeps:
         self._expires = self._applies
 
     def note_sweep(self, command: StoreCommand, answer: SweepAnswer, *, idle: bool) -> bool:
-        """Record an answer. Return whether this sweep was owed, so that a claim should follow."""
+        """Record a sweep's answer. Return whether the idle pump should now claim again."""
         if command not in self._commands():
             return False
         if command == EXPIRE:
@@ -241,7 +241,7 @@ class OwedSweeps:
 class Upkeep:
     """The queue of due maintenance commands. Each round trip carries one of them.
 
-    A duty with more work than one command does goes to the end of the queue, so none starves.
+    A command that leaves work undone goes to the end of the queue, so no other command starves.
     """
 
     def __init__(self, *, config: DriverConfig, now: datetime) -> None:
@@ -271,16 +271,16 @@ class Upkeep:
             self._due.append(command)
 
     def repeat(self, command: StoreCommand) -> None:
-        """Record that a sweep was full. It continues after the events in the inbox."""
+        """Queue a command that left work undone, once the pump has handled its waiting events."""
         self._repeated.append(command)
 
     def resume(self) -> None:
-        """Queue the sweeps that were full, now that the inbox has had its turn."""
+        """Queue the commands given to ``repeat``, now that the pump has handled other events."""
         while self._repeated:
             self.again(self._repeated.popleft())
 
     def first(self, command: Dispose | EnqueueRuns) -> None:
-        """Put a command before all others, once."""
+        """Put a command at the front of the queue, unless it is already queued."""
         if command not in self._due:
             self._due.appendleft(command)
 

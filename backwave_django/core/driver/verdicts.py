@@ -126,7 +126,7 @@ def judge_release(job: LeasedJob, *, started_at: datetime, ran: bool, now: datet
 
 
 def judge_unroutable(event: e.AttemptUnroutable, *, job: LeasedJob, now: datetime) -> Outcome:
-    """Return an outcome that leaves the job to other pumps. The wait grows the longer it lasts."""
+    """Return the outcome for a job that this pump cannot run. Each such delay is longer."""
     unroutable_for = now - (job.unroutable_since or now)
     rest = min(max(unroutable_for, MIN_UNROUTABLE_DELAY), MAX_UNROUTABLE_DELAY)
     then = NextState(JobState.SCHEDULED, now + rest)

@@ -37,7 +37,7 @@ STEPS: Final = (
 
 
 class CountKey(NamedTuple):
-    """The values that attempts share when they are counted together."""
+    """The key of a row of counts. ``wait_step`` and ``run_step`` are indexes into ``STEPS``."""
 
     period: datetime
     wire_name: str
@@ -57,7 +57,7 @@ class AttemptCount(NamedTuple):
 
 
 class Counts:
-    """Adds up attempts. Thousands end each second, so each costs little."""
+    """Adds up ended attempts in memory. It is kept cheap, because thousands end each second."""
 
     def __init__(self) -> None:
         self._sums: dict[tuple[Any, ...], list[Any]] = {}
@@ -90,7 +90,7 @@ class Counts:
         self._add(key, 1, waited, ran)
 
     def put_back(self, counts: Iterable[AttemptCount]) -> None:
-        """Add counts again that were taken but not stored."""
+        """Restore counts that ``take`` returned, but that could not be stored."""
         for count in counts:
             self._add(*count)
 
@@ -112,11 +112,11 @@ class Counts:
 def percentile(
     steps: Mapping[int, int], share: float, seconds: Mapping[int, float] | None = None
 ) -> float | None:
-    """Return how many seconds ``share`` of some attempts took at most; ``None`` without any.
+    """Estimate the time in seconds that ``share`` of the attempts stayed under, or ``None``.
 
-    ``steps`` has the number of attempts of each step, and ``seconds`` their sum. The estimate
-    assumes that the attempts of a step are spread evenly around their mean. Without a sum, it is
-    the estimate that Prometheus makes, which for the last step is its lower bound.
+    ``steps`` maps each range of ``STEPS`` to its number of attempts, and ``seconds`` to their total
+    time. The attempts of a range are assumed to be spread evenly around their mean. Without
+    ``seconds``, this estimates as Prometheus does, which gives the lower bound for the last range.
     """
     # A row may hold anything, such as a step of a later release.
     steps = {step: n for step, n in steps.items() if n > 0 and 0 <= step <= len(STEPS)}

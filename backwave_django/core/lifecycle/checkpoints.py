@@ -23,14 +23,14 @@ POSITION: Final = ""
 LOOP_PREFIX: Final = "ctx.chunks "
 #: The names of the parts of an input that is too large for a payload begin with this.
 INPUT_PREFIX: Final = "backwave.input "
-#: With the ID of a job, the name of a row that keeps it, because a saved value has its handle.
+#: A checkpoint named by this and a job's ID keeps that job from the purge, for a saved handle.
 HANDLE_PREFIX: Final = INPUT_PREFIX + "handle "
 #: The name under which an attempt saves the ``Wait`` that ends it.
 WAITING: Final = "ctx.waiting"
-#: The name under which it also saves all its waits, if it has several.
+#: The name under which an attempt also saves all its waits, if it has several.
 ALL_WAITS: Final = "ctx.waiting for several"
-#: The name under which an attempt lists the calls that its end has kept from running, as in
-#: ``finally``. A job that is cancelled never makes them.
+#: The name under which a waiting attempt lists the calls that it skipped, as in a ``finally``
+#: block. If the job is cancelled, these calls never run.
 HELD_BACK: Final = "ctx.waiting holds back"
 #: What warnings about such calls advise.
 CLEANUP_ADVICE: Final = 'enqueue cleanup as a job with after=ctx.job_id and after_mode="on_any"'
@@ -50,19 +50,20 @@ class WaitKind(StrEnum):
     GATHER = "ctx.gather"
 
     def key(self, name: str) -> str:
-        """Return the name of the checkpoint with the end time, or with the gathered jobs."""
+        """Return the name of the checkpoint that stores this wait's end time or gathered jobs."""
         return f"{self} {name}"
 
 
 def event_key(name: str) -> str:
-    """Return the name of the checkpoint with the value of an event, or with ``TIMED_OUT``."""
+    """Return the name of the checkpoint that stores an event's value, or ``TIMED_OUT``."""
     return EVENT_PREFIX + name
 
 
 class Mark(StrEnum):
-    """A saved fact that a replay needs, besides the results of its steps.
+    """A kind of checkpoint that a replay of the job needs, besides the results of its steps.
 
-    A mark is saved together with the next step. Until then, a later attempt may see other facts.
+    A mark is saved together with the next step. If the attempt ends before that, the next attempt
+    may observe something else.
     """
 
     #: The exception of a remembered call, or ``FORGOTTEN`` if the call is to be made again.
@@ -77,7 +78,7 @@ class Mark(StrEnum):
     WITHIN = "ctx.within"
 
     def key(self, name: str, number: int = 1) -> str:
-        """Return the name of the checkpoint with the ``number``-th such mark of a step."""
+        """Return the checkpoint name of the ``number``-th mark of this kind on step ``name``."""
         key = f"{self} {number} {name}"
         if len(key) <= MAX_ANSWER_NAME_CHARS:
             return key
@@ -94,7 +95,7 @@ RESERVED: Final = (WAITING, LOOP_PREFIX, INPUT_PREFIX, EVENT_PREFIX, *MARK_PREFI
 class Wait(Struct, frozen=True):
     """A wait that ended an attempt. A wait for gathered jobs has no end time.
 
-    If the job has other waits too, a gather names the ``part`` whose end wakes the job.
+    If the job gathers and has other waits too, ``part`` is the gathered job whose end wakes it.
     """
 
     kind: WaitKind
@@ -126,7 +127,7 @@ def encode_waits(waits: Sequence[Wait]) -> dict[str, str]:
 
 
 def decode_waits(values: Mapping[str, str]) -> tuple[Wait, ...]:
-    """Return the waits in the checkpoints of one run. There are none in a damaged one."""
+    """Return the waits stored in one run's checkpoints, or none if these are damaged."""
     if ALL_WAITS not in values:
         return tuple(filter(None, [Wait.decode(values.get(WAITING, ""))]))
     try:
@@ -141,12 +142,12 @@ def is_only_gathering(waits: Sequence[Wait]) -> bool:
 
 
 def keys_of_step(name: str) -> list[str]:
-    """Return the names of the checkpoints with which a call or wait of this name can begin."""
+    """Return the names that the first checkpoint of the step ``name`` can have."""
     return [name, Mark.RAISED.key(name), *(kind.key(name) for kind in WaitKind)]
 
 
 def forgotten_from(name: str, saved: Sequence[SavedValue]) -> tuple[int, list[str]]:
-    """Return which checkpoints a requeue from a step deletes: all from an ID on, and some by name.
+    """Return the checkpoints to delete for a requeue from a step: a first ID, and more names.
 
     If the step is a wait that timed out, the ID is that of the timeout. Calls, sleeps and gathers
     that began during the wait stay, because they do not depend on that timeout.
@@ -160,7 +161,7 @@ def forgotten_from(name: str, saved: Sequence[SavedValue]) -> tuple[int, list[st
 
 
 def describe_start(*, from_beginning: bool, from_step: str | None) -> dict[str, object]:
-    """Return what the operator log keeps of where a requeued job starts."""
+    """Return the operator log's fields for the point at which a requeued job starts."""
     if from_beginning:
         return {"from_beginning": True}
     return {} if from_step is None else {"from_step": from_step}
@@ -223,7 +224,7 @@ class SavedValue(NamedTuple):
 
 
 class Checkpoint(NamedTuple):
-    """One saved value.
+    """A value that a job saves under a name, so that later attempts can read it.
 
     ``value`` is encoded like a payload, by ``version`` of the job type. ``saves`` counts how often
     the value was written. ``repr()`` omits the value, which may hold secrets.
@@ -239,19 +240,19 @@ class Checkpoint(NamedTuple):
 
 
 class Setbacks(NamedTuple):
-    """The counts against a job: used attempts, and deaths of its process in a row."""
+    """A job's counts of used attempts, and of lost and crashed attempts in a row."""
 
     spent: int = 0
     lost: int = 0
     crashed: int = 0
 
     def after_progress(self) -> Setbacks:
-        """Return the setbacks after the job made progress. After a loss, it remains a suspect."""
+        """Return the counts reset by progress. One loss stays, so the job still runs alone."""
         return Setbacks(lost=min(self.lost, 1))
 
 
 class SetbackCount(Struct, frozen=True):
-    """Counts the setbacks of a job from its last progress, during one attempt.
+    """Tracks whether a running attempt has made progress, which resets the job's setbacks.
 
     ``before`` has the setbacks of earlier attempts. Progress resets them. An attempt has made
     progress if a saved value has changed since it began. So a job function that ignores its saved
@@ -271,7 +272,7 @@ class SetbackCount(Struct, frozen=True):
         return replace(self, changed=self.changed | names if differs else self.changed - names)
 
     def correction(self, written: SetbackCount) -> Setbacks | None:
-        """Return the setbacks to write, or ``None`` if they are the same as those ``written``."""
+        """Return the setbacks to store now, or ``None`` if ``written`` has stored the same."""
         if bool(self.changed) == bool(written.changed):
             return None
         return self.before.after_progress() if self.changed else self.before

@@ -73,7 +73,7 @@ def after_crash(job: LeasedJob, *, now: datetime) -> NextState:
 class SuspectTracker:
     """Decides which jobs of a pump run in a process of their own.
 
-    Those of the job types in ``declared`` always do. ``on_loop`` names the async types.
+    Jobs of the types in ``declared`` always do. ``on_loop`` names the async types.
     """
 
     def __init__(self, declared: frozenset[str], *, on_loop: frozenset[str]) -> None:

@@ -29,7 +29,7 @@ def is_over(parent: JobState | None) -> bool:
 
 
 def is_dead(mode: EdgeMode, parent: JobState | None) -> bool:
-    """Return whether the edge can never be satisfied: a wanted success did not come."""
+    """Return whether the edge requires a success, but its parent has ended without one."""
     return mode is EdgeMode.ON_SUCCESS and is_over(parent) and parent is not JobState.SUCCEEDED
 
 
@@ -76,7 +76,7 @@ def _first_mentions(job: NewJob) -> dict[UUID, EdgeMode]:
 
 
 def due_after_release(due_at: datetime, *, now: datetime) -> datetime:
-    """Return when a job is due that just stopped waiting: as asked, but not in the past."""
+    """Return the due time of a job whose parents have ended: ``due_at``, or ``now`` if later."""
     return max(due_at, now)
 
 

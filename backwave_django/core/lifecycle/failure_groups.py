@@ -7,7 +7,7 @@ from backwave_django.core.lifecycle.outcomes import FAILING, Outcome
 
 #: A kind of failure that is not seen for this long may have been fixed.
 QUIET: Final = timedelta(hours=1)
-#: How often it is noted that jobs still fail: pumps must not wait for each other here.
+#: A repeated failure is stored only this often, so that pumps do not wait for each other's locks.
 NOTED_EVERY: Final = timedelta(minutes=1)
 
 
@@ -34,7 +34,7 @@ def is_worth_noting(known: KnownFailure | None, *, now: datetime) -> bool:
 
 
 def may_be_back(known: KnownFailure | None, *, spent: int, now: datetime) -> bool:
-    """Return whether a failure may mean that something broke again which had been fixed.
+    """Return whether a failure may be the return of a problem that had been fixed.
 
     A retry that fails after a long wait is the old problem, so only first attempts count.
     """

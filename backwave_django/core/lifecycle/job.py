@@ -40,7 +40,7 @@ class EdgeMode(StrEnum):
 
 
 class Debounce(Struct, frozen=True):
-    """How long a job waits after the last enqueue, and at most after the first."""
+    """A job is due ``quiet`` after its last enqueue, but at most ``max_wait`` after its first."""
 
     quiet: timedelta
     max_wait: timedelta | None = None
@@ -158,10 +158,10 @@ class LeasedJob(NamedTuple):
 
     @property
     def attempt(self) -> int:
-        """The attempt that authors and operators see."""
+        """The number of this attempt, counting from 1, as users see it."""
         return self.spent + 1
 
     @property
     def setbacks(self) -> Setbacks:
-        """The counts against the job before this attempt."""
+        """The job's counts of used, lost and crashed attempts before this one."""
         return Setbacks(self.spent, self.lost, self.crashed)

@@ -25,7 +25,7 @@ class LeaseHealth(StrEnum):
 
 
 class Renewal(NamedTuple):
-    """The answer for one listed lease."""
+    """A heartbeat's answer for one lease."""
 
     lease_id: UUID
     health: LeaseHealth
@@ -33,7 +33,7 @@ class Renewal(NamedTuple):
 
 
 class PumpInfo(Struct, frozen=True, kw_only=True):
-    """One pump as the registry knows it from its start.
+    """The facts about a pump that it registers when it starts.
 
     ``boot_id`` and ``pid_namespace`` identify the system in which ``pid`` is valid, so that a
     starting node can tell which pumps of its own host are dead. ``wire_names`` pairs every wire
@@ -108,7 +108,7 @@ class Progress(Struct, frozen=True, kw_only=True):
     message: str = ""
 
     def encode(self) -> str:
-        """Return the text that a job keeps when its attempt has ended."""
+        """Return the progress as the text that is stored with the job after the attempt."""
         return json.dumps([self.done, self.total, self.message])
 
 
@@ -126,7 +126,7 @@ class Beat(Struct, frozen=True, kw_only=True):
 
 
 class BeatAnswer(Struct, frozen=True, kw_only=True):
-    """The result for each listed lease, in order of the request.
+    """The store's answer to a heartbeat, with one renewal for each listed lease, in order.
 
     ``unlisted`` are leases that this pump owns in the database but did not list. ``registered`` is
     false when the pump's registry row is gone and must be written again. ``stored`` is false when

@@ -47,7 +47,7 @@ class OutcomeEvent:
 
 
 class Ended(Struct, frozen=True):
-    """The end of a job, as a store knows it. ``tags`` is a JSON text."""
+    """The facts about an ended job from which its observers are made. ``tags`` is JSON text."""
 
     job_id: UUID
     wire_name: str
@@ -65,7 +65,7 @@ class Ended(Struct, frozen=True):
 
 
 class Observers(Protocol):
-    """The observers of job ends. A store consults them for every end that it records."""
+    """The job types that run when other jobs end. A store asks for them at every end."""
 
     @property
     def states(self) -> frozenset[JobState]:
@@ -79,7 +79,7 @@ class Observers(Protocol):
 
 
 class NoObservers:
-    """No observer at all."""
+    """The default ``Observers``, which observe nothing."""
 
     states: frozenset[JobState] = frozenset()
 

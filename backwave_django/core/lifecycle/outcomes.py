@@ -153,7 +153,7 @@ class Outcome(NamedTuple):
 def after_request(
     state: JobState, cause: Cause | None, *, cancel_requested: bool
 ) -> tuple[JobState, Cause | None]:
-    """Return how an attempt ends: a requested cancellation beats everything but a success."""
+    """Return the final state and cause. A requested cancellation overrides all but a success."""
     if cancel_requested and state is not JobState.SUCCEEDED:
         return JobState.CANCELLED, Cause.OPERATOR
     return state, cause
@@ -162,9 +162,9 @@ def after_request(
 def unroutable_since(
     kind: OutcomeKind, known: datetime | None, *, now: datetime
 ) -> datetime | None:
-    """Return since when a job is unroutable: from its first such outcome until its function runs.
+    """Return the job's ``unroutable_since`` after an outcome. ``known`` is its value before.
 
-    ``known`` is the value before the attempt.
+    The first unroutable outcome sets the value, and it is cleared once the job function has run.
     """
     if kind is OutcomeKind.UNROUTABLE:
         return known or now

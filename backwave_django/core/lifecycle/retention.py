@@ -29,7 +29,7 @@ class JobRetention(Section):
 
     @classmethod
     def standing_for(cls, value: object) -> Self | None:
-        """``None`` in place of a dict keeps everything."""
+        """Read ``None`` as a retention that keeps everything."""
         if value is not None:
             return super().standing_for(value)
         return cls(**{each.attribute: None for each in settings_of(cls)})
@@ -53,7 +53,7 @@ def _longer(one: timedelta | None, other: timedelta | None) -> timedelta | None:
 
 @dataclass(frozen=True, kw_only=True)
 class Retention(JobRetention):
-    """The retention of a project; ``by_queue`` is that of queues that have one of their own."""
+    """The project's retention of jobs and records. ``by_queue`` overrides it for some queues."""
 
     operator_actions: timedelta | None = setting(
         _AGE,
@@ -77,7 +77,7 @@ class Retention(JobRetention):
         return super().deletes or any(own.deletes for _, own in self.by_queue)
 
     def with_groups(self, groups: Iterable[tuple[Iterable[str], JobRetention]]) -> Retention:
-        """Return this with the groups' retention for their queues. The longest time counts."""
+        """Return a copy with each group's retention for its queues. The longest time counts."""
         own: dict[str, JobRetention] = {}
         for queues, retention in groups:
             for queue in queues:
@@ -86,10 +86,10 @@ class Retention(JobRetention):
         return replace(self, by_queue=tuple(each for each in own.items() if each[1] != plain))
 
     def horizon(self, kind: str, *, queue: str = "", now: datetime) -> datetime | None:
-        """Return the instant from before which things are deleted; ``None``: none are.
+        """Return the time before which rows of ``kind`` are deleted, or ``None`` to keep all.
 
-        ``kind`` names a setting of this class: an ended state of the jobs in ``queue``, or a
-        record.
+        ``kind`` names a setting of this class: an ended state of the jobs in ``queue``, or a kind
+        of record.
         """
         age: timedelta | None = getattr(dict(self.by_queue).get(queue, self), kind)
         return None if age is None else now - age

@@ -145,7 +145,7 @@ def _encode(policy: Retry) -> str:
 
 
 class RetryTable(Struct, frozen=True):
-    """The retry policies of a pump: that of each job type, or the default of the group.
+    """A pump's retry policies: ``own`` by wire name, and the group's ``default`` for the rest.
 
     ``at_most_once`` names the job types whose functions must not start a second time by themselves.
     """

@@ -22,7 +22,7 @@ BEAT_TYPE: Final = "backwave.celery_beat"
 
 
 class NewWorkflow(Struct, frozen=True, kw_only=True):
-    """A workflow to be inserted with its jobs. ``steps`` names those of them that have a name."""
+    """A workflow to be inserted with its jobs. ``steps`` maps the names of steps to job IDs."""
 
     id: UUID
     name: str
@@ -52,7 +52,7 @@ FAILURES = frozenset({JobState.DEAD_LETTERED, JobState.QUARANTINED, JobState.EXP
 
 
 def status_of(counts: Mapping[JobState, int]) -> WorkflowStatus | None:
-    """Return the status of a workflow with so many members in each state; ``None`` with none."""
+    """Return a workflow's status from its number of jobs in each state, or ``None`` if empty."""
     present = {state for state, count in counts.items() if count}
     if not present:
         return None
@@ -81,14 +81,14 @@ class RetryScope(StrEnum):
 
 
 class Standing(Struct, frozen=True):
-    """The state of a job and why it is in it."""
+    """The state of a workflow's job, and its cause if the job has ended."""
 
     state: JobState
     cause: Cause | None
 
 
 class Edge(NamedTuple):
-    """``child`` waits, or waited, for ``parent``."""
+    """A dependency: ``child`` waits, or waited, for ``parent``."""
 
     parent: UUID
     child: UUID
@@ -137,9 +137,9 @@ def _is_retried(member: Standing, *, below: bool, scope: RetryScope) -> bool:
 def requeued_parent(
     edges: Sequence[Edge], states: Mapping[UUID, JobState | None], *, requeued: Container[UUID]
 ) -> UUID | None:
-    """Return the requeued parent that brings back a job which was cancelled because of a parent.
+    """Return the requeued parent with which a cancelled child is requeued too, or ``None``.
 
-    ``edges`` lead to that job. Returns ``None`` while another parent that it needs has failed.
+    ``edges`` lead to that child. The result is ``None`` while another required parent has failed.
     """
     if any(is_dead(edge.mode, states.get(edge.parent)) for edge in edges):
         return None
@@ -155,7 +155,7 @@ def _state(
 
 
 def tally(states: Iterable[JobState]) -> dict[JobState, int]:
-    """Return how many of ``states`` there are of each, in the order of ``JobState``."""
+    """Count how often each state occurs, in the order of ``JobState``."""
     counts = dict.fromkeys(JobState, 0)
     for state in states:
         counts[state] += 1

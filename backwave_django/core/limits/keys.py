@@ -45,7 +45,7 @@ PATTERN: Final = "pattern"
 
 
 class Cap(NamedTuple):
-    """At most ``number`` jobs at the same time, and so many starts; ``None`` is no limit."""
+    """A concurrency limit (``number``) and a rate limit. ``None`` means no limit."""
 
     number: int | None = None
     rate: Rate | UnreadableRate | None = None
@@ -69,10 +69,7 @@ class Origin(Struct, frozen=True):
 
 
 class EffectiveLimit(NamedTuple):
-    """The limit that applies to a key.
-
-    ``number_from`` and ``rate_from`` are ``None`` without one.
-    """
+    """The limit that applies to a key, with the sources of its number and rate, if it has any."""
 
     cap: Cap
     number_from: Origin | None
@@ -86,11 +83,11 @@ class Limits(Struct, frozen=True, dict=True):
 
     @cached_property
     def _patterns(self) -> list[str]:
-        """The patterns, the longest first."""
+        """The keys that are patterns, longest first."""
         return sorted(filter(is_pattern, self.caps.keys() - {OLD_PUMPS_PATTERN}), key=len)[::-1]
 
     def concerning(self, key: str) -> Iterator[str]:
-        """Iterate over the names whose limits may apply to ``key``, the first choice first."""
+        """Yield the stored key and the patterns that match ``key``, in order of precedence."""
         if key in self.caps:
             yield key
         if queue_of(key) is None:
@@ -110,7 +107,7 @@ class Declared(Struct, frozen=True):
     by_job_type: Mapping[str, Cap] = {}
 
     def limits_of(self, job_types: Mapping[str, str]) -> Limits:
-        """Return the limits, with those of keys whose wire names are given."""
+        """Return the declared limits, plus each job type's limit for its key in ``job_types``."""
         own = {key: self.by_job_type[name] for key, name in job_types.items()}
         return Limits({**own, **self.limits.caps}) if own else self.limits
 
@@ -147,7 +144,7 @@ def own_key(limit_key: str | None) -> str | None:
 
 
 def own_keys(limit_key: str | None) -> tuple[str, ...]:
-    """Return each key in a job's stored limit key."""
+    """Return the separate limit keys in a job's stored ``limit_key``."""
     stored = own_key(limit_key)
     return () if stored is None else split_keys(stored)
 
@@ -158,7 +155,7 @@ def keys_of(queue: str, limit_key: str | None) -> tuple[str, ...]:
 
 
 class Family(NamedTuple):
-    """The joined keys that begin with ``keys``. They lie between ``low`` and ``high``."""
+    """The stored joined keys that begin with ``keys``. They sort between ``low`` and ``high``."""
 
     low: str
     high: str
@@ -166,7 +163,7 @@ class Family(NamedTuple):
 
 
 def join_keys(keys: Sequence[str], *, common: int = 1) -> str | None:
-    """Return the stored form of a job's keys. The first ``common`` of them make its family."""
+    """Join a job's limit keys into one text. The first ``common`` keys decide its ``Family``."""
     keys = tuple(dict.fromkeys(keys))
     if len(keys) < 2 and not any(map(is_joined, keys)):  # noqa: PLR2004 - One key stays as it is.
         return keys[0] if keys else None
@@ -192,7 +189,7 @@ def family_of(stored: str) -> Family | None:
 
 
 def escape_key(key: str) -> str:
-    """Return a key as it stands between two separators."""
+    """Escape the separator ``|`` in a key that is to be joined with others."""
     return key.replace("%", "%25").replace("|", "%7C")
 
 
@@ -216,7 +213,7 @@ def is_pattern(key: str) -> bool:
 
 
 def source_of(key: str) -> str:
-    """Return how an operator's row for ``key`` is marked."""
+    """Return the ``source`` column of an operator's limit: ``pattern`` or ``operator``."""
     return PATTERN if is_pattern(key) else OPERATOR
 
 

@@ -75,7 +75,7 @@ class Rate(Struct, frozen=True):
 
     @property
     def interval(self) -> timedelta:
-        """How long the bucket takes for one token.
+        """The time in which the bucket gains one token.
 
         This is rounded up to a whole microsecond. So a batch of starts costs the same as single
         starts, and rounding never allows an extra one.
@@ -84,11 +84,11 @@ class Rate(Struct, frozen=True):
         return -(-period // (self.number * _TICK)) * _TICK
 
     def tokens(self, full_at: datetime | None, *, now: datetime) -> int:
-        """Return how many may start at ``now``, of a bucket that is full again at ``full_at``."""
+        """Return how many jobs may start at ``now``, if the bucket is full at ``full_at``."""
         return max(0, self.number - -(-self._missing(full_at, now) // self.interval))
 
     def next_token(self, full_at: datetime | None, *, now: datetime) -> datetime:
-        """Return when the next may start: ``now`` while there is a token."""
+        """Return when the next job may start, which is ``now`` if the bucket has a token."""
         wait = self._missing(full_at, now) - (self.number - 1) * self.interval
         return now + max(wait, _ZERO)
 
@@ -126,7 +126,7 @@ class UnreadableRate(Struct, frozen=True):
 
 
 def stored_rate(text: str | None) -> Rate | UnreadableRate | None:
-    """Return a rate as the database keeps it. Raises nothing, whatever the text is."""
+    """Parse a rate from the database. An invalid text gives an ``UnreadableRate``."""
     if text is None:
         return None
     try:

@@ -19,12 +19,12 @@ from backwave_django.core.bounds import MAX_CAP, RESERVE_AFTER
 from backwave_django.core.limits.keys import Cap, is_joined, keys_of, own_keys
 from backwave_django.core.limits.rates import Rate
 
-#: Nobody keeps a place idle for a key that lets nothing start for longer than this.
+#: A job that cannot start within this time keeps no place idle.
 _LONG: Final = timedelta(seconds=1)
 
 
 class Waiter(NamedTuple):
-    """Due jobs with one stored limit key. Waiters sort by their right to a place, best first.
+    """The due jobs of one stored limit key that wait for a place. The most urgent sort first.
 
     ``priority`` is as stored, low first.
     """
@@ -37,14 +37,14 @@ class Waiter(NamedTuple):
 
 
 class Reservation(NamedTuple):
-    """The next place of a key belongs to ``waiter``, unless ``until`` passes first."""
+    """The next free place under a limit key, which is kept for ``waiter`` until ``until``."""
 
     waiter: Waiter
     until: datetime
 
 
 class Room(Struct):
-    """How many more jobs may start under one key, and how many did.
+    """The capacity of one key in a claim: ``free`` jobs may still start, and ``taken`` have.
 
     ``is_contested`` means that a job with several keys is running under it.
     """
@@ -58,7 +58,7 @@ class Room(Struct):
     taken: int = 0
 
     def measure(self, running: int, *, now: datetime) -> None:
-        """Compute the free places from the number of leases, the bucket and the hold."""
+        """Set ``free`` from the number of running jobs, the rate's tokens and any hold."""
         number, rate = self.cap
         places = MAX_CAP if number is None else max(0, number - running)
         tokens = MAX_CAP if rate is None else rate.tokens(self.full_at, now=now)
@@ -85,7 +85,7 @@ class Room(Struct):
 
 
 def may_reserve(limit_key: str | None, rooms: Mapping[str, Room]) -> bool:
-    """Return whether jobs have several keys, or compete with jobs that have several."""
+    """Return whether jobs with ``limit_key`` have several keys, or compete with such jobs."""
     return limit_key is not None and any(
         is_joined(limit_key) or rooms[key].is_contested or rooms[key].reservation
         for key in own_keys(limit_key)
@@ -115,7 +115,7 @@ def plan_reservations(
 def _wanted(
     waiter: Waiter, rooms: Mapping[str, Room], *, now: datetime
 ) -> tuple[set[str], datetime]:
-    """Return the keys that a waiter should have reserved, and when rates let it start."""
+    """Return the keys that a waiter should reserve, and when rates and holds let it start."""
     keys = own_keys(waiter.limit_key)
     every = [rooms[key] for key in keys_of(waiter.queue, waiter.limit_key) if key in rooms]
     start_at = max(room.opens_at(now=now) for room in every)

@@ -38,14 +38,14 @@ _FARTHEST: Final = 15
 
 
 class _Span(Struct, frozen=True):
-    """One window: the days on which it begins, and minutes after their midnight."""
+    """One opening time: its weekdays, and its start and end in minutes after midnight."""
 
     days: frozenset[int]
     begins: int
     ends: int
 
     def on(self, day: date, zone: tzinfo) -> tuple[datetime, datetime] | None:
-        """Return when the window of this day is open, if it has one."""
+        """Return the start and end of the span that begins on ``day``, or ``None``."""
         if day.weekday() not in self.days:
             return None
         midnight = datetime.combine(day, time())
@@ -64,7 +64,7 @@ class _Span(Struct, frozen=True):
 
 
 class Window(Struct, frozen=True):
-    """When a queue is served. ``spans`` is empty for a queue that always is."""
+    """The times at which a queue is served. Without ``spans``, the queue is always served."""
 
     spans: tuple[_Span, ...]
     timezone: str
@@ -87,7 +87,7 @@ class Window(Struct, frozen=True):
         return _parse(text)
 
     def is_open(self, at: datetime) -> bool:
-        """Return whether the queue is served at ``at``. The instant of an opening is inside."""
+        """Return whether the queue is served at ``at``. The opening instant counts as open."""
         if not self.spans:
             return True
         return any(begins <= at < ends for begins, ends in self._near(at, days=1))
@@ -102,7 +102,7 @@ class Window(Struct, frozen=True):
         return next((edge for edge in later if self.is_open(edge) is not now_open), None)
 
     def opens_at(self, at: datetime) -> datetime | None:
-        """Return when a queue that is closed at ``at`` opens; ``None`` for one that is open."""
+        """Return when the queue next opens, or ``None`` if it is open at ``at``."""
         return None if self.is_open(at) else self.next_change(at)
 
     def _near(self, at: datetime, *, days: int) -> Iterator[tuple[datetime, datetime]]:
@@ -136,7 +136,7 @@ class UnreadableWindow(Struct, frozen=True):
 
 
 def stored_window(text: str) -> Window | UnreadableWindow:
-    """Return a window as the database keeps it. Raises nothing, whatever the text is."""
+    """Parse a window from the database. An invalid text gives an ``UnreadableWindow``."""
     try:
         return Window.parse(text)
     except InvalidOption as error:

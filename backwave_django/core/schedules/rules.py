@@ -15,7 +15,7 @@ MAX_INTERVAL = timedelta(days=3660)
 
 
 class Interval(Struct, frozen=True):
-    """Runs at ``anchor`` plus every whole number of intervals, 1 or more, without drift."""
+    """A timetable that runs at ``anchor + n * every``, for n = 1, 2, ..., without drift."""
 
     every: timedelta
     anchor: datetime

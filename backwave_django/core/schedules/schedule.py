@@ -38,7 +38,7 @@ class CatchUp(StrEnum):
 
 
 class SkipReason(StrEnum):
-    """Why a scheduled time got no job of its own."""
+    """The reason why a schedule skipped a run."""
 
     MISSED = "missed"
     OVERLAP = "overlap"
@@ -67,7 +67,7 @@ class ScheduleSpec(Struct, frozen=True, kw_only=True):
     no_overlap: bool = False
 
     def split_tags(self) -> tuple[str, str]:
-        """Return the tags of the jobs, and the value of the tag ``FOLLOWS``."""
+        """Return the tags for the schedule's jobs, and separately the value of ``FOLLOWS``."""
         if FOLLOWS not in self.tags:
             return self.tags, ""
         tags = json.loads(self.tags)
@@ -75,7 +75,7 @@ class ScheduleSpec(Struct, frozen=True, kw_only=True):
         return json.dumps(tags, ensure_ascii=False, separators=(",", ":")), follows
 
     def check(self) -> None:
-        """Raise ``InvalidOption`` if no job can be made of this. A row may contain anything."""
+        """Raise ``InvalidOption`` if the values cannot make a job, as after an edit by hand."""
         try:
             tags = json.loads(self.tags)
         except ValueError:
@@ -90,7 +90,7 @@ class ScheduleSpec(Struct, frozen=True, kw_only=True):
 
 
 class ScheduleRow(Struct, frozen=True, kw_only=True):
-    """One schedule as it is kept. ``owner`` is ``None`` if an operator created it.
+    """One stored schedule. ``owner`` is ``None`` if an operator created it.
 
     ``next_at`` is the next time that the last decision expected. If the rule now gives another,
     somebody has edited the row. ``missed_at`` is the time of a skipped run that nobody asked to
@@ -208,7 +208,7 @@ def _decide(
 def _decide_due_run(
     schedule: ScheduleRow, timetable: Timetable, *, first: datetime, now: datetime
 ) -> Decision:
-    """Enqueue the last run that is due, unless it is too late, and skip the others."""
+    """Decide to enqueue the latest due run, unless it is too late, and to skip earlier runs."""
     tick, following, missed, before = first, timetable.next_after(first), 0, None
     if following is not None and following <= now:
         tick = timetable.last_by(now, since=first) or first
@@ -230,7 +230,7 @@ def _decide_due_run(
 
 
 def _plan(schedule: ScheduleRow, timetable: Timetable, *, cursor: datetime) -> Decision:
-    """Plan by the current rule, because the row is new or was edited.
+    """Return a decision that restarts a new or edited schedule from ``cursor``.
 
     Past runs of an edited rule are not caught up, because nobody asked for them.
     """
@@ -238,7 +238,7 @@ def _plan(schedule: ScheduleRow, timetable: Timetable, *, cursor: datetime) -> D
 
 
 def _note_problem(schedule: ScheduleRow, problem: str) -> Decision | None:
-    """Write down a problem, or that it is over; nothing else changes."""
+    """Return a decision that only stores or clears a problem; ``None`` if that is unchanged."""
     if problem == schedule.problem:
         return None
     return Decision(
@@ -247,7 +247,7 @@ def _note_problem(schedule: ScheduleRow, problem: str) -> Decision | None:
 
 
 def describe_clock_problem(cursor: datetime, *, now: datetime) -> str:
-    """Return a problem text if the clock was set back by more than clocks differ."""
+    """Return a message if the clock is more than ``LATE`` behind ``cursor``, otherwise ``""``."""
     if cursor - now <= LATE:
         return ""
     return (
@@ -279,10 +279,10 @@ class DueQuery(Struct, frozen=True, kw_only=True):
 
 
 class SchedulesAnswer(Struct, frozen=True, kw_only=True):
-    """Some of the enabled schedules; ``full`` means that more of them follow.
+    """A page of active schedules. ``full`` means that another page may follow.
 
-    The last page of due schedules has the next scheduled time after them in ``next_at``. The first
-    page says in ``has_unsaved`` whether an active schedule exists that code has not saved.
+    On the last page of due schedules, ``next_at`` is when the next run is due. On the first page,
+    ``has_unsaved`` says whether any active schedule was not saved by code at run time.
     """
 
     schedules: tuple[ScheduleRow, ...]
@@ -313,14 +313,14 @@ class RunRow(Struct, frozen=True):
 
 
 class RunsAnswer(Struct, frozen=True, kw_only=True):
-    """One row per decision, in order."""
+    """The store's answer to ``enqueue_runs``: one row for each decision, in the same order."""
 
     rows: tuple[RunRow, ...]
     clock: datetime
 
 
 class DeclareResult(StrEnum):
-    """The result of one declared schedule."""
+    """The effect of a declaration on its stored schedule."""
 
     CREATED = "created"
     UNCHANGED = "unchanged"

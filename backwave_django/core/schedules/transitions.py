@@ -71,7 +71,7 @@ def apply_declaration(
 def apply_save(
     row: ScheduleRow | None, spec: ScheduleSpec, *, owner: str, now: datetime
 ) -> tuple[ScheduleRow | None, ScheduleAnswer]:
-    """Apply what code saves at run time. Return the new row, or ``None`` to leave it alone."""
+    """Apply a spec that code saves at run time. Return the new row, if any, and the answer."""
     answer = check_owner(row, spec.name, owner=owner)
     if answer.result is ActionResult.REFUSED:
         return None, answer
@@ -80,7 +80,7 @@ def apply_save(
 
 
 def check_owner(row: ScheduleRow | None, name: str, *, owner: str) -> ScheduleAnswer:
-    """Return whether code may change or delete a schedule at run time."""
+    """Return an answer that is ``done`` only if the schedule exists and belongs to ``owner``."""
     if row is None:
         return ScheduleAnswer(name=name, result=ActionResult.GONE)
     if row.owner != owner:
@@ -89,7 +89,7 @@ def check_owner(row: ScheduleRow | None, name: str, *, owner: str) -> ScheduleAn
 
 
 def whose(row: ScheduleRow) -> str:
-    """Return who has made a schedule, in words."""
+    """Return a phrase that says who owns a schedule."""
     return "an operator created it" if row.owner is None else f"it belongs to {row.owner!r}"
 
 
@@ -118,8 +118,8 @@ def declare(
 ) -> tuple[dict[str, ScheduleRow], list[DeclareRow]]:
     """Compare an owner's schedules with ``specs``. Return the rows to write, and the answers.
 
-    ``rows`` are those that the specs name and those of the owner. With ``only_missing``, rows that
-    exist stay as they are, and one that differs is ``DRIFTED``. A schedule without a row takes over
+    ``rows`` has the stored schedules that ``specs`` name or ``owner`` owns. With ``only_missing``,
+    these stay unchanged, and a row that differs is ``DRIFTED``. A schedule without a row takes over
     the row of an earlier name in ``aliases``. So a renamed schedule stays paused, and no run is
     lost or repeated.
     """
@@ -170,7 +170,7 @@ def apply_edit(
 
 
 def acknowledge(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
-    """End the report of a skipped run."""
+    """Clear a schedule's ``missed_at``, so that its skipped run is no longer reported."""
     if row.missed_at is None:
         return None, ActionResult.REFUSED, "the schedule has no skipped run to acknowledge"
     return replace(row, missed_at=None), ActionResult.DONE, ""
@@ -195,7 +195,7 @@ def resume(row: ScheduleRow, *, now: datetime) -> tuple[ScheduleRow | None, Acti
 
 
 def triggerable(row: ScheduleRow, *, overlaps: bool) -> tuple[ActionResult, str]:
-    """Return whether a job may be made by hand."""
+    """Return whether an operator may trigger the schedule now, and if not, the reason."""
     if row.retired_at is not None:
         return ActionResult.REFUSED, "the schedule is retired"
     try:
@@ -215,7 +215,7 @@ def deletable(row: ScheduleRow) -> tuple[ActionResult, str]:
 
 
 def restart(row: ScheduleRow, *, now: datetime) -> ScheduleRow:
-    """Restart from now, with no missed runs. An invalid rule is recorded as a problem."""
+    """Return the row planned from ``now``, without missed runs. A bad rule sets ``problem``."""
     try:
         next_at = first_plan(row.spec.rule, created_at=row.created_at, now=now)
     except (ValueError, OverflowError) as error:

@@ -27,14 +27,14 @@ _DECLARED: Final = "setting"
 
 
 class Derived(Struct, frozen=True):
-    """A default that follows from the other settings of its section, and how, in words."""
+    """A default that ``value`` computes from the other settings. ``words`` describes it."""
 
     value: Callable[[Any], object]
     words: str
 
 
 class Setting(Struct, frozen=True, kw_only=True):
-    """One declaration. ``check`` is the id of the system check that reports a bad value.
+    """The declaration of one setting. ``check`` is the ID of its system check.
 
     ``rule`` compares the setting with others: it gets the section, and returns a description of the
     valid values, or an empty text if the value is valid.
@@ -87,7 +87,7 @@ class Section:
     """A group of settings. Raises ``InvalidOption`` when made with values that cannot work."""
 
     def __post_init__(self) -> None:
-        """Read each value by its declaration, so that code may pass what settings may."""
+        """Validate and convert each value, so that code may pass the same forms as settings."""
         declared = settings_of(type(self))
         for each in declared:
             value = getattr(self, each.attribute)
@@ -100,14 +100,14 @@ class Section:
                 raise refusal(each.attribute, getattr(self, each.attribute), valid)
 
     def values(self, section: type[Section] | None = None) -> dict[str, Any]:
-        """Return the settings by attribute; only those that ``section`` has, if one is given."""
+        """Return the values by attribute name. With ``section``, return only its settings."""
         return {
             each.attribute: getattr(self, each.attribute)
             for each in settings_of(section or type(self))
         }
 
     def by_key(self, *, changed: bool = False) -> dict[str, str]:
-        """Return the settings as people write them; with ``changed``, those not as declared."""
+        """Return the formatted values by key. With ``changed``, omit those at their default."""
         return {
             each.key: format_value(value)
             for each in settings_of(type(self))
@@ -116,7 +116,7 @@ class Section:
 
     @classmethod
     def standing_for(cls, value: object) -> Self | None:
-        """Return the section that ``value``, which is not a dict, stands for, if any."""
+        """Return the section that a value other than a dict means, or ``None`` if invalid."""
         return value if isinstance(value, cls) else None
 
 
@@ -127,7 +127,7 @@ class Nested(Generic[S]):
         self.section = section
 
     def __call__(self, value: object, name: str) -> S:
-        """Return the section that ``value`` is or stands for."""
+        """Return ``value`` as a section. Raises ``InvalidOption``."""
         found = self.section.standing_for(value)
         if found is None:
             raise refusal(name, value, f"a {self.section.__name__}")
@@ -137,7 +137,7 @@ class Nested(Generic[S]):
 class NestedByName(Generic[S]):
     """Reads a dict of sections by name.
 
-    A setting that one of them omits comes from the enclosing section, if that has such a setting.
+    If one of these sections omits a setting, it inherits the value of the enclosing section.
     """
 
     def __init__(self, section: type[S], *, named: Reader[str], example: str) -> None:
@@ -146,7 +146,7 @@ class NestedByName(Generic[S]):
         self.valid = f"a dict with at least one name, such as {example}"
 
     def __call__(self, value: object, name: str) -> Mapping[str, S]:
-        """Return ``value`` if it is a dict of sections, or of what they are to be read from."""
+        """Return the dict ``value`` with validated names. Its values are not checked here."""
         if not isinstance(value, Mapping) or not value:
             raise refusal(name, value, self.valid)
         keys = names(value, named=self.named, within=name)

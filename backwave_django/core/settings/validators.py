@@ -35,7 +35,7 @@ class DottedPath(str):
 
 
 def whole(*, minimum: int = 1, maximum: int | None = None) -> Reader[int]:
-    """A whole number."""
+    """Return a reader of whole numbers from ``minimum`` to ``maximum``."""
     bounds = f", {minimum:,} or more" if maximum is None else f" from {minimum:,} to {maximum:,}"
 
     def read(value: object, name: str) -> int:
@@ -48,7 +48,7 @@ def whole(*, minimum: int = 1, maximum: int | None = None) -> Reader[int]:
 
 
 def number(*, minimum: float, maximum: float | None = None) -> Reader[float]:
-    """A finite number."""
+    """Return a reader of finite numbers from ``minimum`` to ``maximum``."""
     bounds = f", {minimum:g} or more" if maximum is None else f" from {minimum:g} to {maximum:g}"
 
     def read(value: object, name: str) -> float:
@@ -64,7 +64,7 @@ def number(*, minimum: float, maximum: float | None = None) -> Reader[float]:
 
 
 def _as_number(value: object) -> object:
-    """Return the number that a text is; any other value as it is."""
+    """Convert a text that spells a number. Return any other value unchanged."""
     found = _NUMBER.fullmatch(trim(value)) if isinstance(value, str) else None
     if found is None:
         return value
@@ -72,12 +72,12 @@ def _as_number(value: object) -> object:
 
 
 def duration(*, minimum: timedelta = ZERO) -> Reader[timedelta]:
-    """A timedelta, a number of seconds or a text; see ``as_duration``."""
+    """Return a reader of durations, which accepts the same values as ``as_duration``."""
     return lambda value, name: as_duration(value, option=name, minimum=minimum)
 
 
 def flag(value: object, name: str) -> bool:
-    """``True`` or ``False``."""
+    """Read ``True`` or ``False``, or a word such as ``"yes"``."""
     if isinstance(value, bool):
         return value
     if isinstance(value, str) and (word := same_word(value, _TRUE + _FALSE)):
@@ -86,7 +86,7 @@ def flag(value: object, name: str) -> bool:
 
 
 def one_of(*words: str) -> Reader[str]:
-    """One of a few words."""
+    """Return a reader that accepts one of ``words``, in any letter case."""
 
     def read(value: object, name: str) -> str:
         if isinstance(value, str) and (word := same_word(value, words)) is not None:
@@ -97,7 +97,7 @@ def one_of(*words: str) -> Reader[str]:
 
 
 def text(*, maximum: int) -> Reader[str]:
-    """A name: at least one character, without the blanks around it."""
+    """Return a reader that strips a text, and accepts 1 to ``maximum`` characters."""
 
     def read(value: object, name: str) -> str:
         if isinstance(value, str) and 1 <= len(trim(value)) <= maximum:
@@ -108,21 +108,21 @@ def text(*, maximum: int) -> Reader[str]:
 
 
 def dotted_path(value: object, name: str) -> DottedPath:
-    """Where a function can be imported from."""
+    """Read the import path of a function, without importing it."""
     if isinstance(value, str) and trim(value):
         return DottedPath(trim(value))
     raise refusal(name, value, 'a dotted path, such as "shop.services.register"')
 
 
 def dotted_paths(value: object, name: str) -> tuple[DottedPath, ...]:
-    """A list of such places."""
+    """Read a list of import paths."""
     if isinstance(value, list | tuple):
         return tuple(dotted_path(path, f"A path in {name}") for path in value)
     raise refusal(name, value, 'a list of dotted paths, such as ["shop.jobs.middleware"]')
 
 
 def optional(read: Reader[T]) -> Reader[T | None]:
-    """The values that ``read`` takes, or ``None``."""
+    """Return a reader that accepts ``None``, and the values that ``read`` accepts."""
 
     def read_optional(value: object, name: str) -> T | None:
         if value is None:
@@ -138,7 +138,7 @@ def optional(read: Reader[T]) -> Reader[T | None]:
 
 
 def by_name(read: Reader[T], *, named: Reader[str], example: str) -> Reader[Mapping[str, T]]:
-    """A dict of values that ``read`` takes, under names that ``named`` takes."""
+    """Return a reader of dicts, which reads values with ``read`` and keys with ``named``."""
 
     def read_all(value: object, name: str) -> Mapping[str, T]:
         if not isinstance(value, Mapping):
@@ -159,10 +159,10 @@ def names(given: Mapping[object, object], *, named: Reader[str], within: str) ->
 
 
 def refusal(name: str, value: object, valid: str) -> InvalidOption:
-    """Return the error for a value that is not ``valid``, which ends the sentence."""
+    """Return the error for an invalid value. Its message ends with "must be ``valid``"."""
     return InvalidOption(name, value, f"must be {valid}")
 
 
 def format_choices(words: Sequence[str]) -> str:
-    """Return words as a reader types them: ``"a" or "b"``."""
+    """Return the words quoted and joined for a message: ``"a" or "b"``."""
     return " or ".join(f'"{word}"' for word in words)
