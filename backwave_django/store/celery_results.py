@@ -44,7 +44,7 @@ def read(names: Sequence[str]) -> dict[str, bytes]:
 
 
 def names_between(first: str, last: str) -> list[str]:
-    """Return the names in a range of the primary key."""
+    """Return the names of the stored values from ``first`` to ``last``, inclusive."""
     values = CeleryValue.objects.using(get_config().database)
     return list(values.filter(name__range=(first, last)).values_list("name", flat=True))
 
@@ -63,7 +63,7 @@ def _in_hex(value: bytes) -> str | None:
 
 
 def mark(name: str) -> bool:
-    """Remember a fact under this name. Return false if it was known already."""
+    """Store an empty value as a marker under ``name``. Return false if it already exists."""
     return write(name, b"", is_final=True, keep_for=REMEMBERED_FOR)
 
 
@@ -101,7 +101,7 @@ def grow_chord(name: str) -> None:
 
 
 def add_part(name: str, part: Part) -> list[bytes] | None:
-    """Count a member's end, once. If it completes the chord, return the values of all members.
+    """Record the end of a chord's member, once. Return all members' values if it was the last.
 
     Call this in a transaction. A member that failed and then succeeds completes the chord again,
     unless others have failed too.
@@ -166,7 +166,7 @@ def _jobs(prefix: str) -> QuerySet[Job]:
 
 
 def unfinished(prefix: str, about: str) -> list[tuple[UUID, str]]:
-    """Return the ID and state of each unfinished job of a task ID."""
+    """Return the ID and state of each unfinished job of the Celery task with the ID ``about``."""
     return list(_jobs(prefix).filter(about=about, terminal_at=None).values_list("id", "state"))
 
 
@@ -177,16 +177,16 @@ def _waiting(prefix: str, queue: str) -> list[QuerySet[Job]]:
 
 
 def waiting(prefix: str, queue: str) -> list[UUID]:
-    """Return the IDs of the tasks' jobs that are waiting in a queue."""
+    """Return the IDs of a queue's scheduled jobs whose wire names begin with ``prefix``."""
     return [each for half in _waiting(prefix, queue) for each in half.values_list("id", flat=True)]
 
 
 def count_due(prefix: str, queue: str, *, now: datetime) -> int:
-    """Return how many jobs of tasks are due in a queue."""
+    """Count a queue's due jobs whose wire names begin with ``prefix``."""
     return sum(half.filter(due_at__lte=now).count() for half in _waiting(prefix, queue))
 
 
 def running(prefix: str) -> Iterable[tuple[UUID, str, str, UUID, datetime]]:
-    """Return the ID, wire name, payload, pump and start of each running job of a task."""
+    """Return the ID, wire name, payload, pump and start of each running Celery job."""
     columns = ("id", "wire_name", "payload", "lease__pump_id", "lease__acquired_at")
     return _jobs(prefix).filter(state="leased").values_list(*columns)

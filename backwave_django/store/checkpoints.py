@@ -1,4 +1,4 @@
-"""Checkpoints: saved values commit with the job's own writes, under the fence of its lease."""
+"""Checkpoints: values that commit with a job's own writes, as long as its lease exists."""
 
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -95,7 +95,7 @@ WHERE c.job_id {any:jobs} AND c.name {any:names}
 
 
 def read_waits(session: Session, job_ids: Collection[UUID]) -> dict[UUID, tuple[Wait, ...]]:
-    """Return the waits of those jobs whose last run has saved some."""
+    """Return, by job ID, the waits that each job's last run has saved. Omit jobs without any."""
     values: dict[UUID, dict[str, str]] = {}
     for row in session.executor.fetch(
         WAITS, {"jobs": list(job_ids), "names": [WAITING, ALL_WAITS]}

@@ -1,4 +1,4 @@
-"""The former home of MySQL's ``PartlyCommitted``, which outcomes name by that path."""
+"""Keeps the old import path of MySQL's ``PartlyCommitted``, which stored outcomes contain."""
 
 import sys
 

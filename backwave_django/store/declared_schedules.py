@@ -1,4 +1,4 @@
-"""The schedules that this process's code declares, brought into the database."""
+"""Writes the schedules that this process's code declares to the database."""
 
 from datetime import datetime
 
@@ -23,12 +23,12 @@ def sync_schedules(
     release: int | None = None,
     now: datetime,
 ) -> tuple[DeclareRow, ...]:
-    """Create, update and retire schedules, so that they are as the code declares them.
+    """Create, update and retire schedules, so that they match the code's declarations.
 
-    With ``only_missing``, existing ones stay as they are, and what differs is logged: this process
-    may run older code than the one that wrote them. Raises ``UsageError`` for a schedule that is
-    declared wrongly; then nothing is changed. ``owner`` and ``release`` replace those of the
-    settings. If a higher ``release`` has synced, only missing schedules are created.
+    With ``only_missing``, existing schedules stay unchanged and differences are logged, because
+    this process may run older code. The same happens if a higher ``release`` has synced. ``owner``
+    and ``release`` override the settings. An invalid declaration raises ``UsageError``, and nothing
+    is changed.
     """
     specs = schedules.specs()
     if only_missing and not specs:
@@ -53,7 +53,7 @@ def _aliases() -> dict[str, tuple[str, ...]]:
 
 
 def _sync_release(*, owner: str, release: int, now: datetime) -> tuple[DeclareRow, ...]:
-    """Sync on Django's connection, where one transaction covers the schedules and their release."""
+    """Sync schedules and store their ``release``, in one transaction on Django's connection."""
     store = default_store()
     own = Schedule.objects.using(store.executor.using).filter(owner=owner)
     with store.executor.transaction():
@@ -79,7 +79,7 @@ def _sync_release(*, owner: str, release: int, now: datetime) -> tuple[DeclareRo
 
 
 def sync_at_start(store: Store, *, only_missing: bool, now: datetime) -> None:
-    """Sync schedules as a starting pump, which does not fail because of them."""
+    """Sync schedules for a starting pump. An invalid declaration is logged, not raised."""
     try:
         sync_schedules(store, only_missing=only_missing, now=now)
     except UsageError:

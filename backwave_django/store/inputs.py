@@ -31,7 +31,10 @@ def store_input(job_id: UUID, parts: Sequence[str], *, label: str = "", now: dat
 
 
 def read_input(job_id: UUID, *, label: str = "") -> list[str]:
-    """Return the values whose label begins with ``label``, or those without a label, in order."""
+    """Return a job's stored inputs in order: those whose label begins with ``label``.
+
+    If ``label`` is empty, return only the inputs without a label.
+    """
     if foreign_jobs(pk=job_id):
         return []
     rows = Checkpoint.objects.using(get_config().database).filter(job_id=job_id)

@@ -62,10 +62,7 @@ class _Moment(NamedTuple):
 
 
 def insert_plain(session: Session, jobs: Sequence[NewJob]) -> list[datetime]:
-    """Insert jobs without keys and parents: all of them, or none.
-
-    Return when each of them was inserted, by the database's clock.
-    """
+    """Insert jobs without unique keys and parents, all or none. Return their creation times."""
     now = session.present()
     if len(jobs) == 1 and now is None:  # most requests enqueue one job, so this is a shortcut
         row = job_row(jobs[0], now=None)
@@ -82,11 +79,11 @@ def insert_related(
     followed: Collection[UUID] = (),
     clock: datetime,
 ) -> set[UUID]:
-    """Insert jobs of which some have keys; return those whose keys were free.
+    """Insert jobs that may have unique keys or parents. Return the IDs of those inserted.
 
-    Jobs with parents begin as awaiting, and ``superseded`` jobs as cancelled. ``followed`` jobs do
-    not take their key, because the next job in their line does. Jobs are inserted in the order of
-    their keys, so that two transactions cannot deadlock.
+    A job whose key is taken is skipped. Jobs with parents begin as awaiting, and ``superseded``
+    jobs as cancelled. ``followed`` jobs leave their key to the next job in their line. Jobs are
+    inserted in the order of their keys, so that two transactions cannot deadlock.
     """
     rows = []
     for job in sorted(jobs, key=lambda job: job.unique_key or ""):
@@ -110,7 +107,7 @@ _SUPERSEDED: Final = {
 
 
 def job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
-    """Return the values of a job; without ``now``, the database puts its own clock in."""
+    """Return the column values of a new job. Without ``now``, the database's clock is used."""
     return {
         "id": job.id,
         "wire_name": job.wire_name,
@@ -143,7 +140,7 @@ def job_row(job: NewJob, *, now: datetime | None) -> dict[str, Any]:
 def insert_one_by_one(
     session: Session, rows: Sequence[NewRow], *, keyed: bool
 ) -> dict[UUID, datetime]:
-    """Insert rows in plain SQL. Return the creation time of those whose keys were free."""
+    """Insert the jobs whose unique keys are free, singly. Return their creation times by ID."""
     executor = session.executor
     statement = _one(_given(rows))
     if keyed:
@@ -169,7 +166,7 @@ def _alone(given: tuple[str, ...]) -> Statement[_Moment]:
 
 @cache
 def _one(given: tuple[str, ...]) -> Statement[Any]:
-    """Return the statement for one row.
+    """Return the INSERT for one job that has values for the ``given`` columns.
 
     On Django's connection, the server parses and plans it for each enqueue. So it names only the
     columns that have values, and the rest stay NULL.
@@ -197,9 +194,9 @@ def _without_null(values: dict[str, str]) -> None:
 def insert_at_once(
     session: Session, rows: Sequence[NewRow], *, keyed: bool
 ) -> dict[UUID, datetime]:
-    """Insert rows on PostgreSQL, up to a thousand with each statement.
+    """Insert jobs on PostgreSQL, up to 1,000 in each statement.
 
-    Return the creation time, by ID, of those whose unique keys were free.
+    Jobs whose unique key is taken are skipped. Return the creation time of each other job by ID.
     """
     if len(rows) == 1:
         return insert_one_by_one(session, rows, keyed=keyed)
@@ -236,7 +233,7 @@ def _keyed(text: str) -> Statement[_New]:
 
 @cache
 def _plain(text: str) -> Statement[_Moment]:
-    """Return an INSERT that answers with one creation time, which all its rows share."""
+    """Return an INSERT that returns only one creation time, because all its rows share it."""
     return Statement(
         f"WITH new AS ({text}\nRETURNING created_at)"  # noqa: S608 - names of columns
         " SELECT created_at FROM new LIMIT 1",
@@ -250,7 +247,7 @@ _AS_TEXT: Final = {"jsonb": "text"}
 
 @cache
 def _many(given: tuple[str, ...], varying: tuple[str, ...]) -> str:
-    """Return the text for rows that differ in ``varying``, and share what else is given."""
+    """Return the INSERT for many jobs: ``varying`` columns are arrays, the rest single values."""
     arrays = {"id": "string_to_array(%(id)s, ',')::uuid[]"}
     arrays |= {
         name: f"%({name})s::{_AS_TEXT.get(kind, kind)}[]"

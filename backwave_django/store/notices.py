@@ -1,4 +1,4 @@
-"""The memory of the checks for alerts: who checks next, and which problems were reported."""
+"""The stored state of alert checks: when the next is due, and which problems were reported."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -25,9 +25,9 @@ def _notices() -> QuerySet[Notice]:
 
 @contextmanager
 def turn_to_check(*, late: timedelta, now: datetime) -> Iterator[bool]:
-    """Yield whether it is the caller's turn to check for alerts.
+    """Yield whether the caller should check for alerts now.
 
-    Only one of several callers gets the turn, and only if the check is overdue by ``late``.
+    Only one of several concurrent callers gets true, and only if the check is overdue by ``late``.
     """
     last, _created = _notices().get_or_create(
         cause="", defaults={"seen_at": now, "next_check_at": now}
@@ -47,7 +47,7 @@ def turn_to_check(*, late: timedelta, now: datetime) -> Iterator[bool]:
 
 
 def note(causes: Iterable[str], *, now: datetime) -> list[str]:
-    """Record the causes that this check sees. Return those to report.
+    """Record the causes of alerts that this check sees. Return the causes to report now.
 
     A cause is reported once, when two checks in a row have seen it.
     """
@@ -60,7 +60,7 @@ def note(causes: Iterable[str], *, now: datetime) -> list[str]:
 
 
 def mark_reported(causes: Iterable[str], *, now: datetime) -> None:
-    """Note that people have heard of these causes."""
+    """Record that these causes of alerts were reported."""
     _notices().filter(pk__in=[*map(_key, causes)]).update(reported_at=now)
 
 

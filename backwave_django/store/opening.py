@@ -106,7 +106,7 @@ class DjangoExecutor(Executor):
         return callback if savepoints == set(wrapper.savepoint_ids) else None
 
     def drop(self) -> None:
-        """Close Django's connection, unless a transaction of the caller's lives on it."""
+        """Close Django's connection, unless the caller has a transaction open on it."""
         wrapper = connections[self.using]
         if not wrapper.in_atomic_block:
             wrapper.close()
@@ -129,7 +129,7 @@ def _watched_cursor(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
 def project_transaction(
     executor: Executor, *, durable: bool = False
 ) -> AbstractContextManager[None]:
-    """A job's transaction on Django's connection, at the isolation level that the project has."""
+    """Open a job's transaction on Django's connection, at the project's isolation level."""
     database = cast("Database", executor.database)
     block = database.job_transaction(connections[executor.using], durable=durable)
     return _with_write_lock(executor, block)
@@ -191,7 +191,7 @@ def default_store(using: str | None = None, *, config: Config | None = None) -> 
 
 @lru_cache(maxsize=4)
 def with_observers(settings: StoreSettings) -> StoreSettings:
-    """Return the settings of a store that knows the observers of this process's code."""
+    """Return ``settings`` with the ``@on_outcome`` observers that this process declares."""
     return replace(settings, observers=observers)
 
 

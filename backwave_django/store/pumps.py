@@ -81,7 +81,7 @@ class RunningPump(NamedTuple):
 
 
 def register(session: Session, pump: PumpInfo, *, now: datetime) -> datetime:
-    """Write the pump's registry row again; see ``Store.register``."""
+    """Create or overwrite the pump's row in the registry; see ``Store.register``."""
     row = asdict(pump) | {
         "queues": json.dumps(list(pump.queues)),
         "wire_names": json.dumps(dict(pump.wire_names)),

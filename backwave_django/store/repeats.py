@@ -36,7 +36,7 @@ _TAGS: Final = Statement(_SELECT % "s" + "{job} j," + _SUCCESSES + " AND j.id = 
 
 
 def find_repeats(session: Session, job_ids: Collection[UUID]) -> set[UUID]:
-    """Return those of the jobs whose unique key has succeeded since, in the same tenant."""
+    """Return the jobs whose work is done: a job of the same tenant succeeded with their key."""
     found = session.executor.fetch(REPEATS, {"jobs": list(job_ids)}) if job_ids else ()
     return {job.id for job in found if _is_same_work(session, job)}
 

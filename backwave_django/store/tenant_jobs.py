@@ -10,7 +10,7 @@ from backwave_django.models import Job
 
 
 def foreign_jobs(**lookups: object) -> set[UUID]:
-    """Return the matching jobs that must look deleted to the tenant. A job may reach itself."""
+    """Return the IDs of matching jobs that belong to other tenants, except the running job."""
     if not (own := tenant_tags()):
         return set()
     rows = Job.objects.using(get_config().database).filter(**lookups).values_list("pk", "tags")

@@ -35,7 +35,7 @@ class ScheduleWatcher:
     """Decides when one pump reads schedules, and which.
 
     The pump reads the due schedules, page by page. In each round of upkeep, it also *reviews* one
-    page of all schedules, because somebody may have edited their rows.
+    page of the schedules, because somebody may have edited their rows.
 
     ``known`` maps each wire name whose runs this pump enqueues to its newest payload version. With
     ``None``, the pump leaves all schedules to other pumps.

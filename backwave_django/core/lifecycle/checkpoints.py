@@ -247,7 +247,7 @@ class Setbacks(NamedTuple):
     crashed: int = 0
 
     def after_progress(self) -> Setbacks:
-        """Return the counts reset by progress. One loss stays, so the job still runs alone."""
+        """Return the counts after progress: all reset, except that one earlier loss is kept."""
         return Setbacks(lost=min(self.lost, 1))
 
 

@@ -20,7 +20,7 @@ DATABASES: Final = {database.name: database for database in (PostgreSQL(), SQLit
 
 
 def behind(connection: BaseDatabaseWrapper) -> Database | None:
-    """Return the database behind any of the project's connections, if it is a known one."""
+    """Return the ``Database`` for a Django connection, or ``None`` if it is unsupported."""
     return DATABASES.get(connection.vendor)
 
 

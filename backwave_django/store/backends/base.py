@@ -38,7 +38,7 @@ COMMON_WORDS: Final = {
 
 
 class Database(Operations):
-    """The operations that databases do in their own way, here in plain SQL.
+    """The base class for one kind of database, with each operation in plain SQL.
 
     ``DATABASES`` has one instance for each kind of database. All its sessions share that instance.
     """
@@ -58,12 +58,12 @@ class Database(Operations):
         return bool(getattr(raw, "in_transaction", False))
 
     def end_session(self, raw: Any) -> None:
-        """Close a driver's connection before Django does, if the server's side takes a while."""
+        """Close a driver's connection before Django does, where the server is slow to notice."""
 
     def job_transaction(
         self, connection: BaseDatabaseWrapper, *, durable: bool
     ) -> AbstractContextManager[None]:
-        """Return the transaction in which a job's own writes commit with ours."""
+        """Return the transaction in which a job's own writes commit with its outcome."""
         return atomic_keeping_error(connection.alias, durable=durable)
 
     @contextmanager
@@ -78,7 +78,7 @@ class Database(Operations):
             yield
 
     def exact_collation(self, connection: BaseDatabaseWrapper) -> str | None:  # noqa: ARG002 - others ask it
-        """Return the collation that a computed text needs to equal only itself, if it needs one."""
+        """Return the collation for exact comparisons of computed texts, if one is needed."""
         return None
 
     def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:  # noqa: ARG002 - MySQL needs it.
@@ -93,7 +93,7 @@ class Database(Operations):
 
     @abstractmethod
     def values(self, zone: tzinfo | None) -> Values:
-        """Return how values pass through Django's connection, which keeps instants in ``zone``."""
+        """Return the converter of values for Django's connection, whose times are in ``zone``."""
 
     @abstractmethod
     def open_pump(

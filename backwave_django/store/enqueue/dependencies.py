@@ -85,7 +85,7 @@ _DECLARED_PARENTS: Final = Statement(
 
 
 def ancestors_of(session: Session, job_id: UUID) -> set[UUID]:
-    """Return the jobs that a job comes after, in one statement for each generation."""
+    """Return a job's parents, their parents, and so on. Each generation takes one statement."""
     return reachable(session.executor, _DECLARED_PARENTS, [job_id])
 
 
@@ -118,7 +118,7 @@ def _refuse_circle(session: Session, job_id: UUID, parents: Sequence[UUID]) -> N
 
 
 def enqueue_related(session: Session, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
-    """Insert jobs of which some have a key or a parent; see ``Store.enqueue``."""
+    """Insert a batch in which some jobs have a unique key or a parent; see ``Store.enqueue``."""
     try:
         return session.retry_atomic(
             lambda last_try: _enqueue(session, jobs, last_try=last_try), again_on=HoldersChanged
@@ -162,7 +162,7 @@ def _known_parents(session: Session, jobs: Sequence[NewJob]) -> dict[UUID, JobSt
 
 
 def read_states(session: Session, ids: Iterable[UUID]) -> dict[UUID, JobState]:
-    """Return the states of those jobs that exist."""
+    """Return the state of each job by its ID. Jobs that do not exist are left out."""
     wanted = list(ids)
     if not wanted:
         return {}
@@ -193,7 +193,7 @@ def _begin(
     *,
     clock: datetime,
 ) -> dict[UUID, JobState]:
-    """Look at the parents, and decide how each job begins."""
+    """Set each new job's initial state from its parents. Return the states of all these jobs."""
     # Looked at after the edges are written: a parent that ends from here on is found again by
     # way of the settle queue, because its report cannot see these edges.
     outside = {parent for found in edges.values() for parent in found} - edges.keys()

@@ -78,10 +78,10 @@ WHERE id = %(id)s
 
 
 class _Plan(Struct):
-    """The effect of a batch on its lines.
+    """The changes that a batch of new jobs makes to the lines of its unique keys.
 
-    ``jobs`` has the jobs to insert and ``overwritten`` the stored jobs that take other arguments.
-    ``before`` maps a new job to the one that it waits for. ``closed`` are stored jobs that must not
+    ``jobs`` are to be inserted, and ``overwritten`` are stored jobs that get new arguments.
+    ``before`` maps a new job to the job that it waits for. ``closed`` are stored jobs that must not
     be overwritten.
     """
 
@@ -159,7 +159,7 @@ def _lock(session: Session, statement: Statement[Id], ids: Collection[UUID]) -> 
 def _kept_from_starting(
     session: Session, jobs: Sequence[NewJob], lasts: Mapping[str, _Last]
 ) -> set[UUID]:
-    """Return the debounced jobs past their ``max_wait`` that another transaction holds.
+    """Return the debounced jobs past their ``max_wait`` that another transaction has locked.
 
     Pumps skip locked rows. If enqueues kept overwriting these jobs, the rows could stay locked, and
     the jobs would never start.
@@ -195,7 +195,7 @@ def _insert(session: Session, plan: _Plan, holders: Collection[_Last]) -> None:
 
 
 class _Place(NamedTuple):
-    """A job in line, the unfinished job ``before`` it, and the key if the job is the last."""
+    """A job in a line, and the unfinished job ``before`` it. Only the last has ``unique_live``."""
 
     id: UUID
     before: UUID
@@ -222,7 +222,7 @@ _TAKE_BACK: Final = Statement("UPDATE {job} SET unique_live = unique_key WHERE i
 
 
 def cancel_in_line(session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime) -> None:
-    """Cancel locked jobs, and close the gaps that they leave, so that no later job starts early."""
+    """Cancel locked jobs, and relink their lines, so that no later job starts early."""
     places = _lock_places(session, jobs)
     cancel_rows(session, jobs, cause=cause, now=now)
     if not places:
@@ -237,7 +237,7 @@ def cancel_in_line(session: Session, jobs: Sequence[UUID], *, cause: Cause, now:
 
 
 def _lock_places(session: Session, jobs: Sequence[UUID]) -> dict[UUID, _Place]:
-    """Return the places of jobs in their lines, once the jobs before them cannot end."""
+    """Lock the job before each of ``jobs`` in its line. Return the places of ``jobs``."""
     locked = set(jobs)
     while True:
         places = {row.id: row for row in session.executor.fetch(PLACES, {"jobs": list(jobs)})}
@@ -249,7 +249,7 @@ def _lock_places(session: Session, jobs: Sequence[UUID]) -> dict[UUID, _Place]:
 
 
 def _remaining_ahead(places: Mapping[UUID, _Place], *, cancelled: set[UUID]) -> dict[UUID, UUID]:
-    """Map the last job of each gap to the job before that gap, if one remains."""
+    """For each series of cancelled jobs in a line, map its last job to the job before it."""
     ahead = {}
     for job in places.keys() - {place.before for place in places.values()}:
         before = job

@@ -1,4 +1,4 @@
-"""Refuses an enqueue whose unique key would cost one tenant of django-tenants its job.
+"""Refuses an enqueue whose unique key belongs to a job of another tenant (django-tenants).
 
 Backwave does not add the tenant to a key, because new keys would then not match those of stored
 jobs. So two tenants can collide on one key.
@@ -25,10 +25,11 @@ from backwave_django.store.tenant_jobs import foreign_jobs
 
 
 def insert_apart(insert: Insert, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
-    """Return ``insert(jobs)``, or raise ``InvalidOption`` and write nothing.
+    """Return ``insert(jobs)``, unless a unique key or a parent belongs to another tenant.
 
-    The check follows the write, because only the write waits for other transactions with the same
-    key. Raises ``UnknownParent`` for a parent of another tenant, whose output a job could read.
+    For such a key, this raises ``InvalidOption`` and writes nothing. Keys are checked after the
+    write, because only the write waits for other transactions with the same key. For such a parent,
+    whose output the job could read, this raises ``UnknownParent``.
     """
     if parents := {each for job in jobs for each, _mode in job.parents} - {job.id for job in jobs}:
         with tenants.as_registered():
@@ -72,7 +73,7 @@ def _met(
 
 
 def _check_tenants(met: Sequence[tuple[NewJob, UUID]], stored: Mapping[UUID, Any]) -> None:
-    """Raise if a new job and the stored one that it has met belong to two tenants."""
+    """Raise if a new job and the stored job with its unique key have different tenants."""
     if not met:
         return
     names, public = {tenants.KEY, *tenant_tags()}, {None, tenants.public_schema()}

@@ -48,7 +48,7 @@ class _Live(NamedTuple):
 
 
 class _Terminal(NamedTuple):
-    """A holder of a key that has ended."""
+    """An ended job with a unique key."""
 
     unique_key: str
     id: UUID
@@ -122,7 +122,7 @@ class Keys(Struct):
 
 
 class _Plan(Struct):
-    """Decisions about the keys that are still open, made on what was read."""
+    """Decides which jobs of a batch are inserted, and which are duplicates or replace a job."""
 
     live: dict[str, tuple[UUID, bool]]
     terminal: dict[tuple[str, IfDuplicate], UUID]
@@ -168,7 +168,7 @@ class _Plan(Struct):
 def resolve_keys(
     session: Session, jobs: Sequence[NewJob], *, clock: datetime, last_try: bool
 ) -> Keys:
-    """Insert the jobs that get their key or have none, and return the holders for the others.
+    """Insert the jobs that are not duplicates. Return the holder of each duplicate's key.
 
     Raises ``HoldersChanged``. On the last try, the enqueue returns a holder that has only just
     appeared, even under ``replace``. The result is as if our job had come first, and that holder
@@ -291,7 +291,7 @@ def _check_came_later(
     *,
     last_try: bool,
 ) -> None:
-    """Raise if a replaceable holder appeared after we locked. On the last try, let it stay."""
+    """Raise if a job to replace appeared after the locks were taken. The last try keeps it."""
     late = {k: job_id for k, job_id in _replaceable(jobs, live).items() if job_id not in locked}
     if late and not last_try:
         raise HoldersChanged(late)
@@ -301,7 +301,7 @@ def _check_came_later(
 def _yield_to_live(
     session: Session, plan: _Plan, lost: Sequence[NewJob], keys: Keys, *, last_try: bool
 ) -> None:
-    """Use the holders that appeared between our read and our insert, or raise to try again."""
+    """Make ``lost`` jobs duplicates of the jobs that just took their keys, or raise to retry."""
     live = _live(session, lost, keys)
     changed = {
         key

@@ -1,1 +1,1 @@
-"""Operator actions: each is a compare-and-set transition with an audit row."""
+"""Operator actions. Each checks a state, changes it and logs that, in one transaction."""

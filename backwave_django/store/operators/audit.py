@@ -1,4 +1,4 @@
-"""The audit of operator actions: one row each, in the transaction that carried it out."""
+"""The operator log: one entry for each action, written in the action's transaction."""
 
 import json
 from collections.abc import Iterator, Mapping
@@ -69,7 +69,7 @@ def audited(session: Session, actor: Actor | None, now: datetime) -> Iterator[Au
 
 
 def _user_key(user_id: str | None) -> object:
-    """The key of a user in the type of the project's user model."""
+    """Convert a user's ID from text to the type of the user model's primary key."""
     if user_id is None:
         return None
     field_ = OperatorAction._meta.get_field("actor")  # noqa: SLF001 - the documented way to a field

@@ -1,6 +1,6 @@
-"""Operator actions on jobs: compare-and-set, in one transaction with their audit.
+"""Operator actions on jobs: cancel, run now and move.
 
-Unlike a pump, an operator action waits: rows are locked, not skipped.
+Unlike a pump, an operator action waits for locked rows instead of skipping them.
 """
 
 from collections.abc import Container, Iterable, Mapping, Sequence
@@ -42,11 +42,11 @@ _MOVE: Final = Statement(
 
 
 class _ClaimedMeanwhile(Exception):
-    """A job was claimed after its lease was looked for, and the new lease is locked."""
+    """A pump claimed a job during its cancellation and has locked the new lease: try again."""
 
 
 class Locked(NamedTuple):
-    """A job under our lock."""
+    """The row of a job that this transaction has locked."""
 
     id: UUID
     state: JobState
@@ -83,7 +83,7 @@ def answer_refused(state: JobState, what: str) -> tuple[ActionResult, str]:
 def answer_for(
     job_id: UUID, job: Locked | None, states: Container[JobState], what: str
 ) -> ActionAnswer:
-    """Return the answer of an action that applies to jobs in ``states``, and keeps their state."""
+    """Return ``done`` if the job's state is in ``states``, otherwise ``refused`` or ``gone``."""
     if job is None:
         return answer_not_found(job_id)
     done = ActionResult.DONE, ""
@@ -127,7 +127,10 @@ def cancel(
 def cancel_each(
     session: Session, job_ids: Iterable[UUID], *, now: datetime
 ) -> tuple[dict[UUID, Locked], set[UUID]]:
-    """Cancel jobs. Return those locked, as they were, and the running ones asked to stop."""
+    """Cancel waiting jobs, and ask running jobs to stop.
+
+    Return the rows that were locked, as they were before, and the IDs of the running jobs.
+    """
     ids = list(job_ids)
     # This is rolled back when a job was claimed meanwhile and its lease is locked. Waiting for that
     # lease while we hold jobs would deadlock, because all other transactions lock leases first.

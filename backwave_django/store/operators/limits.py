@@ -80,7 +80,7 @@ def lift_hold(session: Session, key: str, *, actor: Actor, now: datetime) -> boo
 
 
 def audit_target(key: str) -> tuple[str, str]:
-    """Return under which kind and name the operator log has a key."""
+    """Return the kind and name under which the operator log lists a limit's key."""
     queue = queue_of(key)
     return ("limit_key", key) if queue is None else ("queue", queue)
 
@@ -88,7 +88,7 @@ def audit_target(key: str) -> tuple[str, str]:
 def set_window(
     session: Session, queue: str, window: str | None, *, actor: Actor, now: datetime
 ) -> None:
-    """Serve a queue at some times only; see ``Store.set_window``."""
+    """Set the times at which a queue is served; see ``Store.set_window``."""
     text = None if window is None else str(Window.parse(window))
     with audited(session, actor, now) as audit:
         session.executor.execute(ADD_QUEUE, {"queue": queue})

@@ -1,4 +1,4 @@
-"""Requeueing of terminal jobs other than successes, with the dependents that they cancelled."""
+"""Requeues ended jobs that did not succeed, with the dependents that their failure cancelled."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -107,7 +107,7 @@ _END_GATHERS: Final = Statement(
 
 
 class Requeuer(Struct):
-    """Requeues locked jobs, and tracks their states and those of their parents meanwhile.
+    """Requeues locked jobs, and keeps ``states`` up to date for them and their parents.
 
     The caller must call ``write`` at the end, because most changes are sent only then.
     """
@@ -155,7 +155,7 @@ class Requeuer(Struct):
         return rows[0].id if rows else None
 
     def reschedule(self, job: Locked, *, keeps_due: bool) -> UUID | str | None:
-        """Make the job wait again, or return the job that holds its unique key."""
+        """Requeue a job in any state. If its unique key is taken, return the holder instead."""
         if holder := self.holder(job):
             return holder
         edges = self.edges.get(job.id, [])
@@ -242,7 +242,7 @@ def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
 
 
 def _with_dependents(session: Session, job_ids: Sequence[UUID]) -> list[UUID]:
-    """Return the jobs, then all below them that were cancelled because of a parent."""
+    """Return the jobs, then all their descendants that were cancelled because of a parent."""
     rows = session.executor.fetch(CANCELLED_BELOW, {"jobs": list(job_ids), "trial": TRIAL_TYPE})
     return list(dict.fromkeys([*job_ids, *(row.id for row in rows)]))
 
@@ -279,7 +279,7 @@ def _requeue_each(
     audit: Audit,
     more: Mapping[str, object],
 ) -> dict[UUID, ActionAnswer]:
-    """Return the answer for each named job, which contains those for its dependents."""
+    """Requeue jobs in ``order``. Return each ``named`` job's answer, with its dependents'."""
     answers: dict[UUID, ActionAnswer] = {}
     dependents: dict[UUID, list[ActionAnswer]] = {job_id: [] for job_id in named}
     # Maps each requeued job to the named job that caused its requeue.
@@ -308,7 +308,7 @@ def in_key_order(job_ids: Sequence[UUID], jobs: Mapping[UUID, Locked]) -> list[U
 def edges_into(
     session: Session, job_ids: Sequence[UUID], *, declared: bool = False
 ) -> dict[UUID, list[Edge]]:
-    """Return the incoming edges of each job that has some, in the order of their making.
+    """Return the edges from each job's parents, oldest first. Omit jobs without parents.
 
     The edges of ``ctx.gather()`` are left out. With ``declared``, so are those of lines.
     """

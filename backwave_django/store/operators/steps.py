@@ -174,22 +174,22 @@ def check_step(session: Session, job_id: UUID, name: str) -> str | None:
 
 
 def forget_from(session: Session, job_id: UUID, name: str) -> None:
-    """Delete a step of a job, and all that the job has saved since."""
+    """Delete the checkpoint of a job's step, and the checkpoints saved after it."""
     first, names = forgotten_from(name, read_checkpoints(session, job_id=job_id))
     session.executor.execute(_FORGET_FROM, {"job": job_id, "first": first, "names": names})
 
 
 def forget_all(session: Session, job_ids: Sequence[UUID]) -> None:
-    """Delete all that jobs have saved."""
+    """Delete the checkpoints that these jobs have saved. Their events stay."""
     if job_ids:
         session.executor.execute(_FORGET_ALL, {"jobs": list(job_ids)})
 
 
 class _Part(NamedTuple):
-    """An unfinished job that a job of the type ``gatherer`` waits for.
+    """An unfinished job that a job of the type ``gatherer`` waits for in ``ctx.gather()``.
 
-    Without a unique key, the gathering job has enqueued it. With one, it may have existed before.
-    ``others`` counts the other unfinished jobs that wait for it.
+    If this part has no unique key, the gathering job has enqueued it. Otherwise it may have existed
+    before. ``others`` counts the other unfinished jobs that wait for the part.
     """
 
     id: UUID
@@ -213,7 +213,7 @@ WHERE d.child_id {any:jobs} AND d.kind = 'gather' AND p.state NOT IN {terminal}
 
 
 def find_parts(session: Session, job_ids: Collection[UUID]) -> list[UUID]:
-    """Return the unfinished jobs that these jobs have enqueued by gathering, to any depth.
+    """Return the unfinished jobs that these jobs enqueued by ``ctx.gather()``, to any depth.
 
     A job with a unique key is left out if it existed before the gather, or if others wait for it
     too.

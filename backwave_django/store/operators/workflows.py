@@ -63,7 +63,7 @@ class _Member(NamedTuple):
 
 
 class _Original(NamedTuple):
-    """What a restart copies of a job."""
+    """The columns of a job that a workflow's restart copies."""
 
     id: UUID
     wire_name: str
@@ -140,14 +140,14 @@ def _insert(
 def cancel_workflow(
     session: Session, workflow_id: UUID, *, actor: Actor, now: datetime
 ) -> WorkflowAnswer:
-    """Cancel what is left of a workflow; see ``Store.cancel_workflow``."""
+    """Cancel the unfinished jobs of a workflow; see ``Store.cancel_workflow``."""
     return _Action(session, workflow_id, actor, now).run("cancel", _cancel)
 
 
 def retry_workflow(
     session: Session, workflow_id: UUID, *, scope: RetryScope, **by: Any
 ) -> WorkflowAnswer:
-    """Retry failed members in place; see ``Store.retry_workflow``."""
+    """Requeue the failed jobs of a workflow; see ``Store.retry_workflow``."""
     action = _Action(session, workflow_id, **by)
     return action.run("retry", lambda it: _retry(it, scope), scope=scope.value)
 
@@ -160,7 +160,7 @@ def restart_workflow(
 
 
 class _CannotBeDone(Exception):
-    """Undoes what an action has written so far."""
+    """Raised to roll back an action on a workflow, and to return ``answer`` instead."""
 
     def __init__(self, answer: WorkflowAnswer) -> None:
         super().__init__(answer.detail)
@@ -168,7 +168,7 @@ class _CannotBeDone(Exception):
 
 
 class _Action(Struct):
-    """One action on one workflow, and the transaction with its audit."""
+    """One operator action on one workflow."""
 
     session: Session
     workflow_id: UUID
@@ -199,7 +199,7 @@ class _Action(Struct):
             return refusal.answer
 
     def members(self) -> dict[UUID, Standing]:
-        """Return the state and cause of each member."""
+        """Return the state and cause of each job of the workflow."""
         members = self.session.executor.fetch(_MEMBERS, {"id": self.workflow_id})
         return {member.id: Standing(member.state, member.cause) for member in members}
 
@@ -212,13 +212,13 @@ class _Action(Struct):
         )
 
     def repeats(self, job_ids: Sequence[UUID]) -> tuple[set[UUID], str]:
-        """Return the jobs that must not repeat finished work, and a message if there are any."""
+        """Return the jobs to skip because their unique key has since succeeded, and a message."""
         ids = set() if self.repeat_succeeded else find_repeats(self.session, job_ids)
         jobs = "1 job" if len(ids) == 1 else f"{len(ids):,} jobs"
         return ids, f"skipped {jobs} whose unique key has succeeded since" if ids else ""
 
     def refuse_shared_key(self, keys: Iterable[tuple[UUID, str | None]]) -> None:
-        """Give up where two of the jobs have one unique key: only one of them can be unfinished."""
+        """Raise a conflict if two jobs share a unique key, as only one may be unfinished."""
         shared = shared_key(keys)
         if shared is not None:
             raise self.conflict(*shared)

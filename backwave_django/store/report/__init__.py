@@ -1,1 +1,1 @@
-"""Reports: outcomes apply under the fence of their lease, with all that follows from them."""
+"""Reports: apply the outcomes whose leases still exist, with their effects on other jobs."""

@@ -29,7 +29,7 @@ _FORGET: Final = delete_where("attempt_count", "period > %(all_time)s AND period
 
 
 def add_attempts(session: Session, counts: Iterable[AttemptCount]) -> None:
-    """Add to the counts of their periods and of all time."""
+    """Add ``counts`` to the stored counts of their periods, and to the totals for all time."""
     rows = list(counts)
     rows += [count._replace(key=count.key._replace(period=ALL_TIME)) for count in rows]
     if rows:
@@ -38,7 +38,7 @@ def add_attempts(session: Session, counts: Iterable[AttemptCount]) -> None:
 
 
 def forget_attempts(session: Session, *, before: datetime) -> None:
-    """Delete the counts of earlier periods. Those of all time stay."""
+    """Delete the counts of periods before ``before``. The totals for all time stay."""
     session.executor.execute(_FORGET, {"all_time": ALL_TIME, "horizon": before})
 
 

@@ -1,4 +1,4 @@
-"""Writes the results of Celery's tasks: one by its task, or many by a pump before its report."""
+"""Writes the results of Celery's tasks, singly or in a pump's batch before its report."""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -48,7 +48,7 @@ class Success(NamedTuple):
 
 
 def write_successes(session: Session, successes: Sequence[Success]) -> list[Success]:
-    """Store final values. Return those whose rows another transaction has locked.
+    """Store the results of Celery's tasks. Return the results whose rows were locked.
 
     A name keeps the first final value that it gets.
     """

@@ -29,7 +29,7 @@ from backwave_django.store.sql.steps import delete_found, in_parts, in_turn, loc
 
 
 class _Edge(NamedTuple):
-    """An unsettled edge whose parent is over. ``child`` is ``None`` if that job is gone."""
+    """An unsettled edge from an ended parent. ``child`` is ``None`` if that job was deleted."""
 
     id: int
     parent: UUID
@@ -40,7 +40,7 @@ class _Edge(NamedTuple):
 
 
 class _Child(NamedTuple):
-    """A job that waits, or did, under our lock."""
+    """A child job that this transaction has locked."""
 
     id: UUID
     state: JobState
@@ -191,12 +191,12 @@ DELETE FROM {settle} WHERE id IN (SELECT s.id FROM {settle} s WHERE s.id {any:ro
 
 
 def leave_queue(session: Session, rows: Sequence[int]) -> None:
-    """Take rows out of the settle queue, in the transaction that settles their parents."""
+    """Delete rows of the settle queue. Call this in the transaction that settles their jobs."""
     session.executor.execute(_LEAVE, {"rows": list(rows)})
 
 
 def queue_parents(session: Session, parents: Sequence[UUID]) -> None:
-    """Leave the edges of ``parents`` to the sweep."""
+    """Add ``parents`` to the settle queue, so that a sweep settles their dependents."""
     if parents:
         session.executor.execute(_QUEUE, {"parents": list(parents)})
 
@@ -209,7 +209,7 @@ def _lock_children(session: Session, edges: Sequence[_Edge]) -> dict[UUID, _Chil
 
 
 def _mark_settled(session: Session, edges: Sequence[_Edge]) -> list[_Edge]:
-    """Mark edges as settled. Return those that we marked first, and whose child exists."""
+    """Mark edges as settled. Return the edges that were still open, and whose child exists."""
     if not edges:
         return []
     rows = session.executor.fetch(_MARK, {"edges": [edge.id for edge in edges]})
@@ -220,7 +220,7 @@ def _mark_settled(session: Session, edges: Sequence[_Edge]) -> list[_Edge]:
 def _move_children(
     session: Session, edges: Sequence[_Edge], locked: Mapping[UUID, _Child], *, now: datetime
 ) -> list[UUID]:
-    """Lower the children's ``pending_parents``, and move them. Return those cancelled."""
+    """Lower ``pending_parents``, and schedule or cancel children. Return the cancelled IDs."""
     settled = Counter(edge.child_id for edge in edges)
     doomed = {edge.child_id for edge in edges if is_dead(edge.mode, edge.parent_state)}
     session.executor.execute_many(_COUNT, _group_by_value("settled", settled))
@@ -240,7 +240,7 @@ def _move_children(
 
 
 def _group_by_value(name: str, values: Mapping[UUID, object]) -> list[dict[str, object]]:
-    """Return one line of parameters for each value, with the jobs that it is for."""
+    """Return one dict of parameters for each distinct value, with the jobs that have it."""
     jobs: dict[object, list[UUID]] = {}
     for job, value in values.items():
         jobs.setdefault(value, []).append(job)
@@ -248,7 +248,7 @@ def _group_by_value(name: str, values: Mapping[UUID, object]) -> list[dict[str, 
 
 
 def cancel_rows(session: Session, jobs: Sequence[UUID], *, cause: Cause, now: datetime) -> None:
-    """Cancel locked jobs that no lease holds."""
+    """Cancel jobs that this transaction has locked, and that are not running."""
     if jobs:
         parameters = {"jobs": list(jobs), "cause": cause.value, "now": now}
         session.executor.execute(_CANCEL, parameters)

@@ -1,4 +1,4 @@
-"""The record of each kind of failure, written before the jobs that fail that way."""
+"""Records when each kind of failure was first and last seen, before its jobs are updated."""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -18,7 +18,7 @@ from backwave_django.store.sql.statements import Id, Statement
 
 
 class _Failing(NamedTuple):
-    """A job that fails, with one of the ways in which jobs of its type are known to fail."""
+    """A failing job, joined with one stored kind of failure of its job type, if any."""
 
     id: UUID
     wire_name: str
@@ -61,7 +61,7 @@ VALUES (%(wire_name)s, %(fingerprint)s, %(error_class)s, %(now)s, %(now)s, '', '
 
 
 def remember_failures(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> None:
-    """Note how jobs are about to fail. A batch of successes costs nothing."""
+    """Record the kinds of failures in ``outcomes``. Successes cost no statement."""
     failed = {
         outcome.job_id: (make_storable(fingerprint), outcome.failure)
         for outcome in outcomes

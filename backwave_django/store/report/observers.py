@@ -68,7 +68,7 @@ def observe_ends(
 ) -> None:
     """Enqueue the observers of jobs that ended without a lease, in the same transaction.
 
-    They ended in one of the states ``among``.
+    ``among`` lists the states in which these jobs may have ended.
     """
     wanted = list(jobs)
     states = session.settings.observers.states
@@ -80,7 +80,7 @@ def observe_ends(
 
 
 def _read(session: Session, jobs: Sequence[UUID], at: datetime) -> list[Ended]:
-    """Read jobs that have ended. The attempt is the number of attempts used so far."""
+    """Read ended jobs. ``attempt`` is set to the number of attempts that each has used."""
     return [
         Ended(
             job_id=row.id,

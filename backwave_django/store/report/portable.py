@@ -23,7 +23,7 @@ from backwave_django.store.sql.steps import in_turn
 
 
 class Held(NamedTuple):
-    """A lease that ends, and its job."""
+    """A locked lease whose outcome is being applied, with the columns of its job."""
 
     id: UUID
     expires_at: datetime
@@ -82,7 +82,7 @@ _QUEUE: Final = Statement(_ADD + " RETURNING id", stepwise=in_turn(_ADD, "SELECT
 def apply(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
-    """Apply the outcomes that pass their fences. Return each answer in order, and the clock."""
+    """Apply outcomes whose leases meet ``fence``. Return each result in order, and the clock."""
     executor = session.executor
     with executor.transaction():
         found = executor.fetch(HELD, {"leases": [outcome.lease_id for outcome in outcomes]})
@@ -155,7 +155,7 @@ def _merge_tags(tags: str, more: str | None) -> str:
 
 
 def _still_there(session: Session, leases: Sequence[UUID]) -> set[UUID]:
-    """Return the leases that another transaction holds, or that do not meet their fence."""
+    """Return the leases that still exist: locked by another transaction, or not expired."""
     if not leases:
         return set()
     return {row.id for row in session.executor.fetch(_THERE, {"leases": list(leases)})}

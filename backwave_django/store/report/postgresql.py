@@ -133,13 +133,13 @@ CROSS JOIN LATERAL (SELECT j.id FROM {job} j WHERE j.id = l.job_id FOR UPDATE) j
 def apply(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
-    """Apply the outcomes that pass their fences. Return each answer in order, and the clock."""
+    """Apply outcomes whose leases meet ``fence``. Return each result in order, and the clock."""
     rows = session.fetch_alone(*report_query(outcomes, fence=fence, now=now))
     return read_applied(outcomes, rows), session.clock_of(rows[-1].clock)
 
 
 def report_query(outcomes: Sequence[Outcome], *, fence: Fence, now: datetime) -> Query:
-    """Return the statement with the columns of a batch, one array each."""
+    """Return the report's statement and parameters: one array for each field of an outcome."""
     failures = zip(*[outcome.failure or _NO_FAILURE for outcome in outcomes], strict=True)
     classes, messages, tracebacks, fingerprints = map(_column, failures)
     return REPORT, {

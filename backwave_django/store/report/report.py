@@ -1,4 +1,4 @@
-"""Reports: outcomes apply under the fence of their lease, each at most once."""
+"""Reports: each outcome is applied at most once, and only while its lease exists."""
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
@@ -47,7 +47,7 @@ def report(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> R
 def apply(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Reported], datetime]:
-    """Apply outcomes in one transaction; rows refused as data are isolated in further ones."""
+    """Apply outcomes in one transaction, or in several if the database refuses a value."""
     outcomes = resolve_unroutable(session, outcomes, now=now)
     remember_failures(session, outcomes, now=now)
     first = {outcome.lease_id: outcome for outcome in reversed(outcomes)}
@@ -89,7 +89,7 @@ def _apply_or_split(
 def apply_and_settle(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Reported], datetime]:
-    """Apply outcomes with all that follows from them; one that is refused as data fails all."""
+    """Apply outcomes, and settle their dependents. One refused value fails the whole batch."""
     answers, clock = _apply_and_observe(session, outcomes, fence=fence, now=now)
     settle_applied(session, answers, now=now)
     return [answer.reported for answer in answers], clock
@@ -98,7 +98,7 @@ def apply_and_settle(
 def _apply_and_observe(
     session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
 ) -> tuple[list[Applied], datetime]:
-    """Apply outcomes; their holds and the jobs of their observers come at the same commit."""
+    """Apply outcomes, and write their holds, observers and waits in the same transaction."""
     snoozed = [one.job_id for one in outcomes if one.kind is OutcomeKind.SNOOZED]
     if not (snoozed or any(one.holds for one in outcomes) or is_watched(session, outcomes)):
         return session.database.apply(session, outcomes, fence=fence, now=now)
@@ -113,7 +113,7 @@ def _apply_and_observe(
 
 
 def settle_applied(session: Session, answers: Sequence[Applied], *, now: datetime) -> None:
-    """Settle the dependents of jobs that ended, in a transaction that follows their own.
+    """Settle the dependents of the jobs that ``answers`` ended, in a new transaction.
 
     If this fails, the sweep does it, because the parents are in the settle queue.
     """
@@ -131,7 +131,7 @@ def settle_applied(session: Session, answers: Sequence[Applied], *, now: datetim
 def _apply_refused(
     session: Session, outcome: Outcome, problem: str, *, fence: Fence, now: datetime
 ) -> tuple[list[Reported], datetime]:
-    """Apply the rest of an outcome when the database refuses a value in it."""
+    """Apply an outcome whose values the database refused, without output, tags and log."""
     if outcome.state is JobState.SUCCEEDED:
         outcome = outcome._replace(
             kind=OutcomeKind.OUTPUT_REFUSED,

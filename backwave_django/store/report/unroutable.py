@@ -52,7 +52,7 @@ UPDATE {job} SET due_at = unroutable_since WHERE id IN (
 
 
 def retry_unroutable(session: Session, queues: Sequence[str], *, now: datetime) -> None:
-    """Make the jobs due that no pump could run, because a pump with new code may have started.
+    """Make the unroutable jobs of ``queues`` due, because a pump with new code may run them.
 
     Their due time becomes ``unroutable_since``. With ``now``, the first claim would miss them if
     the pump corrects its clock backwards.
@@ -85,8 +85,8 @@ def resolve_unroutable(
 ) -> Sequence[Outcome]:
     """Return the outcomes, with the final state and due time of each unroutable job.
 
-    A job that another running pump can run keeps its place, and the pump that released it leaves
-    its type to the others. A job for which ``should_quarantine`` is true is quarantined.
+    If another running pump can run the job, the job keeps its due time. The reporting pump then
+    skips its type for a while. A job for which ``should_quarantine`` is true is quarantined.
     """
     back = {outcome.job_id for outcome in outcomes if outcome.unroutable}
     if not back:
@@ -125,6 +125,6 @@ def _resolve_one(
 
 
 def notify_other_pumps(session: Session, outcomes: Sequence[Outcome], *, now: datetime) -> None:
-    """Notify pumps of unroutable jobs that kept their place."""
+    """Wake the pumps if an unroutable job is still due, because one of them can run it."""
     if any(one.unroutable and one.due_at is not None and one.due_at <= now for one in outcomes):
         announce_any(session)

@@ -46,7 +46,7 @@ _OPEN_EDGES: Final = Statement(
 
 
 def resume_or_await(session: Session, snoozed: Collection[UUID], *, now: datetime) -> None:
-    """Look at the waits of jobs that this transaction has snoozed."""
+    """Make snoozed jobs due if their wait is over, or ``awaiting`` if they only gather jobs."""
     waits = read_waits(session, snoozed)
     gathering = [job for job, found in waits.items() if is_only_gathering(found)]
     others = {job: found for job, found in waits.items() if job not in gathering}
@@ -59,7 +59,7 @@ def resume_or_await(session: Session, snoozed: Collection[UUID], *, now: datetim
 
 
 def wake_for_parts(session: Session, scheduled: Collection[UUID], *, now: datetime) -> None:
-    """Make locked jobs due that gather beside other waits, if the part they named has ended."""
+    """Wake each gathering job whose awaited part has ended. The caller has locked these jobs."""
     if scheduled and (due := _have_ended_part(session, read_waits(session, scheduled))):
         session.executor.execute(_MAKE_DUE, {"jobs": sorted(due), "now": now})
         announce_any(session)

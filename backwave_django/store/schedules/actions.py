@@ -57,7 +57,7 @@ def declare_schedules(
 def put_schedule(
     session: Session, spec: ScheduleSpec, *, owner: str, now: datetime
 ) -> ScheduleAnswer:
-    """Save a schedule for code; see ``Store.put_schedule``."""
+    """Store a schedule that code saves at run time; see ``Store.put_schedule``."""
     new, _created = transitions.apply_save(None, spec, owner=owner, now=now)
     assert new is not None
     with session.executor.transaction():
@@ -69,7 +69,7 @@ def put_schedule(
 
 
 def drop_schedule(session: Session, name: str, *, owner: str) -> ScheduleAnswer:
-    """Delete a schedule for code; see ``Store.drop_schedule``."""
+    """Delete a schedule that code has saved; see ``Store.drop_schedule``."""
     with session.executor.transaction():
         answer = transitions.check_owner(_lock_one(session, name), name, owner=owner)
         if answer.result is ActionResult.DONE:
@@ -139,7 +139,7 @@ def resume_schedule(session: Session, name: str, *, actor: Actor, now: datetime)
 def acknowledge_schedule(
     session: Session, name: str, *, actor: Actor, now: datetime
 ) -> ScheduleAnswer:
-    """End the report of a skipped run; see ``Store.acknowledge_schedule``."""
+    """Stop reporting a schedule's skipped run; see ``Store.acknowledge_schedule``."""
     return _switch(session, "acknowledge", name, transitions.acknowledge, actor=actor, now=now)
 
 
@@ -164,7 +164,7 @@ def _switch(
 
 
 def _rewrite(session: Session, changes: Sequence[tuple[ScheduleRow, ScheduleRow]]) -> None:
-    """Replace each first row with the second, and log the due runs that new rules skip."""
+    """Write the new row of each (old, new) pair, and log due runs that a new rule skips."""
     update_schedules(session, [moved for _row, moved in changes])
     for row, moved in changes:
         if moved.skipped > row.skipped:

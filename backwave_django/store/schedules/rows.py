@@ -103,7 +103,7 @@ _DELETE: Final = Statement("DELETE FROM {schedule} WHERE name = %(name)s")
 
 
 def select_active(condition: str) -> Statement[_Stored]:
-    """Return a statement for ``read_schedules``: the active schedules ``s`` with a condition."""
+    """Return a SELECT of the active schedules that meet ``condition``, with the alias ``s``."""
     return Statement(_SELECT + _ACTIVE + condition, _Stored)
 
 
@@ -122,7 +122,7 @@ def read_unsaved_schedules(session: Session, *, after: str, limit: int) -> list[
 def read_due_schedules(
     session: Session, query: DueQuery, *, after: tuple[datetime, str], until: datetime
 ) -> list[ScheduleRow]:
-    """Return the active schedules that follow a next time and a name, up to ``until``."""
+    """Return the active schedules due by ``until`` that sort after ``after``: (time, name)."""
     given = {"since": after[0], "after": after[1], "until": until}
     return read_schedules(session, _DUE, known=list(query.known), limit=query.limit, **given)
 
@@ -149,7 +149,7 @@ def lock_schedules(
 
 
 def lock_free_schedules(session: Session, names: Iterable[str]) -> dict[str, ScheduleRow]:
-    """Lock schedules of these names, leaving out those that another transaction holds."""
+    """Lock and return the named schedules, skipping those locked by another transaction."""
     found = session.executor.fetch(_FREE, {"names": sorted(set(names))})
     return {stored.name: _row_of(stored) for stored in found}
 

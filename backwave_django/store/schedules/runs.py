@@ -144,12 +144,12 @@ def add_jobs(session: Session, jobs: Sequence[NewJob]) -> None:
 
 
 def rename_unfinished_jobs(session: Session, *, old: str, new: str) -> None:
-    """Give a renamed schedule the jobs that are not over, so that ``no_overlap`` sees them."""
+    """Move unfinished jobs to a schedule's new name, so that ``no_overlap`` sees them."""
     session.executor.execute(_RENAME, {"old": old, "new": new})
 
 
 def overlapping_schedules(session: Session, names: Iterable[str]) -> set[str]:
-    """Return those of the schedules that have a job which is not over."""
+    """Return the names of the given schedules that have an unfinished job."""
     wanted = sorted(names)
     if not wanted:
         return set()
@@ -157,7 +157,7 @@ def overlapping_schedules(session: Session, names: Iterable[str]) -> set[str]:
 
 
 def _find_enqueued_runs(session: Session, decisions: Iterable[Decision]) -> set[_Run]:
-    """Return the scheduled times that have a job, whatever the cursors say."""
+    """Return the runs of ``decisions`` that already have a job, as (schedule, time)."""
     ticks = {_Run(one.name, one.tick) for one in decisions if one.tick is not None}
     if not ticks:
         return set()

@@ -49,7 +49,7 @@ _FOLLOW_LEASE: Final = Statement(
 def repair_and_retry(
     method: Callable[Concatenate[Session, P], R],
 ) -> Callable[Concatenate[Session, P], R]:
-    """Let ``method`` repair edited jobs and try once more, if the database refuses a duplicate."""
+    """Decorate a store function: after a unique violation, repair edited jobs and retry once."""
 
     @wraps(method)
     def call(session: Session, /, *args: P.args, **kwargs: P.kwargs) -> R:

@@ -38,15 +38,16 @@ class Executor(ABC):
 
     @abstractmethod
     def transaction(self) -> AbstractContextManager[None]:
-        """Commit what happens inside, or nothing; inside another one, be a savepoint of it."""
+        """Open a transaction, or a savepoint if a transaction is already open."""
 
     def relax(self) -> None:  # noqa: B027 - most need nothing
         """Undo the pump's planner settings until this transaction ends, if it has made any."""
 
     def limit_lock_wait(self, seconds: float | None) -> None:  # noqa: B027 - most need nothing
-        """Wait no longer than this for a lock that a job may hold; ``None`` ends the limit.
+        """Limit waits for locks that jobs may hold to ``seconds``; ``None`` ends the limit.
 
-        Pumps skip locked rows, and the project sets how long its own connection waits.
+        By default this does nothing, because pumps skip locked rows, and the project sets the
+        timeouts of its own connection.
         """
 
     @abstractmethod
@@ -54,9 +55,9 @@ class Executor(ABC):
         """Run one statement and return its rows."""
 
     def fetch_all(self, *queries: Query) -> list[list[Any]]:
-        """Run statements in order and at one commit; return the rows of each.
+        """Run statements in order in one transaction, and return the rows of each.
 
-        In one round trip, where the connection can do that.
+        A connection that can pipeline them needs only one round trip.
         """
         with self.transaction():
             return [self.fetch(*query) for query in queries]
@@ -98,7 +99,7 @@ class Executor(ABC):
 class OwnConnection(Executor):
     """The base class for the connections of pumps, which open on first use.
 
-    No other code uses them, so a transaction is ours or there is none.
+    No other code uses such a connection, so each open transaction is the store's own.
     """
 
     guards_statements = False

@@ -147,7 +147,7 @@ def sqlstate(error: BaseException) -> str | None:
 
 
 def is_transient(error: BaseException) -> bool:
-    """Return whether ``error`` is known to pass with time."""
+    """Return whether ``error`` is of a kind known to be temporary, such as a deadlock."""
     origin = _origin(error)
     if isinstance(origin, sqlite3.Error):
         code: int | None = getattr(origin, "sqlite_errorcode", None)
@@ -163,7 +163,7 @@ def is_transient(error: BaseException) -> bool:
 
 
 def is_outage(error: BaseException) -> bool:
-    """Return whether ``error`` may pass with time, because it is not known to be a fault."""
+    """Return whether a retry may help: true unless ``error`` is known to be permanent."""
     origin = _origin(error)
     if is_transient(origin):
         return True
@@ -178,7 +178,7 @@ def is_outage(error: BaseException) -> bool:
 
 
 def is_refused_data(error: BaseException) -> bool:
-    """Return whether the database, or its driver, refuses a value as data."""
+    """Return whether the database or its driver rejected a value, such as an invalid text."""
     origin = _origin(error)
     if isinstance(origin, UnicodeEncodeError | OverflowError | sqlite3.DataError):
         return True
@@ -207,7 +207,7 @@ def is_lock_timeout(error: BaseException) -> bool:
 
 
 def translate_error(error: Exception) -> StoreError:
-    """Return the store error that ``error`` means."""
+    """Return ``StoreUnavailable`` or ``StoreBroken`` for a database error, with advice."""
     kind = StoreUnavailable if is_outage(error) else StoreBroken
     state = sqlstate(error)
     number = error_number(error)
@@ -224,7 +224,7 @@ def translate_error(error: Exception) -> StoreError:
 
 
 def translate_errors(method: Callable[_P, _R]) -> Callable[_P, _R]:
-    """Let ``method`` raise ``StoreUnavailable`` or ``StoreBroken`` for a database's exceptions."""
+    """Decorate ``method`` to raise database errors as ``StoreUnavailable`` or ``StoreBroken``."""
 
     @functools.wraps(method)
     def call(*args: _P.args, **kwargs: _P.kwargs) -> _R:
@@ -237,7 +237,7 @@ def translate_errors(method: Callable[_P, _R]) -> Callable[_P, _R]:
 
 
 def _origin(error: BaseException) -> BaseException:
-    """The driver's own exception: Django wraps it and keeps it as the cause."""
+    """Return the driver's own exception, which Django wraps and keeps as the cause."""
     if isinstance(error, DjangoError | StoreError) and error.__cause__ is not None:
         return _origin(error.__cause__)
     if _number(error) == MYSQL_NO_SAVEPOINT and error.__context__ is not None:

@@ -28,7 +28,7 @@ class _Work(Struct):
 
 
 def give_way(session: Session) -> None:
-    """Let others write, if it is their turn. Call it between the transactions of two batches.
+    """On SQLite, pause between two batches now and then, so that other processes can write.
 
     Inside the caller's transaction, this does nothing, because the lock stays taken.
     """

@@ -10,7 +10,7 @@ from backwave_django.core.lifecycle.outcomes import Reported
 
 
 class Fence(Struct, frozen=True, kw_only=True):
-    """Options for applying outcomes. The lease must exist in any case.
+    """The conditions under which outcomes are applied. Their leases must exist in any case.
 
     With ``lapsed_by``, an outcome applies only if its lease has expired by then. ``keeps_clock``
     leaves the job's ``unroutable_since`` unchanged.

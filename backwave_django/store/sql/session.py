@@ -40,28 +40,28 @@ _TRY_LOCKS: Final = Statement("SELECT k.key FROM {locked:keys}")
 class Operations(Dialect, ABC):
     """The operations that each database may implement differently, in ``store.backends``.
 
-    Those with a default are for databases that need locks of their own, or have a shortcut.
+    A database overrides the defaults only if it needs its own locks, or has a shortcut.
     """
 
     @abstractmethod
     def insert(
         self, session: Session, rows: Sequence[Mapping[str, Any]], *, keyed: bool
     ) -> dict[UUID, datetime]:
-        """Insert rows of jobs. Return the creation time of those whose unique keys were free."""
+        """Insert the jobs whose unique keys are free. Return their creation times by ID."""
 
     def lock_gathers(self, executor: Executor) -> None:
-        """Wait until no other transaction lets a job wait for jobs that existed before."""
+        """Take the lock that keeps two ``ctx.gather()`` calls from forming a cycle together."""
         self.lock_keys(executor, ["ctx.gather"])
 
     def lock_keys(self, executor: Executor, keys: Collection[str]) -> None:
-        """Keep others from inserting these keys until the commit, unless a unique index does."""
+        """Lock unique keys until the commit. By default, the unique index is enough."""
 
     def hold_keys(self, executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:  # noqa: ARG002 - MySQL needs them
-        """Keep the holders of keys from changing, if a retry could deadlock. Return these keys."""
+        """On MySQL, lock unique keys or the jobs that hold them. Return the locked keys."""
         return set()
 
     def try_locks(self, executor: Executor, keys: Sequence[str]) -> set[str]:
-        """Return those limit keys that this transaction has to itself until it ends."""
+        """Try to lock limit keys until the transaction ends. Return the keys that were locked."""
         return {key for (key,) in executor.fetch(_TRY_LOCKS, {"keys": keys})}
 
     @abstractmethod
@@ -74,12 +74,12 @@ class Operations(Dialect, ABC):
         *,
         now: datetime,
     ) -> list[LeasedJob]:
-        """Lease due jobs of lanes that a survey found unlimited, in their order."""
+        """Lease up to ``limit`` due jobs from ``lanes``, in order. These lanes have no limits."""
 
     def claim_known(
         self, session: Session, request: ClaimRequest, *, now: datetime
     ) -> list[LeasedJob] | None:
-        """Lease due jobs without a survey, if their lanes are known. By default, they never are."""
+        """Lease due jobs from the lanes that the last survey found. By default, lease none."""
 
     @abstractmethod
     def lease(
@@ -91,22 +91,22 @@ class Operations(Dialect, ABC):
     def apply(
         self, session: Session, outcomes: Sequence[Outcome], *, fence: Fence, now: datetime
     ) -> tuple[list[Applied], datetime]:
-        """Apply a batch of outcomes under their fences."""
+        """Apply the outcomes whose leases meet ``fence``. Return their results, and the clock."""
 
     @abstractmethod
     def lock_lease(self, session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
-        """Lock a lease and its job, to report under it next."""
+        """Lock a lease and its job before a report, waiting up to ``max_wait``."""
 
     @abstractmethod
     def save(
         self, session: Session, values: Mapping[str, Any], *, max_wait: timedelta | None
     ) -> UUID | None:
-        """Save a checkpoint under the fence of its lease. Return its job's ID if it was saved."""
+        """Save a checkpoint if its lease exists. Return the job's ID if it was saved."""
 
     def turn(
         self, session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
     ) -> tuple[list[Applied], list[LeasedJob]] | None:
-        """Apply outcomes and lease jobs at one commit, if their lanes are known."""
+        """Report and claim in one transaction, or do nothing and return ``None`` if impossible."""
 
 
 @dataclass(slots=True)
@@ -135,7 +135,7 @@ class Session:
         return cast("Operations", self.executor.database)
 
     def memory(self, kind: type[T]) -> T:
-        """Return the state that is kept between calls: one ``kind`` for each session."""
+        """Return this session's instance of ``kind``, which keeps state between calls."""
         found: T | None = self._memories.get(kind)
         if found is None:
             found = self._memories[kind] = kind()
@@ -169,7 +169,7 @@ class Session:
         raise AssertionError("the last try returns or raises")
 
     def fetch_alone(self, statement: Statement[R], parameters: Mapping[str, object]) -> list[R]:
-        """Run a statement that may be refused; it spoils no transaction of the caller's."""
+        """Run a statement so that its failure does not break the caller's transaction."""
         if not self.executor.guards_statements:
             return self.executor.fetch(statement, parameters)
         with self.executor.transaction():
@@ -198,7 +198,7 @@ class Session:
         self.executor.drop()
 
     def limit_lock_wait(self, seconds: float | None) -> None:
-        """Wait no longer than this for a lock that a job may hold; ``None`` ends the limit."""
+        """Limit waits for locks that jobs may hold to ``seconds``; ``None`` ends the limit."""
         self.executor.limit_lock_wait(seconds)
 
     def clock(self) -> datetime:
@@ -208,7 +208,7 @@ class Session:
         return self.clock_of(self.executor.fetch(_CLOCK, {})[0].clock)
 
     def clock_of(self, value: datetime) -> datetime:
-        """Return the clock that came with an answer of the database."""
+        """Remember and return a time that the database sent. A ``fixed_clock`` replaces it."""
         if self.fixed_clock is not None:
             return self.fixed_clock()
         self.last_clock = value

@@ -94,7 +94,7 @@ _COMMENT: Final = re.compile(r"^ *--.*\n| *--.*", re.MULTILINE)
 
 
 class Dialect:
-    """The words and abilities of one database, which statements and executors need to know."""
+    """The SQL spellings and capabilities of one kind of database."""
 
     #: As Django calls it.
     name: ClassVar[str]
@@ -128,7 +128,7 @@ class Dialect:
 
 
 class Word:
-    """Words that differ between databases. The part after the colon takes the place of ``?``."""
+    """One database's SQL for a placeholder ``{word:argument}``. The argument replaces ``?``."""
 
     def __init__(self, template: str) -> None:
         self._template = template
@@ -161,10 +161,10 @@ class _Numbers(dict[str, str]):
 
 
 class Reading(NamedTuple):
-    """One text as a database reads it, with its parameters as each driver wants them.
+    """A statement's SQL for one database, in the parameter style of each driver.
 
-    ``named`` has them as ``%(name)s``, for Django's cursors; ``colons`` as ``:name``, for sqlite3;
-    ``numbered`` as ``$1``, for PostgreSQL's own protocol, in the order of ``names``.
+    ``named`` has ``%(name)s``, for Django's cursors. ``colons`` has ``:name``, for sqlite3.
+    ``numbered`` has ``$1``, for PostgreSQL's own protocol, in the order of ``names``.
     """
 
     named: str
@@ -174,7 +174,7 @@ class Reading(NamedTuple):
 
 
 class Id(NamedTuple):
-    """A row of nothing but the identifier of a job or a lease."""
+    """A result row with only the ID of a job or a lease."""
 
     id: UUID
 
@@ -235,7 +235,7 @@ class Statement(Generic[R_co]):
 
 
 def read(text: str, database: Dialect) -> Reading:
-    """Put the words of ``database`` into a text."""
+    """Fill in the placeholders of an SQL text for ``database``."""
     plain = _COMMENT.sub("", text)
     named = plain.format_map({**_TABLES, **_SETS, **database.words}).strip()
     named = named.replace('"', database.quote)

@@ -1,4 +1,4 @@
-"""The means to do in several statements what other databases do in one."""
+"""Helpers that run several statements on MySQL where other databases need only one."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def lock_found(
 
 
 def delete_found(table: str) -> str:
-    """Return the step that deletes ``found`` rows."""
+    """Return a DELETE of the rows that the previous SELECT of ``in_turn`` has found."""
     return f"{{delete:{table} found}}"
 
 
@@ -131,7 +131,7 @@ def for_each(name: str, text: str, rows: type[Any], *, fields: tuple[str, ...] =
 
 
 def unless_taken(insert: str) -> Steps:
-    """Run an INSERT. Return one row, or none if a unique value is taken."""
+    """Return steps that run an INSERT, and give one row, or none if a unique value is taken."""
     statement = Statement(insert)
 
     def run(executor: Executor, parameters: Mapping[str, Any]) -> list[Any]:
@@ -149,7 +149,7 @@ def unless_taken(insert: str) -> Steps:
 def reachable(
     executor: Executor, step: Statement[Id], start: Iterable[UUID], **parameters: object
 ) -> set[UUID]:
-    """Return the jobs that ``step`` leads to, from its list ``jobs``, however far they are."""
+    """Return all jobs reached from ``start`` by repeating the query ``step`` on its results."""
     seen: set[UUID] = set()
     level = set(start)
     while level:
@@ -183,7 +183,7 @@ class SkipScan(Generic[R]):
         self._next = Statement(f"{select} AND ({beyond}){order}", rows)
 
     def __call__(self, executor: Executor, parameters: Mapping[str, object]) -> Iterator[R]:
-        """Yield the rows in the order of the index, and read on as they are asked for."""
+        """Yield each group's first row in index order, fetching further pages as needed."""
         statement = self._first
         last: dict[str, object] = {}
         while True:

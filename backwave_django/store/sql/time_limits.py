@@ -19,7 +19,7 @@ _CALLS_PER_SECOND: Final = 20
 
 
 class StatementTimeout(Exception):
-    """The statements inside a time limit were given up."""
+    """A query was cancelled because it exceeded its time limit."""
 
     def __init__(self, seconds: float) -> None:
         super().__init__(

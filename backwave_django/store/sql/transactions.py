@@ -11,10 +11,10 @@ from backwave_django.store.sql.faults import database_errors
 
 @contextmanager
 def atomic_keeping_error(using: str, *, durable: bool) -> Iterator[None]:
-    """Like ``atomic()``, but the block's exception comes out even if the server is down.
+    """Like ``atomic()``, but raise the block's own exception even if the rollback fails.
 
-    After a failed rollback, Django connects again to restore autocommit. An error of that would
-    replace the exception, which decides whether the job is released, retried or given up.
+    After a failed rollback, Django connects again to restore autocommit. A connection error would
+    then replace the block's exception, which decides whether the job is retried or given up.
     """
     raised: list[BaseException] = []
     # Cancelled ends the wait for a connection.

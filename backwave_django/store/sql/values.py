@@ -29,11 +29,11 @@ class Values:
         self._makers: dict[Statement[Any], Callable[[Sequence[Any]], Any]] = {}
 
     def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:  # noqa: ARG002 - others pick them
-        """Return those of ``parameters`` that a statement ``names``, as the driver wants them."""
+        """Return the parameters for the driver. The statement uses only those in ``names``."""
         return parameters
 
     def rows(self, statement: Statement[R], cursor: Any) -> list[R]:
-        """Return the rows that a driver's ``cursor`` has found, as ``statement`` names them."""
+        """Fetch all rows from ``cursor``, as instances of the statement's row class."""
         found: list[R] = cursor.fetchall()
         if statement.rows is tuple:
             return list(found)
@@ -76,7 +76,7 @@ class TextValues(Values):
         self.converters = {UUID: UUID, datetime: self.instant, bool: bool}
 
     def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:
-        """Return those of ``parameters`` that a statement ``names``, as the driver wants them."""
+        """Return the ``parameters`` listed in ``names``, converted for the driver."""
         write = self.write
         return {
             name: value if type(value := parameters[name]) in _PLAIN else write(value)
@@ -97,7 +97,7 @@ class TextValues(Values):
         return str(value.astimezone(self._zone).replace(tzinfo=None))
 
     def instant(self, value: Any) -> datetime:
-        """Return a stored instant; Django's cursors have parsed those of plain columns."""
+        """Return a stored time in UTC. ``value`` is a text, or a datetime that Django parsed."""
         if self._utc:
             if isinstance(value, str):
                 return datetime.fromisoformat(value if value[-1:] == "Z" else value + "Z")

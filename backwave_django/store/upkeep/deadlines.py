@@ -1,4 +1,4 @@
-"""The settle sweep: edges that were left over, and jobs whose deadline has passed."""
+"""The settle sweep, for dependents that no report has settled, and jobs past their deadline."""
 
 from datetime import datetime
 from typing import Final, NamedTuple
@@ -98,7 +98,7 @@ def settle(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
 
 
 def _deleted_parents(session: Session, *, limit: int) -> list[UUID]:
-    """Return jobs that others wait for and that are gone, among the next ``limit`` at most."""
+    """Check the next ``limit`` unsettled edges, and return their parents that were deleted."""
     walk = session.memory(_Walk)
     found = session.executor.fetch(PARENTS, {"after": walk.after, "limit": limit})
     walk.after = found[-1].id if len(found) == limit else _FIRST

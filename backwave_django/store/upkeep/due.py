@@ -88,7 +88,7 @@ class DueSweeps(Struct):
 def find_due_sweeps(
     session: Session, *, by: Sweep | None = None, now: datetime | None
 ) -> PendingSweeps:
-    """Return the pending work at ``now``, or without it at the database's current time."""
+    """Query which sweeps have work at ``now``, which defaults to the database's time."""
     (seen,) = session.executor.fetch(_LOOK, {"now": session.present() if now is None else now})
     seen = seen._replace(clock=session.clock_of(seen.clock))
     last = session.memory(DueSweeps)
@@ -97,6 +97,6 @@ def find_due_sweeps(
 
 
 def find_due_sweep(session: Session, sweep: Sweep, *, now: datetime) -> PendingSweeps:
-    """Return the pending work for ``sweep`` at ``now``, checked a moment ago at most."""
+    """Return which sweeps have work. ``sweep`` may reuse a check from the last second, once."""
     seen = None if session.exact else session.memory(DueSweeps).use(sweep, now=now)
     return seen or find_due_sweeps(session, by=sweep, now=now)

@@ -187,7 +187,7 @@ def _end(
 def _end_lapsed(
     session: Session, leases: Sequence[_Lease], *, fence: Fence, now: datetime
 ) -> tuple[int, datetime]:
-    """End leases as expired, and count their attempts, because their pumps cannot."""
+    """End leases as expired, and count their attempts. Return how many ended, and the clock."""
     about = {"jobs": [lease.job_id for lease in leases]}
     found = session.executor.fetch(_LOST, about) if leases else []
     jobs = {job.id: job for job in found}  # a lease whose job is gone has nothing to end

@@ -19,14 +19,13 @@ from backwave_django.store.sql.steps import in_turn
 
 
 class _Owned(NamedTuple):
-    """A lease of the pump's."""
 
     id: UUID
     cancel_requested: bool
 
 
 class _News(NamedTuple):
-    """The registry's answer. ``drain_requested`` is ``None`` when the pump has no row in it."""
+    """The pump's registry values. ``drain_requested`` is ``None`` if the pump has no row."""
 
     drain_requested: bool | None
     peers: int
@@ -42,7 +41,7 @@ AND (l.pump_id = %(pump)s) IS TRUE
 
 
 def _unless_locked(update: str, rows: str, *, lock: str, then: str = "") -> Statement[Id]:
-    """Return an UPDATE of ``rows`` that skips those which the SELECT ``lock`` cannot lock."""
+    """Return an UPDATE of ``rows`` that skips the rows which the SELECT ``lock`` finds locked."""
     return Statement(
         f"{update} {rows} AND id IN ({lock}){then}",
         Id,
@@ -120,7 +119,7 @@ def heartbeat(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
 
 
 def _exchange_news(session: Session, beat: Beat, *, now: datetime) -> BeatAnswer:
-    """Read stop requests, and store progress and log lines. Without those, write nothing."""
+    """Answer a heartbeat that renews nothing: read stop requests, and store progress and logs."""
     executor, pump = session.executor, {"pump": beat.pump_id}
     requests = dict(executor.fetch(OWNED, pump))
     (news,) = executor.fetch(NEWS, {**pump, "since": now})

@@ -29,7 +29,7 @@ def pumps_of_host(*, using: str, boot_id: str, pid_namespace: str) -> tuple[Host
 
 
 def has_expired_leases(*, using: str, besides: Collection[UUID], now: datetime) -> bool:
-    """Return whether a lease has expired that belongs to none of the pumps ``besides``."""
+    """Return whether any pump other than those in ``besides`` has an expired lease."""
     leases = Lease.objects.using(using).filter(expires_at__lte=now)
     return leases.exclude(pump_id__in=besides).exists()
 
@@ -42,7 +42,7 @@ def held_by(pumps: Collection[UUID], *, using: str) -> list[tuple[str, Any, date
 
 
 def renew_leases_of(pumps: Collection[UUID], *, until: datetime, using: str, now: datetime) -> bool:
-    """Renew the leases of ``pumps`` that have no stop request. Return whether there were any."""
+    """Renew the pumps' leases, except those asked to stop. Return whether any was renewed."""
     leases = Lease.objects.using(using).filter(pump_id__in=pumps, cancel_requested=False)
     if not leases.update(expires_at=until):
         return False

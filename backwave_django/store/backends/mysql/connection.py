@@ -40,7 +40,7 @@ _ALL_ROWS: Final = 2**64 - 1
 
 
 class MySQLValues(TextValues):
-    """MySQL's values. A list is passed as a tuple for ``IN``, or as JSON if named ``list.json``.
+    """Converts values for MySQL. A list becomes a tuple for ``IN``, or JSON for ``name.json``.
 
     The driver returns sums as decimals, so integers are converted.
     """
@@ -50,7 +50,7 @@ class MySQLValues(TextValues):
         self.converters = {**self.converters, int: int}
 
     def bound(self, parameters: Mapping[str, object], names: Sequence[str]) -> Mapping[str, Any]:
-        """Return those of ``parameters`` that a statement ``names``, as the driver wants them."""
+        """Return the ``parameters`` listed in ``names``, converted for the driver."""
         found: dict[str, Any] = {}
         for name in names:
             given, _dot, form = name.partition(".")
@@ -68,7 +68,7 @@ VALUES: Final = MySQLValues()
 
 
 def has_begun(raw: Any) -> bool:
-    """Return whether a connection is in a transaction. The driver does not tell."""
+    """Return whether a connection is in a transaction, by a probe: the driver does not tell."""
     try:
         # The server refuses this inside a transaction. Otherwise the COMMIT takes it back.
         raw.query("SET TRANSACTION READ WRITE")
@@ -80,7 +80,7 @@ def has_begun(raw: Any) -> bool:
 
 @contextmanager
 def one_at_a_time(connection: Any, row: int) -> Iterator[None]:
-    """Let only one session at a time wait to insert ``row``, by holding a named lock in the block.
+    """Hold a named lock in the block, so that one session at a time waits to insert ``row``.
 
     If a row is rolled back or purged, all inserts that wait for it get a lock on its gap, and two
     of them deadlock. A session waits ``_GATE_SECONDS`` at most for the named lock, and then
@@ -114,7 +114,7 @@ def isolation_problem(connection: Any) -> ConfigurationError | None:
 
 
 def whole_seconds(seconds: float) -> int:
-    """Return a timeout as the server takes it."""
+    """Round a timeout up to whole seconds, at least 1, as MySQL requires."""
     return max(math.ceil(seconds), 1)
 
 
@@ -272,7 +272,7 @@ class PartlyCommitted(transaction.TransactionManagementError, GiveUp):
 
 @contextmanager
 def job_transaction(connection: Any, *, durable: bool) -> Iterator[None]:
-    """A transaction that raises if the server has ended it early, and begun another one.
+    """Open a job's transaction, and raise if the server ends it before the block does.
 
     Without this, a job that catches a deadlock would commit only its later writes, and succeed.
     """

@@ -37,7 +37,7 @@ _SERVER: Final = "CONCAT(@@hostname, ':', @@port)"
 class MySQL(Database):
     """MySQL and MariaDB skip rows that are locked, and have neither notifications nor RETURNING.
 
-    They lock each row that a statement reads. So a statement that locks names its index.
+    They lock each row that a locking statement reads. So each such statement names its index.
     """
 
     name = "mysql"
@@ -99,7 +99,7 @@ class MySQL(Database):
     timeouts = {"connect_timeout": 10}
 
     def exact_collation(self, connection: Any) -> str:
-        """Return the collation that a computed text needs to equal only itself."""
+        """Return the collation for exact comparisons of computed texts."""
         return "utf8mb4_nopad_bin" if connection.mysql_is_mariadb else "utf8mb4_0900_bin"
 
     def problem(self, connection: BaseDatabaseWrapper) -> ConfigurationError | None:
@@ -123,7 +123,7 @@ class MySQL(Database):
         return None
 
     def values(self, zone: tzinfo | None) -> Values:  # noqa: ARG002 - it is UTC
-        """Return how values pass through Django's connection."""
+        """Return the converter of values for Django's connection."""
         return VALUES
 
     def open_pump(

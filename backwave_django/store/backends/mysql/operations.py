@@ -1,4 +1,4 @@
-"""MySQL's and MariaDB's own operations. Most exist because these lack PostgreSQL's advisory locks.
+"""Operations for MySQL and MariaDB, mostly to replace PostgreSQL's advisory locks.
 
 The table ``backwave_lock`` stands in for those locks. To lock a limit key, a claim locks one of the
 table's fixed rows. To lock a unique key, an enqueue inserts the key's hash between the fixed rows,
@@ -79,7 +79,7 @@ def _hash(key: str) -> int:
 
 
 def lock_keys(executor: Executor, keys: Collection[str]) -> None:
-    """Lock keys in their order until the transaction ends, waiting for other transactions."""
+    """Lock unique keys in sorted order until the transaction ends, waiting if necessary."""
     ids = [_hash(key) | 1 for key in sorted(keys)]
     # A deadlock ends the caller's transaction, which the store cannot repeat. So enqueues of a
     # single key, which most are, wait their turn.
@@ -92,7 +92,7 @@ def lock_keys(executor: Executor, keys: Collection[str]) -> None:
 
 
 def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> set[str]:
-    """Lock the holder of each key, or the key itself if it is free. Return the keys now safe.
+    """Lock the job that holds each unique key, or else the key itself. Return the locked keys.
 
     A holder that has already run is locked only if ``started`` is true. If a holder changes
     meanwhile, this locks the new one too. On other databases, the enqueue rolls back and tries
@@ -125,7 +125,7 @@ def hold_keys(executor: Executor, keys: Collection[str], *, started: bool) -> se
 
 
 def try_locks(executor: Executor, keys: Sequence[str]) -> set[str]:
-    """Return those limit keys that this transaction has to itself until it ends."""
+    """Try to lock limit keys until the transaction ends. Return the keys that were locked."""
     slots = {key: _hash(key) // _SLOT * _SLOT for key in keys}
     locked = {slot for (slot,) in executor.fetch(_TRY, {"ids": list(slots.values())})}
     if missed := {*slots.values()} - locked:
@@ -139,7 +139,7 @@ def try_locks(executor: Executor, keys: Sequence[str]) -> set[str]:
 def insert(
     session: Session, rows: Sequence[Mapping[str, Any]], *, keyed: bool
 ) -> dict[UUID, datetime]:
-    """Insert rows of jobs. Return the creation time of those whose unique keys were free.
+    """Insert the jobs whose unique keys are free. Return their creation times by ID.
 
     The caller has locked the keys, or the jobs that have passed them on.
     """
@@ -164,13 +164,13 @@ def _insert(columns: tuple[str, ...]) -> Statement[Any]:
 
 
 def _limit_waits(executor: Executor, max_wait: timedelta | None) -> None:
-    """Wait no longer for a lock in a job's transaction, and stay idle no longer in it."""
+    """Limit lock waits and idle time to ``max_wait`` for the rest of a job's transaction."""
     if max_wait is not None:
         executor.execute(_LIMIT_WAITS, {"seconds": whole_seconds(max_wait.total_seconds())})
 
 
 def lock_lease(session: Session, lease_id: UUID, *, max_wait: timedelta | None) -> None:
-    """Lock a lease and its job, for ``max_wait`` at most."""
+    """Lock a lease and its job, waiting up to ``max_wait``."""
     _limit_waits(session.executor, max_wait)
     portable.lock_lease(session, lease_id, max_wait=max_wait)
 

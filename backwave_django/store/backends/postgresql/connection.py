@@ -102,7 +102,7 @@ def _prepare_statements(connection: psycopg.Connection[Any]) -> None:
 
 
 def with_timeout(gen: PQGen[Any], seconds: float) -> PQGen[Any]:
-    """Pass ``gen`` on until the socket has been silent for too long."""
+    """Wrap psycopg's wait generator, and raise if the socket is silent for over ``seconds``."""
     send = gen.send
     try:
         wanted = next(gen)
@@ -282,7 +282,7 @@ class PostgresPump(OwnConnection):
 
 
 def array(items: list[Any]) -> str:
-    """Return a list as PostgreSQL reads it.
+    """Return a list as the text of a PostgreSQL array.
 
     psycopg would call a dumper for each item, which took a quarter of the pump's own time.
     """

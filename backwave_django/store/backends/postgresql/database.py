@@ -90,7 +90,7 @@ class PostgreSQL(Database):
         return raw.info.transaction_status in _BEGUN
 
     def end_session(self, raw: Any) -> None:
-        """Close a driver's connection, and wait a moment for the server's side of it."""
+        """Close a driver's connection, and wait briefly until the server has ended the session."""
         if not raw.closed:
             with socket.socket(fileno=socket.dup(raw.fileno())) as other_end:
                 # Closed here, because Django would give it back to its pool as it is.
@@ -101,16 +101,13 @@ class PostgreSQL(Database):
                         continue
 
     def values(self, zone: tzinfo | None) -> Values:  # noqa: ARG002 - instants know their own
-        """Return how values pass through Django's connection."""
+        """Return the converter of values for Django's connection."""
         return _DJANGOS_VALUES
 
     def open_pump(
         self, using: str, *, application_name: str, lease_duration: timedelta, pooler: bool
     ) -> Executor:
-        """Return a pump's own connection.
-
-        ``pooler`` means that it leads to a transaction pooler.
-        """
+        """Return a pump's own connection. ``pooler`` is true behind a transaction pooler."""
         # This import is late, because a project on SQLite has no psycopg.
         from backwave_django.store.backends.postgresql.connection import PostgresPump  # noqa: PLC0415
 
@@ -123,5 +120,5 @@ class PostgreSQL(Database):
         )
 
     def lock_gathers(self, executor: Executor) -> None:
-        """Take an advisory lock, until the transaction ends."""
+        """Take the advisory lock for ``ctx.gather()``, until the transaction ends."""
         executor.fetch(_LOCK_GATHERS, {})

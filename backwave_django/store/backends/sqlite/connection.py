@@ -41,7 +41,7 @@ class SqlitePump(OwnConnection):
         return self._open().execute(text)
 
     def limit_lock_wait(self, seconds: float | None) -> None:
-        """Wait no longer than this for the write lock, in steps of half a second."""
+        """Limit waits for the write lock to ``seconds``, rounded up to half a second."""
         wait = self._max_wait
         if seconds is not None:
             wait = min(wait, max(math.ceil(seconds * 2), 1) / 2)
@@ -74,7 +74,7 @@ class SqlitePump(OwnConnection):
     def try_many(
         self, statement: Statement[Any], parameters: Sequence[Mapping[str, object]]
     ) -> bool:
-        """Run one statement for each of ``parameters``, unless the write lock stays taken.
+        """Like ``execute_many``, but return false if the write lock is not free within 100 ms.
 
         A job may hold that lock for a long time, and its pump has other things to do.
         """

@@ -11,10 +11,10 @@ from backwave_django.store.sql.values import Values
 
 
 class _IndexedBy(Word):
-    """``{index:name}`` for the job table. The indexes of constraints have other names on SQLite.
+    """The placeholder ``{index:name}``, which on SQLite forces only indexes of the job table.
 
-    Left to itself, SQLite may read all ended jobs. After ``ANALYZE``, it may even build a temporary
-    index of the whole table for each claim.
+    Without it, SQLite may read all ended jobs. After ``ANALYZE``, it may even build a temporary
+    index of the whole table for each claim. The indexes of constraints have other names here.
     """
 
     def __format__(self, argument: str) -> str:
@@ -61,7 +61,7 @@ class SQLite(Database):
     time_limit = staticmethod(time_limits.by_steps)
 
     def values(self, zone: tzinfo | None) -> Values:
-        """Return how values pass through Django's connection, which keeps instants in ``zone``."""
+        """Return the converter of values for Django's connection, whose times are in ``zone``."""
         return sqlite_values(zone)
 
     def open_pump(
