@@ -307,7 +307,6 @@ def _name_refused_field(problem: str, texts: list[str]) -> str:
 
 
 def _offset(instant: datetime, zone: tzinfo) -> timedelta:
-    """Return how far the zone's clocks are ahead of UTC."""
     return instant.astimezone(zone).replace(tzinfo=UTC) - instant
 
 

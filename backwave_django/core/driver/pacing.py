@@ -14,12 +14,13 @@ from backwave_django.core.contract import ClaimAnswer
 
 
 class Resting:
-    """Keeps the pumps of a fleet from all racing for each job.
+    """Keeps idle pumps of the same queues from all polling for each new job.
 
-    A pump that has peers rests once it has lost races, until it finds a job. While it rests, it
-    answers hints and due times only at its next turn. The turns of all peers are spread over one
-    round, so one of them comes soon if the last winner is full or dead. A round lasts no longer
-    than ``interval``, so in a large fleet the turns cost no more than the usual polls.
+    A pump with such peers *rests* after several polls that found nothing, until it finds a job.
+    While it rests, it delays polls for hints and due times until its *turn*, a fixed moment in a
+    repeating round. The peers' turns are spread over the round, so one comes soon if the last
+    winner is full or dead. A round lasts at most ``interval``, so turns cost no more than the usual
+    polls.
     """
 
     def __init__(self, *, interval: timedelta, place: float) -> None:
@@ -42,11 +43,11 @@ class Resting:
         self._losses = 0
 
     def leaves(self, jobs: int) -> bool:
-        """Return whether to leave a hint to the peers. Each further job wakes one more pump."""
+        """Return whether to leave a hint to other pumps. More ``jobs`` wake more pumps."""
         return bool(self) and self._place * self.peers >= jobs - 1
 
     def turn(self, at: datetime) -> datetime:
-        """Return when to poll for a job that is due ``at`` some time."""
+        """Return when to poll for a job that is due ``at``: later, if this pump is resting."""
         if not self:
             return at
         one_round = min(TURN_GAP * (self.peers + 1), self._interval)
@@ -98,13 +99,13 @@ class Pacing:
         self._for_due_time = False
 
     def note_hint(self, *, now: datetime) -> None:
-        """Poll soon, and once more after the window in which senders send no hints."""
+        """Poll soon, and again after ``HINT_WINDOW``, during which senders suppress hints."""
         self._heed(now=now)
         if self.echo_at is None:
             self.echo_at = now + HINT_WINDOW + self._jitter
 
     def leave_hint(self, *, now: datetime) -> None:
-        """Poll at this pump's turn, in case no other pump has taken the job by then."""
+        """Leave a hinted job to other pumps, but poll a little later in case none takes it."""
         self._has_left = True
         self.poll_at = min(self.poll_at, self.resting.turn(now + HINT_WINDOW))
 
@@ -113,14 +114,14 @@ class Pacing:
         self._has_hint = True
 
     def echo(self, *, now: datetime, free: bool) -> None:
-        """Run the follow-up poll of a hint when it is due. A full pool polls when a job ends."""
+        """Schedule a hint's second poll when it is due, if the pool has a ``free`` slot."""
         if self.echo_at is not None and self.echo_at <= now:
             self.echo_at = None
             if free:
                 self._heed(now=now)
 
     def note_claim(self, answer: ClaimAnswer, *, limit: int, now: datetime) -> None:
-        """Record the answer to a claim of ``limit``; the last one of a poll sets the next poll.
+        """Set the time of the next poll from the answer to a claim for ``limit`` jobs.
 
         If the answer is neither short nor full, the store returned early so that its jobs can
         start. The next poll then waits for ``FUNCTIONS_FIRST``.

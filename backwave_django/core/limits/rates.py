@@ -21,7 +21,7 @@ from backwave_django.core.bounds import (
     MAX_RATE_SKEW,
     UNREADABLE_FOR,
 )
-from backwave_django.core.durations import DIGITS, unit_of
+from backwave_django.core.durations import DIGITS, ZERO, unit_of
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.texts import trim
 
@@ -35,7 +35,6 @@ _NAMES: Final = {length: name for name, length in _UNITS.items()}
 _SHAPE: Final = rf"(?ai)({DIGITS})\s*(?:/|per\b)\s*(?:({DIGITS})\s*)?([a-z]+)"
 _HINT: Final = 'use starts and a period: "10/second", "100/minute", "500/hour" or "1/30 seconds"'
 _TICK: Final = timedelta(microseconds=1)
-_ZERO: Final = timedelta(0)
 
 
 class Rate(Struct, frozen=True):
@@ -90,7 +89,7 @@ class Rate(Struct, frozen=True):
     def next_token(self, full_at: datetime | None, *, now: datetime) -> datetime:
         """Return when the next job may start, which is ``now`` if the bucket has a token."""
         wait = self._missing(full_at, now) - (self.number - 1) * self.interval
-        return now + max(wait, _ZERO)
+        return now + max(wait, ZERO)
 
     def taken(self, full_at: datetime | None, count: int, *, now: datetime) -> datetime:
         """Return when the bucket is full again after ``count`` more starts at ``now``."""
@@ -103,7 +102,7 @@ class Rate(Struct, frozen=True):
         would wait too long after a clock was set back, or after the rate was raised.
         """
         if full_at is None or full_at <= now:
-            return _ZERO
+            return ZERO
         return min(full_at - now, self.number * self.interval + MAX_RATE_SKEW)
 
 

@@ -72,10 +72,6 @@ class Window(Struct, frozen=True):
     def __post_init__(self) -> None:
         zone_of(self.timezone)  # raises if there is no such zone
 
-    @property
-    def _zone(self) -> tzinfo:
-        return zone_of(self.timezone)
-
     @classmethod
     def parse(cls, text: object) -> Window:
         """Parse ``text``. Raises ``InvalidOption`` with the valid format."""
@@ -107,10 +103,11 @@ class Window(Struct, frozen=True):
 
     def _near(self, at: datetime, *, days: int) -> Iterator[tuple[datetime, datetime]]:
         """Yield the open spans from two days before ``at`` until ``days`` after it."""
-        today = at.astimezone(self._zone).date()
+        zone = zone_of(self.timezone)
+        today = at.astimezone(zone).date()
         for distance in range(-2, days + 1):
             for span in self.spans:
-                found = span.on(today + distance * _DAY, self._zone)
+                found = span.on(today + distance * _DAY, zone)
                 if found is not None:
                     yield found
 

@@ -40,7 +40,7 @@ def claim(session: Session, request: ClaimRequest, *, now: datetime) -> ClaimAns
 def complete(
     session: Session, request: ClaimRequest, jobs: list[LeasedJob], *, now: datetime
 ) -> ClaimAnswer:
-    """Complete a claim that has leased ``jobs`` from known lanes. Survey if more are wanted.
+    """Finish a claim that has already leased ``jobs``: search all lanes if it needs more.
 
     A full batch is returned immediately, and so are jobs that a hint announced. These run while the
     next claim does the survey.
@@ -66,7 +66,7 @@ def _answer_early(
     now: datetime,
     cursors: Cursors | None = None,
 ) -> ClaimAnswer:
-    """Answer immediately; cursors stay where they are, unless keys or shares had their turn."""
+    """Return the answer for a claim that stops early. Without ``cursors``, they do not move."""
     key, share = cursors or (request.key_cursor, request.share_cursor)
     return ClaimAnswer(
         jobs=tuple(jobs),
@@ -126,7 +126,7 @@ def _full_pass(
 def _review_crowds(
     session: Session, request: ClaimRequest, seen: Survey, *, now: datetime
 ) -> datetime | None:
-    """Keep the crowds whose common keys have no room. Return when the first may have some."""
+    """Remember the crowds whose shared limit is full. Return when the first may have room."""
     crowds = session.memory(Crowds)
     suspects = crowds.suspects(request.queues, seen.lanes if seen.reached.key else ())
     if not suspects:
@@ -144,7 +144,7 @@ def _review_crowds(
 
 
 def _cursors(seen: Survey, served: Cursors, *, full: bool) -> Cursors:
-    """Return the next cursors. Unless the claim is full, all surveyed lanes had their turn."""
+    """Return where the next claim begins: after the last lane served, or else surveyed."""
     if full:
         return served
     return Cursors(seen.reached.key or served.key, seen.reached.share or served.share)
@@ -153,7 +153,7 @@ def _cursors(seen: Survey, served: Cursors, *, full: bool) -> Cursors:
 def _next_due(
     session: Session, request: ClaimRequest, seen: Survey, *, now: datetime
 ) -> datetime | None:
-    """Return when to look again. Jobs that only a rate withholds are due with its next token."""
+    """Return when to claim again. Jobs stopped only by a rate are due at its next token."""
     due = seen.due(now=now)
     held_back = due and seen.is_held_back(now=now)
     tokens = next_tokens(session, request, due, now=now) if held_back else {}

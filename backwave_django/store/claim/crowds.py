@@ -21,9 +21,10 @@ _MAX_CURSORS: Final = 1_000
 
 
 class Crowds(Struct):
-    """The crowds that one pump knows, each with its queue.
+    """The crowds that one pump knows: large families of limit keys behind one full limit.
 
-    The next sample begins after the key in ``cursors``. The last one ended at the key in ``ends``.
+    Each crowd is a queue and a family. Its next sample begins after the key in ``cursors``, and its
+    last sample ended at the key in ``ends``.
     """
 
     known: set[tuple[str, Family]] = field(default_factory=set)
@@ -36,7 +37,7 @@ class Crowds(Struct):
         return {family: self.cursors.get((queue, family), family.low) for family in families}
 
     def suspects(self, queues: Sequence[str], lanes: Iterable[Lane]) -> set[tuple[str, Family]]:
-        """Return the known crowds of ``queues``, and families with more ``lanes`` than a sample."""
+        """Return the known crowds of ``queues``, and each family with over ``SAMPLE`` lanes."""
         found = [(lane.queue, family_of(lane.key)) for lane in lanes if lane.key and not lane.share]
         large = {(q, f) for q, f in set(found) if f and found.count((q, f)) > SAMPLE}
         room = max(0, _MAX_CROWDS - len(self.known))

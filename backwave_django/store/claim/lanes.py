@@ -31,7 +31,7 @@ _LOWEST: Final = (datetime(1, 1, 1, tzinfo=UTC), UUID(int=0))
 
 
 class Cursors(NamedTuple):
-    """The limit key and the share after which a claim begins, so that all get their turn."""
+    """The limit key and the share that were served last. The next claim begins after them."""
 
     key: str
     share: str
@@ -64,7 +64,7 @@ class Survey(NamedTuple):
         return lane.key is None and lane.queue not in self.limited
 
     def is_unlimited(self, lane: Lane) -> bool:
-        """Return whether no cap and no rate can concern ``lane``."""
+        """Return whether no concurrency limit or rate can apply to the jobs of ``lane``."""
         return own_key(lane.key) is None and lane.queue not in self.limited
 
     def due(self, *, now: datetime) -> list[Lane]:
@@ -72,7 +72,7 @@ class Survey(NamedTuple):
         return [lane for lane in self.lanes if lane.first_due is not None and lane.first_due <= now]
 
     def is_held_back(self, *, now: datetime) -> bool:
-        """Return whether all due jobs are in lanes that a cap or a rate may concern."""
+        """Return whether a concurrency limit or a rate may apply to every due job."""
         return not any(map(self.is_unlimited, self.due(now=now)))
 
     def next_due(self, tokens: Mapping[Lane, datetime], *, now: datetime) -> datetime | None:
@@ -117,7 +117,7 @@ class LaneMemory(Struct):
         return sorted(lanes, key=lambda lane: (queues.index(lane.queue), lane.priority))
 
     def learn(self, queues: Sequence[str], seen: Survey, *, now: datetime) -> None:
-        """Record a survey: these are the lanes of ``queues`` now, and no floor is known."""
+        """Remember the lanes that a survey has found, and forget the last claimed rows."""
         plain = not seen.limited and all(map(seen.is_plain, seen.lanes))
         self.queues = frozenset(queues if plain else ())
         self.floors = {(lane.queue, lane.priority): _LOWEST for lane in seen.lanes}
@@ -125,16 +125,12 @@ class LaneMemory(Struct):
         self.trusted_until = now + max(TRUST_FOR, PASS_SHARE * seen.cost)
 
     def floor(self, lane: Lane) -> tuple[datetime, UUID]:
-        """Return the last claimed row of ``lane``, or something below all rows."""
+        """Return the due time and ID of the last job claimed in ``lane``, or a lower bound."""
         return self.floors.get((lane.queue, lane.priority), _LOWEST)
-
-    def claimed(self, last: Mapping[tuple[str, int], tuple[datetime, UUID]]) -> None:
-        """Remember the last claimed row of each lane."""
-        self.floors.update(last)
 
 
 def known_lanes(session: Session, request: ClaimRequest, *, now: datetime) -> list[Lane]:
-    """Return the lanes in which a claim may look without a survey."""
+    """Return the lanes remembered from the last survey, or none if a new survey is needed."""
     if session.exact or request.limit < 1:
         return []
     return session.memory(LaneMemory).known(request.queues, request.hinted, now=now)

@@ -62,7 +62,7 @@ def lease_rows(
 
 
 class _Read(NamedTuple):
-    """A job to be leased, and the numbers that were set for it alone."""
+    """A job to be leased, and the retry options that were set for this job alone."""
 
     job: LeasedJob
     own_retry: str | None

@@ -53,7 +53,7 @@ class _Chosen(NamedTuple):
 
 
 class _Use(NamedTuple):
-    """A count of leases, or the instant in a key's bucket, hold or reservation."""
+    """One use of a key: its number of leases, or the time in its bucket, hold or reservation."""
 
     kind: str
     key: str
@@ -62,7 +62,7 @@ class _Use(NamedTuple):
 
 
 class _UseOrChosen(NamedTuple):
-    """A ``_Use``, or a chosen limit with its number in ``running``."""
+    """A ``_Use``, or an operator's limit, whose number is then in ``running``."""
 
     kind: str
     key: str
@@ -128,7 +128,7 @@ _NO_WAITS_FOR: Final = timedelta(seconds=10)
 
 
 class Looks(Struct):
-    """What a connection remembers of its looks at limits."""
+    """The results of a session's recent checks of limits."""
 
     #: The lanes in which the current claim has found no room, and their measured keys.
     stopped: set[Lane] = field(default_factory=set)
@@ -193,7 +193,7 @@ def _lease_with(
 
 
 def look(session: Session, request: ClaimRequest, lanes: Sequence[Lane], *, now: datetime) -> Rooms:
-    """Measure the keys of ``lanes`` without locks. If no job can start, let them reserve places."""
+    """Return the free capacity of the lanes' keys, unlocked. Reserve places if all are full."""
     rooms = _measure_all(session, request.declared, lanes, now=now)
     is_stopped = not any(most_of(rooms, lane, 1) for lane in lanes)
     if is_stopped and reserve(session, request, rooms, lanes, now=now):
@@ -211,7 +211,7 @@ class Locks(Struct):
     busy: set[str] = field(default_factory=set)
 
     def take(self, lanes: Iterable[Lane]) -> None:
-        """Try to lock the limited keys of ``lanes``, then count again."""
+        """Try to lock the limited keys of ``lanes``, and count their free places again."""
         rooms = self.rooms
         keys = {key for lane in lanes for key in _keys(lane) if key in rooms}
         keys = {key for key in keys - self.locked.keys() - self.busy if rooms[key].cap != UNLIMITED}
@@ -226,7 +226,7 @@ class Locks(Struct):
         return most_of(self.rooms, lane, wanted) if self.busy.isdisjoint(_keys(lane)) else 0
 
     def settle(self, request: ClaimRequest, lanes: Iterable[Lane], started: set[Lane]) -> None:
-        """Store what the ``started`` lanes have used, and let the stopped ones reserve places."""
+        """Store the tokens that ``started`` lanes took, and reserve places for stopped lanes."""
         session, now = self.session, self.now
         spent = [
             {"key": key, "full_at": room.cap.rate.taken(room.full_at, room.taken, now=now)}
@@ -245,7 +245,7 @@ class Locks(Struct):
 def next_tokens(
     session: Session, request: ClaimRequest, lanes: Sequence[Lane], *, now: datetime
 ) -> dict[Lane, datetime]:
-    """Return when rates and holds let the next job of each lane start: ``now`` if they do."""
+    """Return, for each lane, when its rates and holds let a job start. That may be ``now``."""
     looks = session.memory(Looks)
     is_measured = looks.stopped.issuperset(lanes)
     rooms = looks.rooms if is_measured else _measure_all(session, request.declared, lanes, now=now)
@@ -260,7 +260,7 @@ def next_tokens(
 def return_tokens(
     session: Session, declared: Declared, job: LeasedJob, *, claimed_at: datetime, now: datetime
 ) -> bool:
-    """Give back the tokens of a job that will not start. Return false if a claim has their keys.
+    """Refund the rate tokens of a job that will not start. Return false if a key is locked.
 
     The buckets may have filled since ``claimed_at``, so that time is not given back.
     """
@@ -284,7 +284,7 @@ def _keys(lane: Lane) -> tuple[str, ...]:
 def _measure_all(
     session: Session, declared: Declared, lanes: Sequence[Lane], *, now: datetime
 ) -> Rooms:
-    """Return measured ``rooms_of``: in one statement, unless a queue's limit is new."""
+    """Return the limits and free places of the lanes' keys, mostly in one statement."""
     keys = sorted({key for lane in lanes for key in _keys(lane)})
     limited = session.memory(Looks).queues
     expected = [key for key in keys if key in limited or queue_of(key) is None]
@@ -301,7 +301,7 @@ def _measure_all(
 def rooms_of(
     session: Session, declared: Declared, lanes: Sequence[Lane], rows: list[_Chosen] | None = None
 ) -> Rooms:
-    """Return the limit keys and the limited queues of ``lanes``. Their use is not known yet."""
+    """Return a ``Room`` for each limit key and limited queue of ``lanes``, not yet measured."""
     keys = sorted({key for lane in lanes for key in _keys(lane)})
     if rows is None:
         rows = session.executor.fetch(_CHOSEN, {"all_keys": keys})
@@ -338,7 +338,7 @@ def _parameters(keys: Iterable[str], *, rated: list[str]) -> dict[str, object]:
 def measure(
     session: Session, rooms: Rooms, *, now: datetime, rows: list[_Use] | None = None
 ) -> None:
-    """Count the leases of each key, and read its bucket, its hold and its reservation."""
+    """Update each ``Room`` from its key's running jobs, bucket, hold and reservation."""
     if not rooms:
         return
     if rows is None:
@@ -361,7 +361,7 @@ def measure(
 
 
 def most_of(rooms: Mapping[str, Room], lane: Lane, wanted: int) -> int:
-    """Return for how many jobs of ``lane`` its limits have room, at most ``wanted``."""
+    """Return how many jobs of ``lane`` fit under its limits, at most ``wanted``."""
     free = (rooms[key].free_for(lane.key, lane.priority) for key in _keys(lane) if key in rooms)
     return min((wanted, *free))
 

@@ -1,4 +1,4 @@
-"""A claim on MySQL without a survey, which there takes a round trip for each lane."""
+"""A claim on MySQL from remembered lanes, because a survey costs a round trip for each lane."""
 
 from datetime import datetime
 
@@ -13,7 +13,7 @@ from backwave_django.store.sql.session import Session
 def claim_known(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> list[LeasedJob] | None:
-    """Lease due jobs of the lanes that the last survey saw, unless an operator holds them back."""
+    """Lease due jobs from the last survey's lanes, unless their queue is paused or limited."""
     lanes = known_lanes(session, request, now=now)
     if not lanes:
         return None

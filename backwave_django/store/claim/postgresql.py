@@ -14,7 +14,6 @@ from uuid import UUID
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Outcome
-from backwave_django.core.lifecycle.retries import RetryTable
 from backwave_django.store.claim.lanes import LaneMemory, known_lanes
 from backwave_django.store.report.postgresql import read_applied, report_query
 from backwave_django.store.report.unroutable import LeftToOthers
@@ -25,7 +24,7 @@ from backwave_django.store.sql.statements import Statement
 
 
 class ClaimedRow(NamedTuple):
-    """A leased job, and the clock when it was."""
+    """A leased job, and the database's time when it was leased."""
 
     job: LeasedJob
     clock: datetime
@@ -89,7 +88,7 @@ LEASE: Final = Statement(_PICKED + _LEASE, ClaimedRow)
 def claim_known(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> list[LeasedJob] | None:
-    """Lease due jobs of the lanes that the last survey saw, if it can be trusted."""
+    """Lease due jobs from the last survey's lanes. Return ``None`` if that survey is too old."""
     lanes = known_lanes(session, request, now=now)
     return claim(session, request, lanes, request.size, now=now) if lanes else None
 
@@ -97,7 +96,7 @@ def claim_known(
 def claim(
     session: Session, request: ClaimRequest, lanes: Sequence[Lane], limit: int, *, now: datetime
 ) -> list[LeasedJob]:
-    """Lease at most ``limit`` due jobs of ``lanes``, as far as nothing limits them."""
+    """Lease up to ``limit`` due jobs of ``lanes``, skipping paused and limited queues."""
     query = claim_query(session, request, lanes, limit, now=now)
     return _read_leased_jobs(session, session.executor.fetch(*query))
 
@@ -146,9 +145,9 @@ def turn(
 
 
 def _read_leased_jobs(session: Session, rows: Sequence[ClaimedRow]) -> list[LeasedJob]:
-    """Return the jobs of claimed rows, and remember the last of each lane: they come in order."""
+    """Return the claimed jobs, and remember each lane's last job, where the next claim starts."""
     last = {(job.queue, job.priority): (job.due_at, job.job_id) for job, _clock in rows}
-    session.memory(LaneMemory).claimed(last)
+    session.memory(LaneMemory).floors.update(last)
     if rows:
         session.clock_of(rows[-1].clock)
     return [row.job for row in rows]
@@ -156,19 +155,15 @@ def _read_leased_jobs(session: Session, rows: Sequence[ClaimedRow]) -> list[Leas
 
 def _lease_parameters(request: ClaimRequest, *, now: datetime) -> dict[str, Any]:
     """Return the values of ``_LEASE``. Empty ones are NULL, which the server need not parse."""
+    own = request.retries.own
     return {
         "now": now,
         "expires": now + request.lease_duration,
         "pump": request.pump_id,
         "retry": request.retries.default.encode(),
-        "own": _own_policies(request.retries) if request.retries.own else None,
+        "own": _as_json(tuple((name, own[name].encode()) for name in own)) if own else None,
         "once": list(request.retries.at_most_once) or None,
     }
-
-
-def _own_policies(table: RetryTable) -> str:
-    """Return the policies of single job types as one JSON text."""
-    return _as_json(tuple((name, policy.encode()) for name, policy in table.own.items()))
 
 
 @lru_cache(maxsize=64)

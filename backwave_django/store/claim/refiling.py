@@ -1,4 +1,4 @@
-"""New limit keys for stored jobs, whose type has got its limit after their enqueue."""
+"""Updates the limit keys of stored jobs, when their job type got a limit after their enqueue."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
@@ -11,7 +11,7 @@ from backwave_django.store.sql.steps import lock_found
 
 
 class Neighbour(NamedTuple):
-    """A scheduled job in the same lane as another."""
+    """A scheduled job with the same queue, priority and limit key as a claimed job."""
 
     id: UUID
     wire_name: str

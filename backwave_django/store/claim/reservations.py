@@ -21,7 +21,7 @@ from backwave_django.store.sql.statements import Statement
 
 
 class _Row(NamedTuple):
-    """``first_due`` is ``None`` if the jobs that reserved the place have left their lane."""
+    """A stored reservation. ``first_due`` is ``None`` if none of its jobs is due any more."""
 
     key: str
     priority: int
@@ -89,7 +89,7 @@ def reserving_lanes(session: Session, queues: Sequence[str], *, now: datetime) -
 def use_reservations(
     session: Session, locked: Mapping[str, Room], started: Collection[Lane], *, now: datetime
 ) -> None:
-    """End the reservations of lanes that have started a job, and note when they had their turn."""
+    """End the reservations of the lanes that have started a job, and record when they did."""
     owners = {lane.key for lane in started}
     used = {
         key: room.reservation.waiter.limit_key

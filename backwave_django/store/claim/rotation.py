@@ -12,9 +12,9 @@ from msgspec import Struct
 
 
 class Rotation(Struct):
-    """One round that has found no job. Nothing in it is needed for correctness.
+    """A series of empty claims over all limit keys and shares. Correctness does not need it.
 
-    Limit keys and shares have a cursor each. The round is over when both have come full circle.
+    Limit keys and shares have a cursor each. The round is over when both are back at their start.
     """
 
     queues: frozenset[str] = frozenset()
@@ -64,7 +64,7 @@ def _is_further(name: str, other: str, *, after: str) -> bool:
 
 
 def in_round(name: str, *, after: str) -> tuple[bool, str]:
-    """Return where a limit key or a share stands in a round that begins after ``after``."""
+    """Return a sort key for a limit key or share that puts the names after ``after`` first."""
     # The name of a share alone stands for its end, behind all of its limit keys.
     name, after = _end_of(name), _end_of(after)
     return name <= after, name

@@ -77,9 +77,9 @@ def take_turns(
     cursors: Cursors,
     now: datetime,
 ) -> tuple[list[LeasedJob], Cursors]:
-    """Lease at most ``limit`` due jobs of one queue and priority, one of each share in turn.
+    """Lease up to ``limit`` due jobs of one queue and priority, one from each share in turn.
 
-    Return them with the share that was served last. ``lanes`` are in the order of the turns.
+    Return the jobs, and the limit key and share served last. ``lanes`` must be in serving order.
     """
     rooms = look(session, request, lanes, now=now)
     shares: dict[str, list[Lane]] = {}
@@ -91,7 +91,7 @@ def take_turns(
     with session.executor.transaction():
         at_once = -(-limit // len(shares))
         locks = Locks(session, rooms, now)
-        turns = _Turns(session=session, request=request, locks=locks, now=now, at_once=at_once)
+        turns = _Turns(request=request, locks=locks, at_once=at_once)
         last = session.memory(_LastServed)
         order = last.order(request.pump_id, shares)
         lines = {share: _in_order(share, shares[share], now=now) for share in order}
@@ -107,7 +107,7 @@ def take_turns(
 
 
 def _in_order(share: str, lanes: list[Lane], *, now: datetime) -> list[Lane]:
-    """Return the lanes of one share: the limit key whose first job is due longest goes first.
+    """Sort the lanes of one share, so that the limit key with the longest due job goes first.
 
     Lanes without a share keep their order: first the one without a limit key, then key by key.
     """
@@ -119,10 +119,8 @@ def _in_order(share: str, lanes: list[Lane], *, now: datetime) -> list[Lane]:
 class _Turns(Struct, kw_only=True):
     """One claim's rotation over the shares. It locks ``at_once`` jobs of a lane at a time."""
 
-    session: Session
     request: ClaimRequest
     locks: Locks
-    now: datetime
     at_once: int
     _jobs: dict[Lane, Iterator[UUID]] = field(default_factory=dict)
 
@@ -156,7 +154,7 @@ class _Turns(Struct, kw_only=True):
         known: set[UUID] = set()
         while True:
             wanted = len(known) + self.at_once
-            found = candidates(self.session, self.request, lane, wanted, now=self.now)
+            found = candidates(self.locks.session, self.request, lane, wanted, now=self.locks.now)
             # Jobs that were committed meanwhile may stand between those that are known.
             fresh = [job_id for job_id in found if job_id not in known]
             yield from fresh

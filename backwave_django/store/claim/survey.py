@@ -213,7 +213,7 @@ def survey(
     cursors: Cursors,
     now: datetime,
 ) -> Survey:
-    """Look at all lanes of ``queues`` that are neither paused nor closed.
+    """Return the lanes with scheduled jobs in ``queues``, except in paused or closed queues.
 
     This takes one statement, plus about two for each queue with limit keys, and two for each queue
     with shares.
@@ -270,7 +270,7 @@ def survey(
 def _reserving_besides(
     session: Session, lanes: Sequence[Lane], queues: Sequence[str], *, now: datetime
 ) -> list[Lane]:
-    """Return other lanes that have reserved a place, which would stand idle until their turn."""
+    """Return the lanes with a reservation that ``lanes`` omits, so that no place stays idle."""
     listed = {lane._replace(first_due=None) for lane in lanes}
     reserving = reserving_lanes(session, queues, now=now)
     return [lane for lane in reserving if lane._replace(first_due=None) not in listed]
@@ -340,7 +340,7 @@ def _last_complete(names: Sequence[str]) -> list[str]:
 
 
 def _first(reached: Sequence[str], *, after: str) -> str:
-    """Return where the first queue stopped. Later names were not surveyed in every queue."""
+    """Return the earliest point at which a queue's survey stopped, where the next must begin."""
     return min(reached, key=lambda name: in_round(name, after=after), default="")
 
 
@@ -373,7 +373,7 @@ def _rotation(
     cursor: str,
     key: str = "",
 ) -> list[list[Lane]]:
-    """Return the lanes after the cursor, and those up to it if there is room for more."""
+    """Return each statement's lanes, up to one more than ``MAX_KEYS_PER_CLAIM`` in total."""
     found: list[list[Lane]] = []
     left = MAX_KEYS_PER_CLAIM + 1
     for statement in statements:

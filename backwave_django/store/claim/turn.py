@@ -33,7 +33,7 @@ def turn(
 def _report_and_claim(
     session: Session, outcomes: Sequence[Outcome], request: ClaimRequest, *, now: datetime
 ) -> tuple[ReportAnswer, list[LeasedJob]] | None:
-    """Do both at one commit. Return ``None`` if that is impossible, or a row must be isolated."""
+    """Report and claim in one transaction. Return ``None`` if they must run separately."""
     once = len({outcome.lease_id for outcome in outcomes}) == len(outcomes)
     # Unroutable and snoozed jobs, and holds, need statements of their own.
     plain = all(

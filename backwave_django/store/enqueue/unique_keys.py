@@ -48,8 +48,6 @@ class _Live(NamedTuple):
 
 
 class _Terminal(NamedTuple):
-    """An ended job with a unique key."""
-
     unique_key: str
     id: UUID
     state: JobState

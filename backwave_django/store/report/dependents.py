@@ -40,8 +40,6 @@ class _Edge(NamedTuple):
 
 
 class _Child(NamedTuple):
-    """A child job that this transaction has locked."""
-
     id: UUID
     state: JobState
     pending_parents: int

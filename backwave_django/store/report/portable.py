@@ -104,7 +104,9 @@ def apply(
             for lease_id, change in changes.items()
             if held[lease_id].is_waited_for and change["terminal_at"] is not None
         }
-        there = _still_there(session, [o.lease_id for o in outcomes if o.lease_id not in held])
+        # A lease that still exists is locked by another transaction, or does not meet the fence.
+        missed = [outcome.lease_id for outcome in outcomes if outcome.lease_id not in held]
+        there = {row.id for row in executor.fetch(_THERE, {"leases": missed})} if missed else ()
     return [
         Applied(
             outcome.job_id,
@@ -152,13 +154,6 @@ def _change(outcome: Outcome, held: Held, *, fence: Fence, now: datetime) -> dic
 def _merge_tags(tags: str, more: str | None) -> str:
     """Merge a JSON object into stored tags; new values win."""
     return tags if more is None else json.dumps({**object_in(json.loads(tags)), **json.loads(more)})
-
-
-def _still_there(session: Session, leases: Sequence[UUID]) -> set[UUID]:
-    """Return the leases that still exist: locked by another transaction, or not expired."""
-    if not leases:
-        return set()
-    return {row.id for row in session.executor.fetch(_THERE, {"leases": list(leases)})}
 
 
 def _to_reported(

@@ -12,8 +12,6 @@ from backwave_django.store.sql.steps import in_turn, unless_taken
 
 
 class _Stored(NamedTuple):
-    """A schedule as the table has it, column by column."""
-
     name: str
     cron: str | None
     every_seconds: float | None

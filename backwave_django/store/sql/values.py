@@ -129,12 +129,7 @@ def row_maker(
         for place, kind in enumerate(kinds.values())
         if (convert := _converter(kind, converters)) is not None
     ]
-    return _add_conversions(make, found) if found else make
 
-
-def _add_conversions(
-    make: Callable[[Sequence[Any]], R], found: Sequence[tuple[int, Converter]]
-) -> Callable[[Sequence[Any]], R]:
     def converted(row: Sequence[Any]) -> R:
         values = list(row)
         for place, convert in found:
@@ -142,7 +137,7 @@ def _add_conversions(
                 values[place] = convert(values[place])
         return make(values)
 
-    return converted
+    return converted if found else make
 
 
 def _make_of(rows: type[R]) -> Callable[[Sequence[Any]], R]:

@@ -151,7 +151,9 @@ def dispose(session: Session, *, pumps: Sequence[UUID], now: datetime) -> SweepA
 def expire_leases(session: Session, *, limit: int, now: datetime) -> SweepAnswer:
     """End expired leases, and reschedule leased jobs without one; see ``Store.expire_leases``."""
     seen = find_due_sweep(session, Sweep.EXPIRE, now=now)
-    deleted = _delete_jobless(session, limit=limit) if seen.jobless else 0
+    deleted = len(session.executor.fetch(JOBLESS, {"limit": limit})) if seen.jobless else 0
+    if deleted:
+        announce_any(session)  # The leases of deleted jobs have freed places under limits.
     if not (seen.lapsed or seen.orphaned):
         return SweepAnswer(count=deleted, full=deleted >= limit, clock=seen.clock)
     running = running_pumps(session, now=now)
@@ -163,14 +165,6 @@ def expire_leases(session: Session, *, limit: int, now: datetime) -> SweepAnswer
     if seen.orphaned and len(lapsed) < limit:
         count += _put_back(session, limit=limit - len(lapsed), now=now)
     return SweepAnswer(count=count + deleted, full=limit in {count, deleted}, clock=clock)
-
-
-def _delete_jobless(session: Session, *, limit: int) -> int:
-    """Delete the leases of deleted jobs, which frees their places under limits."""
-    count = len(session.executor.fetch(JOBLESS, {"limit": limit}))
-    if count:
-        announce_any(session)
-    return count
 
 
 def _end(

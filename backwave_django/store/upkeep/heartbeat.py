@@ -19,7 +19,6 @@ from backwave_django.store.sql.steps import in_turn
 
 
 class _Owned(NamedTuple):
-
     id: UUID
     cancel_requested: bool
 

@@ -20,7 +20,7 @@ from backwave_django.store.sql.steps import SkipScan, delete_found, delete_where
 
 
 class _Oldest(NamedTuple):
-    """The oldest record of a ``kind``, which is a setting of the retention."""
+    """The time of the oldest row of one ``kind``, which names a retention setting."""
 
     kind: str
     queue: str
@@ -125,7 +125,7 @@ _LOCK: Final = Statement(
 
 
 class _Need(NamedTuple):
-    """A job ``id`` that needs a job or a workflow if it runs."""
+    """The job ``id`` needs the job or workflow ``needed``, if it runs or is requeued."""
 
     needed: UUID
     id: UUID
@@ -247,7 +247,7 @@ _FAILURES: Final = delete_where(
 
 
 class _Old(NamedTuple):
-    """A ``kind`` of rows, named by its retention setting, with some older than ``horizon``."""
+    """A ``kind`` of rows, named as its retention setting, that has rows before ``horizon``."""
 
     kind: str
     queue: str
@@ -310,7 +310,7 @@ def _forget_failures(session: Session, *, now: datetime) -> None:
 
 
 def _purge_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime) -> tuple[int, int]:
-    """Return how many jobs were deleted, and how many are kept one more day for other jobs."""
+    """Delete old jobs. Return how many, and how many stay another day as other jobs need them."""
     found: list[_Past] = []
     for state, queue, horizon in old:
         parameters = {"state": state, "queue": queue, "horizon": horizon, "limit": limit}
@@ -326,7 +326,7 @@ def _purge_jobs(session: Session, old: list[_Old], *, limit: int, now: datetime)
 
 
 def _find_needed(session: Session, jobs: Sequence[EndedJob], *, now: datetime) -> set[UUID]:
-    """Return the jobs that another one needs, which is unfinished or may still be requeued."""
+    """Return the ``jobs`` that an unfinished or requeueable job still needs."""
     needed, seen, rows = set[UUID](), set[UUID](), list[_Need]()
     left, fetch = {key for job in jobs for key in job if key}, session.executor.fetch
     for _ in range(GENERATIONS):

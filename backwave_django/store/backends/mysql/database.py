@@ -126,13 +126,6 @@ class MySQL(Database):
         """Return the converter of values for Django's connection."""
         return VALUES
 
-    def open_pump(
-        self,
-        using: str,
-        *,
-        application_name: str,  # noqa: ARG002 - the driver cannot send it
-        lease_duration: timedelta,
-        pooler: bool,  # noqa: ARG002 - only PostgreSQL has that setting
-    ) -> Executor:
-        """Return a pump's own connection."""
+    def open_pump(self, using: str, *, lease_duration: timedelta, **_unused: object) -> Executor:
+        """Return a pump's own connection. The other options apply only to PostgreSQL."""
         return MySQLPump(using, self, lease_duration=lease_duration)

@@ -103,11 +103,8 @@ class SqlitePump(OwnConnection):
         return connection.execute(reading.colons, self.values.bound(parameters, reading.names))
 
     def _open(self) -> sqlite3.Connection:
-        if self._connection is None:
-            self._connection = self._connect()
-        return self._connection
-
-    def _connect(self) -> sqlite3.Connection:
+        if self._connection is not None:
+            return self._connection
         commands = connections[self.using].settings_dict["OPTIONS"].get("init_command", "")
         # Values are read by hand, and no statement waits past a sixth of the lease, whatever
         # timeout the project's own requests have. The project's commands come last, so that they
@@ -120,4 +117,5 @@ class SqlitePump(OwnConnection):
         connection: sqlite3.Connection = connect_as_django(self.using, options)
         connection.execute(self._busy_timeout())
         connection.row_factory = None
+        self._connection = connection
         return connection

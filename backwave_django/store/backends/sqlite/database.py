@@ -64,13 +64,6 @@ class SQLite(Database):
         """Return the converter of values for Django's connection, whose times are in ``zone``."""
         return sqlite_values(zone)
 
-    def open_pump(
-        self,
-        using: str,
-        *,
-        application_name: str,  # noqa: ARG002 - nobody sees it
-        lease_duration: timedelta,
-        pooler: bool,  # noqa: ARG002 - there is none
-    ) -> Executor:
-        """Return a pump's own connection."""
+    def open_pump(self, using: str, *, lease_duration: timedelta, **_unused: object) -> Executor:
+        """Return a pump's own connection. SQLite has no application names and no poolers."""
         return SqlitePump(using, self, lease_duration=lease_duration)
