@@ -255,7 +255,7 @@ class Store(Protocol):
     def end_wait(
         self, job_id: UUID, name: str | None, *, actor: Actor, now: datetime
     ) -> ActionAnswer:
-        """Let a sleep, or a wait for an event, end at ``now``, and make the job due. Audited.
+        """End a job's sleep or its wait for an event at ``now``, and make the job due. Audited.
 
         ``refused`` unless the job is scheduled, and its last run has that wait. Without a ``name``,
         it must have exactly one such wait. ``conflict`` if the wait is over already.
@@ -321,7 +321,7 @@ class Store(Protocol):
         """
 
     def settle(self, *, limit: int, now: datetime) -> SweepAnswer:
-        """Work through the settle queue, and end scheduled jobs whose deadline has passed.
+        """Settle the dependents of ended jobs, and end scheduled jobs past their deadline.
 
         - One call takes at most ``limit`` entries and ``limit`` jobs, earliest deadlines first.
         - An entry of the settle queue names a parent, and stays until that parent has ended.
@@ -492,7 +492,7 @@ class Store(Protocol):
         """Delete a saved schedule, but not its jobs. ``refused`` if it has another owner."""
 
     def acknowledge_schedule(self, name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
-        """Clear a schedule's ``missed_at``; ``refused`` if it has none. Audited."""
+        """Stop reporting a schedule's skipped run; ``refused`` if it has none. Audited."""
 
     def enqueue_runs(self, decisions: Sequence[Decision], *, now: datetime) -> RunsAnswer:
         """Apply each decision, unless its schedule has changed since the pump read it.
@@ -608,7 +608,7 @@ class ReportAnswer(Struct, frozen=True, kw_only=True):
 
 
 class SweepAnswer(Struct, frozen=True, kw_only=True):
-    """How many rows a maintenance command handled; ``full`` means that more may be left."""
+    """The store's answer to a sweep: ``count`` rows were handled. If ``full``, more may remain."""
 
     count: int
     full: bool

@@ -223,7 +223,7 @@ class Cron(Struct, frozen=True, dict=True):
 
 
 def read_cron(text: str) -> str:
-    """Return a typed expression in the plain form that ``Cron`` takes.
+    """Convert a cron expression, as a user typed it, to the plain form that ``Cron`` takes.
 
     People also write ``@daily``, ``monday``, ``22-2`` and ``1, 15``. Only the plain form is stored,
     because pumps of every release can read it. Raises ``InvalidOption``.
@@ -315,7 +315,7 @@ def _wall(instant: datetime, zone: tzinfo) -> datetime:
 
 
 def first_shown(wall: datetime, zone: tzinfo) -> datetime:
-    """Return the first instant at which clocks show ``wall``, or have just skipped it."""
+    """Return when local clocks first show the time ``wall``, or when they jump over it."""
     first = wall.replace(tzinfo=zone, fold=0).astimezone(UTC)
     if _wall(first, zone) == wall:
         return first

@@ -91,7 +91,7 @@ def stored_duration(seconds: float) -> timedelta:
 
 
 def valid_durations(*, minimum: timedelta = ZERO, maximum: timedelta = MAX_DURATION) -> str:
-    """Return the values that ``as_duration`` accepts, as the end of a sentence."""
+    """Return a phrase for error messages that describes the accepted durations."""
     bounds = f"from {in_words(minimum)} to" if minimum != ABOVE_ZERO else "above 0 s, at most"
     return f"a timedelta or a number of seconds, {bounds} {in_words(maximum)}"
 

@@ -179,7 +179,7 @@ class UnknownJobType(UsageError, LookupError):
 
 
 class UnknownParent(UsageError, LookupError):
-    """A job was to wait for a parent that does not exist.
+    """A new job depends on a parent job that does not exist.
 
     >>> add.options(after="01900000-0000-7000-8000-000000000000").enqueue(1, 2)
     Traceback (most recent call last):
@@ -192,7 +192,7 @@ class UnknownParent(UsageError, LookupError):
 
 
 class InsideTransaction(UsageError):
-    """Something was used that cannot work inside ``transaction.atomic()``.
+    """A call that cannot work in a transaction was made inside ``transaction.atomic()``.
 
     >>> from django.db import transaction
     >>> @backwave.job("nap")

@@ -178,7 +178,7 @@ class GroupSettings(JobDefaults):
 
 
 class StopRule(Struct, frozen=True, kw_only=True):
-    """The rule for when a pump stops by itself. It waits for all jobs that it started.
+    """The conditions on which a pump stops by itself, after its running jobs have ended.
 
     ``when_idle``: once nothing is due and nothing runs. ``once``: after one claim.
     ``max_jobs``: after that many attempts were begun.

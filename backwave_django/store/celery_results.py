@@ -68,7 +68,7 @@ def mark(name: str) -> bool:
 
 
 def delete(name: str) -> None:
-    """Delete a value or mark."""
+    """Delete the value or marker that is stored under ``name``."""
     CeleryValue.objects.using(get_config().database).filter(name=name).delete()
 
 

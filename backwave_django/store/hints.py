@@ -34,9 +34,9 @@ _PRIORITIES: Final = range(MIN_PRIORITY, MAX_PRIORITY + 1)
 
 
 class Hint(NamedTuple):
-    """Something may be due in ``queue`` (``None``: in any) at ``priority``, as callers write it.
+    """A notification that jobs may be due in ``queue`` (``None``: in any) at ``priority``.
 
-    ``cancel`` means instead that a running job may have been asked to stop.
+    A higher priority is more urgent. ``cancel`` means instead that a running job may have to stop.
     """
 
     queue: str | None
@@ -70,9 +70,9 @@ def is_probe(payload: str) -> bool:
 
 @lru_cache(maxsize=256)
 def decode(payload: str) -> Hint:
-    """Return the hint that ``encode`` wrote; for anything else, a hint that names no queue.
+    """Parse the payload of a NOTIFY. An invalid payload gives a hint for all queues.
 
-    Any role of the database may notify, so this takes every text.
+    Any database role may send a NOTIFY, so this accepts every text.
     """
     try:
         fields = json.loads(payload)
@@ -123,7 +123,7 @@ class Hub:
                 logger.exception("a listener for notifications failed on %r", hint)
 
     def may_send(self, using: str, hint: Hint) -> bool:
-        """Return whether no hint for the same queue of ``using`` went out a moment ago."""
+        """Return whether to send ``hint``: not if one for its queue went out a moment ago."""
         sent_at = self._sent.get((using, hint.queue))
         return (
             hint.cancel or sent_at is None or self._clock() - sent_at >= HINT_WINDOW.total_seconds()
@@ -139,9 +139,10 @@ hub: Final = Hub()
 
 
 def announce(session: Session, lanes: Iterable[tuple[str, int]]) -> None:
-    """Notify pumps after the commit that a job is due in ``lanes``.
+    """Notify pumps after the commit that jobs are due.
 
-    Lanes are queues with priorities as callers write them, one for each job.
+    ``lanes`` has one pair of queue and priority for each job, and higher priorities are more
+    urgent.
     """
     hints = [Hint(queue, priority) for queue, priority in lanes]
     if hints and session.hints:
@@ -161,7 +162,7 @@ def announce_cancel(session: Session) -> None:
 
 
 class _Announcement:
-    """Hints to be sent when their transaction commits; more may join until then."""
+    """A commit callback that sends hints. More hints may be added until the commit."""
 
     def __init__(self, session: Session, hints: list[Hint]) -> None:
         self._session = session

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class DjangoExecutor(Executor):
-    """Django's connection of the calling thread, in whatever transaction the caller has begun."""
+    """Runs statements on the thread's Django connection, inside any open transaction."""
 
     guards_statements = True
 
@@ -44,7 +44,7 @@ class DjangoExecutor(Executor):
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        """A transaction, or a savepoint in the caller's."""
+        """Open a transaction, or a savepoint inside the caller's transaction."""
         is_ours = connections[self.using].get_autocommit()
         with _with_write_lock(self, transaction.atomic(using=self.using)):
             if is_ours and self.database.read_committed is not None:
@@ -98,7 +98,7 @@ class DjangoExecutor(Executor):
             callback()
 
     def last_commit_callback(self) -> Callable[[], object] | None:
-        """Return the last callback of this transaction, if no savepoint lies in between."""
+        """Return the last ``on_commit`` callback, if it belongs to the current savepoint."""
         wrapper = connections[self.using]
         if not wrapper.run_on_commit:
             return None

@@ -36,7 +36,7 @@ class Batching:
         self._reserve = 0
 
     def note_started(self, jobs: tuple[LeasedJob, ...]) -> None:
-        """Note the ``at_most_once`` jobs, including those in a process of their own."""
+        """Remember which started jobs are ``at_most_once``, because those forbid any delay."""
         self._at_most_once.update([job.lease_id for job in jobs if job.at_most_once])
 
     def hold_back(self, jobs: list[LeasedJob], *, now: datetime) -> dict[UUID, int]:

@@ -96,7 +96,7 @@ class LoadDueSchedules(Struct, frozen=True, kw_only=True):
 
 
 class EnqueueRuns(Struct, frozen=True, kw_only=True):
-    """Apply decisions about schedules. Answered by ``RunsEnqueued``."""
+    """Enqueue or skip the due runs of schedules, as decided. Answered by ``RunsEnqueued``."""
 
     decisions: tuple[Decision, ...]
 

@@ -26,7 +26,7 @@ class Ticked(Struct, frozen=True, kw_only=True):
 
 
 class InboxEmpty(Struct, frozen=True, kw_only=True):
-    """No other event is waiting, and no round trip is in flight."""
+    """No other event is waiting for the driver, and no store command is unanswered."""
 
 
 class DueHinted(Struct, frozen=True, kw_only=True):
@@ -95,7 +95,7 @@ class AttemptOutputRefused(FunctionEnded, frozen=True, kw_only=True):
 
 
 class AttemptCancelled(FunctionEnded, frozen=True, kw_only=True):
-    """The job function raised ``Cancelled``. The meaning depends on the signal that it received."""
+    """The job function raised ``Cancelled``. The outcome depends on why it was asked to stop."""
 
 
 class AttemptSnoozed(FunctionEnded, frozen=True, kw_only=True):
@@ -154,7 +154,7 @@ class AttemptLost(Struct, frozen=True, kw_only=True):
 
 
 class AttemptBegan(Struct, frozen=True, kw_only=True):
-    """An attempt's own process, or a held-back job, has started. Its timeout runs from then on."""
+    """A job has started after waiting for a thread or its own process. Its timeout starts too."""
 
     lease_id: UUID
     #: ``None`` means now.
@@ -181,7 +181,7 @@ class ProgressSaved(Struct, frozen=True, kw_only=True):
 
 
 class AttemptsEnded(Struct, frozen=True):
-    """Several attempts ended, in this order, before the driver received the first end."""
+    """The ends of several attempts that arrived together, in the order in which they ended."""
 
     ends: tuple[AttemptEnded, ...]
 

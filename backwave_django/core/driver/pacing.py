@@ -35,7 +35,7 @@ class Resting:
         return self.peers > 0 and self._losses >= VAIN_POLLS
 
     def note_poll(self, *, was_prompted: bool) -> None:
-        """Count a poll for a hint or a due time as a lost race, unless ``note_win`` follows."""
+        """Count a poll as empty if a hint or a due time caused it. ``note_win`` resets the count."""
         self._losses += was_prompted
 
     def note_win(self) -> None:
@@ -90,7 +90,7 @@ class Pacing:
         self._asked = True
 
     def note_poll(self, *, now: datetime, leaving: bool = False) -> None:
-        """Record that a poll of one or more claims is in flight; ``leaving`` if it frees slots."""
+        """Record that claims were sent. ``leaving`` is true if a report frees slots with them."""
         self._for_hint = self._has_hint and not self._asked and not leaving
         self._empty_claims += self._for_hint
         self.resting.note_poll(was_prompted=self._for_hint or self._for_due_time)
@@ -189,12 +189,12 @@ class BusyRetry:
         self.at: datetime | None = None
 
     def note_busy(self, *, again: bool, now: datetime) -> None:
-        """Record that outcomes are busy; ``again`` if all of them were busy before."""
+        """Plan a retry for outcomes whose rows were locked. ``again``: all were locked before."""
         self._delay = min(self._delay * 2 if again else BUSY_RETRY, self._ceiling)
         self.at = now + self._delay
 
     def due(self, *, now: datetime) -> bool:
-        """Return whether the busy outcomes are to be reported now. True only once per delay."""
+        """Return whether to report the locked outcomes again now. True only once per delay."""
         if self.at is None or now < self.at:
             return False
         self.at = None

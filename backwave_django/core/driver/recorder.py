@@ -81,7 +81,7 @@ def _chars_in(event: e.Event) -> int:
 
 
 def describe(value: Any) -> Any:
-    """Return a value of the core as a JSON value that names its type, without private texts."""
+    """Convert an event, a command or a driver to JSON values, without customer data."""
     if value is None or type(value) in {bool, int, float, str}:
         return value
     kind = type(value)

@@ -55,7 +55,7 @@ class HeldLeases:
         self.replaced: set[UUID] = set()
 
     def pop_running(self, lease_id: UUID) -> RunningAttempt | None:
-        """Remove an ended attempt from its slot; ``None`` if it no longer has one."""
+        """Remove and return an ended attempt, or ``None`` if it has already lost its slot."""
         attempt = self.running.pop(lease_id, None)
         if attempt is None:
             self.replaced.discard(lease_id)
@@ -72,7 +72,7 @@ class HeldLeases:
         return max(0, self._pool_size - len(self.running) - waiting - reserved)
 
     def leases(self) -> tuple[UUID, ...]:
-        """Return every lease that is worth renewing."""
+        """Return the leases to renew: those of running attempts and of unconfirmed outcomes."""
         live = [lease_id for lease_id, attempt in self.running.items() if not attempt.void]
         return (*live, *self.buffered, *self.busy)
 
@@ -202,7 +202,7 @@ class Slots:
         return (*signal, c.Abandon(lease_id=lease_id))
 
     def forget_committed(self, lease_id: UUID) -> None:
-        """Forget an attempt that committed its outcome, and any outcome decided meanwhile."""
+        """Forget an atomic job that has committed its success, and any other outcome for it."""
         holdings = self._held
         for held in (holdings.running, holdings.buffered, holdings.busy):
             held.pop(lease_id, None)

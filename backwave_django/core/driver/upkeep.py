@@ -157,7 +157,7 @@ class StoreContact:
         self._again = True
 
     def note_heartbeat_sent(self, *, now: datetime) -> None:
-        """Record that a heartbeat is in flight. A later hint needs another one."""
+        """Record that a heartbeat was sent. A later cancellation hint causes another."""
         self._sent_at = now
         self._again = False
 
@@ -169,7 +169,7 @@ class StoreContact:
         self.beat_at = now if self._again or self._repeated else now + self._interval
 
     def waiting(self, *, now: datetime) -> bool:
-        """Return whether a fault's backoff still lasts."""
+        """Return whether the pump must still wait before it retries after a fault."""
         return self.retry_at is not None and now < self.retry_at
 
     def may_expire(self, *, now: datetime) -> bool:
@@ -301,7 +301,7 @@ class Upkeep:
             self.repeat(read)
 
     def note_fault(self, command: StoreCommand) -> None:
-        """Queue an unanswered command again. Decisions about schedules are made again."""
+        """Queue an unanswered command again. For ``EnqueueRuns``, read the schedules again."""
         if not isinstance(command, EnqueueRuns):
             self.again(command)
         elif not self._schedules.is_paging:

@@ -88,7 +88,7 @@ def judge_failure(event: e.AttemptFailed, *, job: LeasedJob, now: datetime) -> O
 def judge_timeout(
     job: LeasedJob, *, after: timedelta, final: bool, started_at: datetime, now: datetime
 ) -> Outcome:
-    """Return the outcome of a timeout: a failure, whatever the job function still does.
+    """Return the outcome of a timeout. The attempt fails even if its function returns later.
 
     If ``final`` is true, the job is dead-lettered even if it has attempts left.
     """

@@ -43,7 +43,7 @@ EVENT_PREFIX: Final = "ctx.event "
 
 
 class WaitKind(StrEnum):
-    """What a job function waits for. The names of its checkpoints begin with this."""
+    """The kind of thing that a job waits for. Each value is a prefix of checkpoint names."""
 
     SNOOZE = "ctx.snooze"
     EVENT = "ctx.wait_for"
@@ -263,7 +263,7 @@ class SetbackCount(Struct, frozen=True):
     changed: frozenset[str] = frozenset()
 
     def after(self, name: str, *, differs: bool) -> SetbackCount:
-        """Return the count after ``name`` was saved.
+        """Return the updated tracker after the checkpoint ``name`` was saved.
 
         ``differs`` is true if its value has changed since the attempt began. Only that counts as
         progress.

@@ -47,7 +47,7 @@ class Loss(NamedTuple):
 
 
 def after_loss(loss: Loss, *, now: datetime) -> NextState:
-    """Return the job's state after a loss.
+    """Return the job's next state after its lease ended without a report.
 
     The job keeps its place in the queue the first few times.
     """
@@ -81,7 +81,7 @@ class SuspectTracker:
         self.configure(declared, on_loop=on_loop)
 
     def configure(self, declared: frozenset[str], *, on_loop: frozenset[str]) -> None:
-        """Use these job types from now on."""
+        """Replace the job types that always get their own process, and the async types."""
         self._declared = declared
         self._on_loop = on_loop
 

@@ -12,7 +12,7 @@ NOTED_EVERY: Final = timedelta(minutes=1)
 
 
 class KnownFailure(NamedTuple):
-    """The stored facts about a kind of failure."""
+    """When a kind of failure was last seen, and whether an operator has acknowledged it."""
 
     last_at: datetime
     is_acknowledged: bool
@@ -29,7 +29,7 @@ def fingerprint_of(outcome: Outcome) -> str | None:
 
 
 def is_worth_noting(known: KnownFailure | None, *, now: datetime) -> bool:
-    """Return whether a failure adds anything to the stored facts."""
+    """Return whether to store a failure: its kind is new, or was last stored a while ago."""
     return known is None or now - known.last_at >= NOTED_EVERY
 
 

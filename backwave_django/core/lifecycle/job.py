@@ -33,7 +33,7 @@ class IfDuplicate(StrEnum):
 
 
 class EdgeMode(StrEnum):
-    """The condition that a dependent sets for its parent."""
+    """Whether a dependent job needs its parent to succeed, or only to end."""
 
     ON_SUCCESS = "on_success"
     ON_ANY = "on_any"

@@ -16,7 +16,7 @@ FINISHING: Final = "it takes no more jobs, and ends after the running ones"
 
 
 class LeaseHealth(StrEnum):
-    """The result of one lease in a heartbeat."""
+    """Whether a heartbeat renewed a lease, found it lost, or found its row locked."""
 
     RENEWED = "renewed"
     LOST = "lost"

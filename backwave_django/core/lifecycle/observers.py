@@ -72,7 +72,7 @@ class Observers(Protocol):
         """The terminal states that have an observer."""
 
     def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
-        """Return a job for each observer of this end, without unique key and parents.
+        """Return a new job, without unique key or parents, for each observer of ``ended``.
 
         There is none for the end of an observer's own job.
         """

@@ -98,7 +98,7 @@ class Unroutable(StrEnum):
 
 
 class Failure(NamedTuple):
-    """The detail needed to find a failure's cause. Its creator truncates and cleans it."""
+    """The exception of a failed attempt, as texts that are already truncated and cleaned."""
 
     error_class: str
     message: str

@@ -118,7 +118,7 @@ class Retry(Section):
     @staticmethod
     @lru_cache(maxsize=1024)
     def decode(text: str, *, instead: Retry | None = None) -> Retry:
-        """Return the policy that ``encode`` wrote, also in a newer release that adds numbers.
+        """Parse a policy that ``encode`` wrote. Extra numbers from a newer release are ignored.
 
         An unreadable text gives ``instead``, or else the default policy, because each job has to
         end somehow.

@@ -37,7 +37,7 @@ class JobState(StrEnum):
 
 
 class Cause(StrEnum):
-    """Why a job ended: how its last attempt did, or who cancelled it.
+    """Why a job ended: the result of its last attempt, or who cancelled it.
 
     Jobs that have not ended have no cause.
 

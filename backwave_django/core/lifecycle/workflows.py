@@ -102,7 +102,7 @@ def to_retry(
     *,
     scope: RetryScope,
 ) -> tuple[UUID, ...]:
-    """Return the members that a retry requeues, parents before their children.
+    """Return the jobs of a workflow that a retry requeues, parents before their children.
 
     ``outside`` holds the states of parents that are not members. A member that a parent cancelled
     is requeued if all the failed parents that it needs are requeued. Otherwise it stays cancelled.

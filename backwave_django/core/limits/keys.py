@@ -131,7 +131,7 @@ def queue_key(queue: str) -> str:
 
 
 def queue_of(key: str) -> str | None:
-    """Return the queue that ``key`` belongs to, or ``None`` for a limit key."""
+    """Return ``NAME`` if ``key`` is ``queue:NAME``, otherwise ``None``."""
     return key[len(_QUEUE) :] if key.startswith(_QUEUE) else None
 
 
@@ -150,7 +150,7 @@ def own_keys(limit_key: str | None) -> tuple[str, ...]:
 
 
 def keys_of(queue: str, limit_key: str | None) -> tuple[str, ...]:
-    """Return the keys whose limits concern a job."""
+    """Return the keys whose limits apply to a job: its queue's key, and its limit keys."""
     return (queue_key(queue), *own_keys(limit_key))
 
 
@@ -182,7 +182,7 @@ def split_keys(stored: str) -> tuple[str, ...]:
 
 
 def family_of(stored: str) -> Family | None:
-    """Return the family of a stored limit key, or ``None`` for a single key."""
+    """Return the ``Family`` of several joined limit keys, or ``None`` for a single key."""
     keys = split_keys(stored)
     families = (_family(keys[:count]) for count in range(1, len(keys) + 1))
     return next((each for each in families if stored.startswith(each.low)), None)
@@ -208,7 +208,7 @@ def validate_number(number: int | None) -> int | None:
 
 
 def is_pattern(key: str) -> bool:
-    """Return whether ``key`` stands for all limit keys that start this way."""
+    """Return whether ``key`` ends with ``*``, and so matches all limit keys with its prefix."""
     return key.endswith("*") and queue_of(key) is None
 
 

@@ -38,7 +38,7 @@ _TICK: Final = timedelta(microseconds=1)
 
 
 class Rate(Struct, frozen=True):
-    """A rate of ``number`` starts in each period of ``count`` units. All may start together.
+    """A rate limit: ``number`` jobs may start per ``count`` units of time, even together.
 
     ``unit`` is ``second``, ``minute``, ``hour`` or ``day``. Raises ``InvalidOption`` outside of 1
     to 1,000,000 starts in up to 366 days.
@@ -113,7 +113,7 @@ class UnreadableRate(Struct, frozen=True):
     problem: str
 
     def tokens(self, _full_at: datetime | None, *, now: datetime) -> int:  # noqa: ARG002 - Other rates need it.
-        """Return 0."""
+        """Return 0, because no job may start under an unreadable rate."""
         return 0
 
     def next_token(self, _full_at: datetime | None, *, now: datetime) -> datetime:

@@ -58,7 +58,7 @@ class Rule(Struct, frozen=True, kw_only=True):
     timezone: str = "UTC"
 
     def timetable(self, *, anchor: datetime) -> Timetable:
-        """Return the parsed rule. Intervals are counted from ``anchor``'s second."""
+        """Return the parsed rule. An interval counts from ``anchor``, without its microseconds."""
         if (self.cron is None) == (self.every_seconds is None):
             raise InvalidOption("cron", self.cron, "pass a cron expression or an interval")
         if self.cron is not None:

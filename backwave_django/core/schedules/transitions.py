@@ -177,7 +177,7 @@ def acknowledge(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str
 
 
 def pause(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
-    """Stop a schedule from enqueueing jobs."""
+    """Return the paused row, or ``None`` if refused, with the action's result and detail."""
     if row.retired_at is not None:
         return None, ActionResult.REFUSED, "the schedule is retired"
     if not row.enabled:
@@ -186,7 +186,7 @@ def pause(row: ScheduleRow) -> tuple[ScheduleRow | None, ActionResult, str]:
 
 
 def resume(row: ScheduleRow, *, now: datetime) -> tuple[ScheduleRow | None, ActionResult, str]:
-    """Restart a paused schedule from now."""
+    """Return the row resumed from ``now``, or ``None`` if refused, with result and detail."""
     if row.retired_at is not None:
         return None, ActionResult.REFUSED, "the schedule is retired"
     if row.enabled:

@@ -29,7 +29,7 @@ _FALSE: Final = ("false", "no", "off", "0")
 
 
 class DottedPath(str):
-    """The name of a function that a system check imports and the code calls."""
+    """The import path of a function. A system check verifies that it can be imported."""
 
     __slots__ = ()
 
@@ -151,7 +151,7 @@ def by_name(read: Reader[T], *, named: Reader[str], example: str) -> Reader[Mapp
 
 
 def names(given: Mapping[object, object], *, named: Reader[str], within: str) -> list[str]:
-    """Return the keys of a dict as ``named`` reads them. Two keys may not be the same name."""
+    """Return a dict's keys, validated by ``named``. Raises if two become the same name."""
     found = [named(key, f"A name in {within}") for key in given]
     if len(set(found)) < len(found):
         raise refusal(within, list(given), "a dict that has each name once")

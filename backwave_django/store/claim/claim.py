@@ -81,7 +81,7 @@ def _answer_early(
 def _full_pass(
     session: Session, request: ClaimRequest, jobs: list[LeasedJob], *, now: datetime
 ) -> ClaimAnswer:
-    """Survey all lanes, lease the due jobs, and survey again if any were due."""
+    """List the lanes that have jobs, lease the due jobs, and work out when to claim again."""
     seen = _survey_lanes(session, request, now=now)
     due = seen.due(now=now)
     size, known = request.size, set(session.memory(Crowds).known)

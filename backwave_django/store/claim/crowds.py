@@ -32,7 +32,7 @@ class Crowds(Struct):
     ends: dict[tuple[str, Family], str] = field(default_factory=dict)
 
     def of(self, queue: str) -> dict[Family, str]:
-        """Return the crowds of a queue, each with the key after which its sample begins."""
+        """Map each large family of limit keys in ``queue`` to the start of its next sample."""
         families = sorted(family for name, family in self.known if name == queue)
         return {family: self.cursors.get((queue, family), family.low) for family in families}
 

@@ -60,7 +60,7 @@ class Survey(NamedTuple):
         return not any(self.reached)
 
     def is_plain(self, lane: Lane) -> bool:
-        """Return whether ``lane`` has neither key nor share, and nothing limits its queue."""
+        """Return whether ``lane`` has no limit key and no share, and its queue has no limit."""
         return lane.key is None and lane.queue not in self.limited
 
     def is_unlimited(self, lane: Lane) -> bool:

@@ -202,7 +202,7 @@ def look(session: Session, request: ClaimRequest, lanes: Sequence[Lane], *, now:
 
 
 class Locks(Struct):
-    """The keys that one claim has ``locked``, and those that are ``busy`` with another claim."""
+    """The limit keys that one claim has ``locked``, and the ``busy`` keys that others hold."""
 
     session: Session
     rooms: Rooms
@@ -367,7 +367,7 @@ def most_of(rooms: Mapping[str, Room], lane: Lane, wanted: int) -> int:
 
 
 def fill(rooms: Mapping[str, Room], lane: Lane, count: int) -> None:
-    """Note that ``count`` jobs of ``lane`` take their slots and their tokens."""
+    """Subtract ``count`` starting jobs from the free places of each key of ``lane``."""
     for key in _keys(lane):
         if key in rooms:
             rooms[key].free -= count

@@ -111,7 +111,7 @@ def reserve(
     *,
     now: datetime,
 ) -> bool:
-    """Make, renew and end the reservations of stopped lanes. Return whether any has changed."""
+    """Update the reservations of lanes that a limit has stopped. Return whether any changed."""
     lanes = [(lane.key, lane) for lane in stopped if lane.key and may_reserve(lane.key, rooms)]
     if not lanes:
         return False

@@ -40,7 +40,7 @@ class _LastServed(Struct):
     shares: dict[tuple[object, ...], str] = field(default_factory=dict)
 
     def order(self, pump_id: UUID, lines: dict[str, list[Lane]]) -> list[str]:
-        """Return the shares in the order of their turns."""
+        """Return the shares in serving order, beginning after the share that was served last."""
         order = list(lines)
         self._rotate(order, range(len(order)), (pump_id, *lines[order[0]][0][:2]))
         rivals: dict[str, set[str]] = {}
@@ -150,7 +150,7 @@ class _Turns(Struct, kw_only=True):
         return None
 
     def _jobs_of(self, lane: Lane) -> Iterator[UUID]:
-        """Lock the due jobs of a lane as they are wanted."""
+        """Yield the IDs of a lane's due jobs, locking ``at_once`` more whenever they run out."""
         known: set[UUID] = set()
         while True:
             wanted = len(known) + self.at_once

@@ -159,7 +159,7 @@ FROM lane JOIN {{job}} f ON f.id = lane.id
 
 
 def _keyed(bounds: str, further: str, *, simply: str) -> Statement[_Keyed]:
-    """Return a query for keyed lanes. ``simply`` is ``bounds`` for MySQL, without row values."""
+    """Return a query for lanes with limit keys. ``simply`` replaces ``bounds`` on MySQL."""
     by = ("limit_key", "priority")
     scan = SkipScan(
         "SELECT j.share, j.limit_key, j.priority, j.due_at AS first_due"  # noqa: S608 - constants
@@ -277,7 +277,7 @@ def _reserving_besides(
 
 
 def _keys(session: Session, queue: str, *, cursor: str) -> list[Lane]:
-    """Return the lanes without a share, from the cursor on, except for those of crowds."""
+    """Return lanes with a limit key and no share, after ``cursor``. Skip those in ``Crowds``."""
     crowds = session.memory(Crowds).of(queue)
     if not crowds:
         after, up_to = _rotation(session, queue, (KEYS_AFTER, _KEYS_UP_TO), cursor=cursor)
@@ -292,7 +292,7 @@ def _keys(session: Session, queue: str, *, cursor: str) -> list[Lane]:
 
 
 def _samples(session: Session, queue: str) -> list[Lane]:
-    """Return the next lanes of each crowd in a queue."""
+    """Return the next ``SAMPLE`` lanes of each large family of limit keys in a queue."""
     crowds, lanes = session.memory(Crowds), []
     for family, cursor in crowds.of(queue).items():
         sample = _ranges(session, queue, [(cursor, family.high), (family.low, cursor)], most=SAMPLE)
@@ -304,7 +304,7 @@ def _samples(session: Session, queue: str) -> list[Lane]:
 def _ranges(
     session: Session, queue: str, ranges: Sequence[tuple[str, str]], *, most: int
 ) -> list[Lane]:
-    """Return the first lanes without a share in these ranges of keys. An empty end means none."""
+    """Return up to ``most`` lanes without a share in ranges of keys. An end of "" is open."""
     rows: list[_Keyed] = []
     for after, up_to in ranges:
         if len(rows) < most:

@@ -30,7 +30,7 @@ _TRIES: Final = 10_000
 
 
 class _Last(NamedTuple):
-    """The last job in the line of a key."""
+    """The newest unfinished job with a unique key, behind which the next job waits."""
 
     unique_live: str
     id: UUID

@@ -37,7 +37,7 @@ logger = SafeLogger("backwave.store")
 
 
 class _Live(NamedTuple):
-    """An unfinished holder of a key. ``is_awaited`` if a job depends on it, or it is in a line."""
+    """An unfinished job with a unique key. ``is_awaited``: it has dependents, or is in a line."""
 
     unique_live: str
     id: UUID
@@ -105,7 +105,7 @@ class HoldersChanged(Exception):
 
 
 class Keys(Struct):
-    """The effect of unique keys on a batch.
+    """The result of checking a batch's unique keys: which jobs are duplicates or replaced.
 
     ``holders`` maps each duplicate to the job that has its key. ``superseded`` are new jobs that a
     later one of the same batch replaced. ``states`` are the holders' states when they were read,
@@ -277,7 +277,7 @@ def _names(jobs: Iterable[NewJob]) -> list[str]:
 
 
 def _replaceable(jobs: Sequence[NewJob], live: Mapping[str, tuple[UUID, bool]]) -> dict[str, UUID]:
-    """Return, by key, the holders that a job wants to replace and that may be replaced."""
+    """Return, by unique key, the stored jobs that a new job asks to replace and may replace."""
     replacing = {job.unique_key for job in jobs if job.if_duplicate is IfDuplicate.REPLACE}
     return {key: job_id for key, (job_id, may_go) in live.items() if may_go and key in replacing}
 

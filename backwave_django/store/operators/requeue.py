@@ -221,7 +221,7 @@ def requeue(
 
 
 def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
-    """Return how many other jobs a requeue of these would include now. Locks nothing."""
+    """Count the cancelled dependents that a requeue of ``job_ids`` would include. No locks."""
     named, ids = set(job_ids), _with_dependents(session, job_ids)
     if len(ids) == len(named):
         return 0

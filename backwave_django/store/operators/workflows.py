@@ -224,7 +224,7 @@ class _Action(Struct):
             raise self.conflict(*shared)
 
     def conflict(self, job_id: UUID, holder: UUID | str) -> _CannotBeDone:
-        """Return the exception to raise when a live job holds the unique key of a member."""
+        """Return the exception for a job whose unique key another job, ``holder``, has."""
         return _CannotBeDone(self.answer(ActionResult.CONFLICT, key_is_held(job_id, holder)))
 
 

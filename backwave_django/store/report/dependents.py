@@ -162,7 +162,7 @@ def settle_dependents(
     now: datetime,
     bound: int = MAX_SETTLED_IN_REPORT,
 ) -> None:
-    """Settle the dependents of ended ``parents``, and of the jobs that this cancels."""
+    """Schedule or cancel the children of ended ``parents``. Cancellations cascade."""
     level = list(parents)
     while level:
         # One more than may be settled shows whether any is left.

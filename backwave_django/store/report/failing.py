@@ -95,7 +95,7 @@ def remember_failures(session: Session, outcomes: Sequence[Outcome], *, now: dat
 
 
 def _is_back(session: Session, job: _Failing, known: KnownFailure | None, *, now: datetime) -> bool:
-    """Return whether an operator acknowledged this failure, or jobs of the type worked since."""
+    """Return whether a failure recurs after it was acknowledged, or after jobs succeeded."""
     if known is None or not may_be_back(known, spent=job.spent, now=now):
         return False
     about = {"wire_name": job.wire_name, "last_at": known.last_at}

@@ -40,7 +40,7 @@ def line(
     log: str | None = None,
     next_due: datetime | None = None,
 ) -> dict[str, object]:
-    """Return the parameters of ``APPEND``, and of ``END`` for a job that ends without a lease."""
+    """Return the parameters of one outcome row, for the statements ``APPEND`` and ``END``."""
     return {
         "job": job,
         "attempt": spent + 1,

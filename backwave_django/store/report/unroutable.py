@@ -73,7 +73,7 @@ class LeftToOthers(Struct):
         self._until[job.pump_id, f"{job.wire_name} {job.payload_version}"] = until
 
     def by(self, pump_id: UUID, *, now: datetime) -> list[str]:
-        """Return the job types that a pump leaves alone at ``now``."""
+        """Return the job types, as ``name version``, that a pump must not claim at ``now``."""
         if not self._until:
             return []
         self._until = {key: until for key, until in self._until.items() if until > now}

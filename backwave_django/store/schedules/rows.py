@@ -113,7 +113,7 @@ def read_schedules(
 
 
 def read_unsaved_schedules(session: Session, *, after: str, limit: int) -> list[ScheduleRow]:
-    """Return the next active schedules after the name ``after`` that code has not saved."""
+    """Return the active schedules after the name ``after``, except those saved at run time."""
     return read_schedules(session, _UNSAVED, after=after, limit=limit)
 
 

@@ -41,7 +41,7 @@ class Executor(ABC):
         """Open a transaction, or a savepoint if a transaction is already open."""
 
     def relax(self) -> None:  # noqa: B027 - most need nothing
-        """Undo the pump's planner settings until this transaction ends, if it has made any."""
+        """Restore the default query planner settings for this transaction, if any were changed."""
 
     def limit_lock_wait(self, seconds: float | None) -> None:  # noqa: B027 - most need nothing
         """Limit waits for locks that jobs may hold to ``seconds``; ``None`` ends the limit.
@@ -129,7 +129,7 @@ class OwnConnection(Executor):
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        """A transaction around the block; inside another one, a savepoint."""
+        """Open a transaction, or a savepoint if a transaction is already open."""
         if self._inside:
             with self._savepoint():
                 yield

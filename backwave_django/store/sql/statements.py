@@ -225,7 +225,7 @@ class Statement(Generic[R_co]):
         self._readings: dict[Dialect, Reading] = {}
 
     def on(self, database: Dialect) -> Reading:
-        """Return the text for one database."""
+        """Return the statement's SQL for ``database``, with its placeholders filled in."""
         found = self._readings.get(database)
         if found is None:
             other = self._stepwise if database.is_stepwise else self._without_lateral

@@ -8,12 +8,12 @@ from datetime import UTC, datetime, tzinfo
 from enum import Enum
 from functools import lru_cache
 from types import NoneType
-from typing import Any, Final, get_args, get_type_hints
+from typing import Any, Final, TypeVar, get_args, get_type_hints
 from uuid import UUID
 
-from backwave_django.store.sql.executor import R
 from backwave_django.store.sql.statements import Statement
 
+R = TypeVar("R", bound=tuple[Any, ...])
 Converter = Callable[[Any], Any]
 
 _PLAIN: Final = frozenset({str, int, float, bool, type(None)})

@@ -17,7 +17,7 @@ _FRESH: Final = timedelta(seconds=1)
 
 
 class Sweep(Enum):
-    """The sweeps that may reuse the result of another's check."""
+    """The sweeps that can share one query for pending work."""
 
     EXPIRE = auto()
     SETTLE = auto()
@@ -71,7 +71,7 @@ SELECT EXISTS (SELECT 1 FROM {lease} l WHERE l.expires_at <= COALESCE({instant:n
 
 
 class DueSweeps(Struct):
-    """The result of the last check. Each sweep may use it once, and then checks again."""
+    """The cached result of the last query for pending work. Each sweep may use it once."""
 
     pending: PendingSweeps | None = None
     at: datetime | None = None

@@ -257,7 +257,7 @@ class _Old(NamedTuple):
 def past_retention(
     executor: Executor, retention: Retention, *, now: datetime
 ) -> tuple[list[_Old], datetime]:
-    """Return the kinds and queues with rows past their retention, and the database's clock."""
+    """Return the kinds of rows, by queue, that have some to purge, and the database's clock."""
     rows = executor.fetch(OLDEST, {})
     old = []
     for kind, queue, oldest, _clock in rows:

@@ -86,7 +86,7 @@ def test_floor_is_the_last_claimed_row_until_the_next_survey() -> None:
     memory = LaneMemory()
     memory.learn(("a",), survey(lane()), now=T0)
     lowest = memory.floor(lane())
-    memory.claimed({("a", 0): (T0, uid(7))})
+    memory.floors["a", 0] = (T0, uid(7))
     assert memory.floor(lane()) == (T0, uid(7))
     assert remembered(memory, "a", hints=[("a", 0)]) == [("a", 0)]
     assert memory.floor(lane()) == (T0, uid(7))

@@ -197,7 +197,7 @@ class MySQLPump(OwnConnection):
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        """A transaction around the block; inside another one, a savepoint."""
+        """Open a transaction, or a savepoint if a transaction is already open."""
         try:
             with super().transaction():
                 yield
