@@ -35,7 +35,7 @@ class Resting:
         return self.peers > 0 and self._losses >= VAIN_POLLS
 
     def note_poll(self, *, was_prompted: bool) -> None:
-        """Count a poll as empty if a hint or a due time caused it. ``note_win`` resets the count."""
+        """Count a poll for a hint or a due time as empty, until ``note_win`` resets the count."""
         self._losses += was_prompted
 
     def note_win(self) -> None:
