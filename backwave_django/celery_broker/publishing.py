@@ -107,7 +107,7 @@ def _any_call(*_args: object, **_kwargs: object) -> None:
 def _new_job(
     job_type: JobType[..., Any], message: Message, queue: str, app: Any, options: BrokerOptions
 ) -> NewJob:
-    # What the message only repeats from its task is left to the job type, and so to JOB_OPTIONS.
+    # Options that only repeat the task's own are not set, so that JOB_OPTIONS can override them.
     limit, declared = (message.headers.get("timelimit") or [None])[0], job_type.in_code.timeout
     is_own_limit = limit and (declared is None or limit != declared.total_seconds())
     target: Any = _Encoded(job_type, message.to_payload(job_type.parameters.ordered))

@@ -46,7 +46,7 @@ _Clock = TypeVar("_Clock", datetime, time)
 WriteOdd: TypeAlias = Callable[[object], str | None]
 write_odd: Final[ContextVar[WriteOdd | None]] = ContextVar("backwave_write_odd", default=None)
 
-#: What people see instead of a secret, and the text that shows that a payload may have one.
+#: Pages show ``MASK`` instead of a secret. A payload without ``SECRET_TAG`` has no secret.
 MASK: Final = "********"
 SECRET_TAG: Final = '"$secret"'  # noqa: S105 - not a password
 

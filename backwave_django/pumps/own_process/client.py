@@ -316,7 +316,6 @@ class _Child:
                 self._kill_if_unresponsive()
 
     def get_event(self, *, clock: Clock, trace: IO[bytes]) -> e.AttemptEnded:
-        """Return how the attempt ended."""
         job = self._assignment.job
         if self._event is not None:
             return self._event

@@ -32,7 +32,7 @@ logger = SafeLogger("backwave.pump")
 
 
 def dead_pumps(*, using: str, gone: Callable[[int], bool] = is_gone) -> tuple[UUID, ...]:
-    """Return the pumps of this host that never stopped and whose process has died."""
+    """Return this host's pumps that never stopped, and for whose pid ``gone`` returns true."""
     here = this_process()
     found = pumps_of_host(using=using, boot_id=here.boot_id, pid_namespace=here.pid_namespace)
     return tuple(pump.id for pump in found if gone(pump.pid))
@@ -48,13 +48,13 @@ def dead_processes(*, using: str) -> set[int]:
 
 
 def has_lost_jobs(*, using: str, dead: Collection[UUID]) -> bool:
-    """Return whether jobs are lost, besides those of ``dead`` pumps, which need no wait."""
+    """Return whether any jobs need recovery, other than those of the ``dead`` pumps."""
     seen = find_due_sweeps(default_store(using), now=None)
     return seen.orphaned or has_expired_leases(using=using, besides=dead, now=seen.clock)
 
 
 def recover_jobs(pid: int, *, using: str) -> None:
-    """End the leases of a process that this one has seen dying. Raises nothing.
+    """Recover the jobs of the child process ``pid``, which has died. Raises nothing.
 
     Jobs are retried as if their leases had expired, but without the wait. Leaves no connection
     open.
@@ -79,7 +79,7 @@ def recover_jobs(pid: int, *, using: str) -> None:
 
 
 def _was_ordered(pumps: Collection[UUID], *, using: str, now: datetime) -> bool:
-    """Return whether a process has ended because all its jobs were cancelled or had timed out."""
+    """Return whether these pumps had jobs, and all of them were cancelled or had timed out."""
     timeouts, jobs = registry.timeouts(), held_by(pumps, using=using)
     for wire_name, own_seconds, began_at, is_cancelled in jobs:
         timeout = timeouts.get(wire_name) if own_seconds is None else stored_duration(own_seconds)

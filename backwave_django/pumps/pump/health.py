@@ -52,19 +52,19 @@ class HealthTracker:
         return bool(self._faulted)
 
     def has_recovered(self) -> bool:
-        """Return true, once, when the pump is no longer degraded."""
+        """Return whether the pump has recovered from an outage since the last call."""
         recovered, self._recovered = self._recovered, False
         return recovered
 
     def is_well(self) -> bool:
-        """Return whether the pump reported in time and the store answered it."""
+        """Return whether the pump is running, and the store has answered it recently."""
         answered_at = self._answered_at
         if self.over or answered_at is None:
             return False
         return self._clock.mark() - answered_at <= self._max_wait_seconds
 
     def count_ended(self, event: e.Event) -> None:
-        """Count the event if job functions have ended."""
+        """Count the successes and failures in ``event``, if it reports ended attempts."""
         if not isinstance(event, e.AttemptsEnded):
             return
         for one in event.ends:
@@ -115,7 +115,6 @@ class HealthTracker:
         self._problem = problem
 
     def _format_outage(self) -> str:
-        """Return how long the outage has lasted so far."""
         return in_words(timedelta(seconds=round(self._clock.mark() - self._faulted_at)))
 
     def clock_moved(self, shift: timedelta) -> None:

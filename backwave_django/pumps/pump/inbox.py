@@ -12,7 +12,7 @@ _NEVER: Final = sys.maxsize
 
 
 class Inbox:
-    """Many threads put events, one pump takes them, in order.
+    """A queue of events. Many threads put them, and one pump takes them in order.
 
     ``put`` and ``put_quietly`` never block, and ``put`` may be called from a signal handler.
     ``put`` always wakes the pump. ``put_quietly`` wakes it only once the inbox holds the number of
@@ -30,7 +30,7 @@ class Inbox:
         self._wakeups.put(None)
 
     def put_quietly(self, event: Event) -> None:
-        """Add an event, and wake the pump only if it now has as many as it waits for."""
+        """Add an event, and wake the pump only if as many events are queued as it waits for."""
         self._events.append(event)
         if len(self._events) >= self._wanted:
             self._wanted = _NEVER

@@ -1,4 +1,4 @@
-"""Measures which job types mostly compute. ``core.driver.batching`` decides what follows."""
+"""Measures which job types mostly compute, so that ``core.driver.batching`` can limit threads."""
 
 import math
 import sys
@@ -35,7 +35,7 @@ class _Attempts(Struct):
 
 
 class LoadMeter:
-    """Workers note their attempts, and the pump reads the result. A race loses one sample."""
+    """Compares the duration and CPU time of attempts. No lock: a race loses one sample."""
 
     def __init__(self) -> None:
         self._window: dict[str, _Attempts] = {}
@@ -53,7 +53,7 @@ class LoadMeter:
             seen.least_waiting = seconds / cpu_seconds
 
     def read(self) -> dict[str, int] | None:
-        """Return how many threads of each job type keep a core busy, if that has changed."""
+        """Return by wire name how many threads keep a core busy, or ``None`` if unchanged."""
         now = time.perf_counter()
         if not self._window or now - self._began_at < _WINDOW_SECONDS:
             return None
@@ -78,7 +78,7 @@ class LoadMeter:
         return threads
 
     def _only_computes(self, name: str, seen: _Attempts, *, cores: float, now: float) -> bool:
-        """Return whether a type's jobs are tiny and hardly wait, unless one thread disproved it."""
+        """Return whether a type's jobs are tiny and hardly wait, so one thread is enough."""
         has_waited = seen.seconds >= _HARDLY_WAITING * seen.cpu_seconds
         if has_waited and self._threads.get(name) == 1 and cores < _WHOLE_CORE:
             self._waited_at[name] = now

@@ -39,7 +39,7 @@ class MainThread:
         self._work.put(work)
 
     def serve(self, watch: Callable[[], object]) -> None:
-        """Run workers on this thread, for as long as ``watch`` runs on another."""
+        """Run the work from ``start`` on this thread, while ``watch`` runs on another one."""
         interrupt_system_calls()
         close_connections()  # Without this, the first attempt would inherit them.
         with ThreadPoolExecutor(1, thread_name_prefix="backwave-node") as other:
@@ -59,7 +59,7 @@ class MainThread:
 
 
 class MainThreadWorker(Workers):
-    """The one slot of a pump whose jobs run on the main thread."""
+    """The only worker of a pump whose jobs run on the main thread."""
 
     def __init__(self, main: MainThread, **options: Any) -> None:
         super().__init__(**options)

@@ -79,7 +79,7 @@ class PumpExit(Struct, frozen=True, kw_only=True):
 
 
 class Pump:
-    """One driver, run on its own thread.
+    """Claims and runs jobs: a thread that executes the decisions of one ``Driver``.
 
     ``greeting`` is called once, with the pump's store, when the database first responds. ``ended``
     is called with the pump, on the pump's thread, when it has stopped. ``ending`` then holds the
@@ -140,7 +140,7 @@ class Pump:
         self.inbox.put(e.DrainRequested())
 
     def finish(self, *, when_idle: bool) -> None:
-        """Ask the pump to claim no more, now or once it is idle, and to stop after its last job."""
+        """Ask the pump to stop claiming jobs, now or ``when_idle``, and to end after the last."""
         self.inbox.put(e.FinishRequested(when_idle=when_idle))
 
     @property
@@ -150,7 +150,7 @@ class Pump:
 
     @property
     def executing(self) -> int:
-        """How many job functions hold a slot."""
+        """How many jobs the workers are running."""
         return self._workers.executing
 
     def join(self, *, seconds: float) -> None:
@@ -170,7 +170,10 @@ class Pump:
                 greeting=self._on_connect,
             )
             try:
-                self._work(client)
+                if self._register(client):
+                    _Loop(pump=self, client=client, workers=self._workers, clock=self._clock).run()
+                else:
+                    self.ending = PumpExit()
             except Exception as error:
                 logger.exception("%s: halted by an unexpected error", self.name)
                 self._halt(client, f"{type(error).__name__}: {error}")
@@ -186,12 +189,6 @@ class Pump:
                 connections.close_all()
             finally:
                 self._ended(self)
-
-    def _work(self, client: StoreClient) -> None:
-        if self._register(client):
-            _Loop(pump=self, client=client, workers=self._workers, clock=self._clock).run()
-        else:
-            self.ending = PumpExit()
 
     def _register(self, client: StoreClient) -> bool:
         """Register, retrying until the store responds. Return false on a shutdown request."""
@@ -242,7 +239,7 @@ class Pump:
         return len(self._workers.assignments())
 
     def log_left(self) -> None:
-        """Log the jobs that are cut off, and those whose outcome could not be recorded."""
+        """Log the jobs that still run at the exit, and those whose outcome was not recorded."""
         running = {each.job.job_id: each for each in self._workers.assignments()}
         jobs_by_consequence: dict[str, list[str]] = {}
         for job_id, each in running.items():
@@ -283,7 +280,7 @@ class Pump:
 
 
 def _consequence(assignment: Assignment) -> str:
-    """Return what happens to jobs like this one, whose function is cut off."""
+    """Return the log text for what happens to a job that still runs when its pump exits."""
     if assignment.signals.timed_out:
         return "they had timed out, which counts as a failed attempt"
     if assignment.void:
@@ -400,7 +397,8 @@ class _Loop:
         for lease_id in lost_leases(event):
             # A heartbeat sent with a report no longer finds the leases that the report ended.
             if lease_id not in self._recorded:
-                self._log_refused(lease_id)
+                text = "lost its lease before its result was confirmed; it may run again"
+                self._warn(self._workers.ended_job(lease_id), text)
         if self._vitals.has_recovered():
             # This brings a heartbeat forward. Until then, probes would call the pump degraded.
             self._inbox.put(e.CancelHinted())
@@ -417,23 +415,13 @@ class _Loop:
             case c.SignalCancel(lease_id=lease_id, reason=reason):
                 workers.cancel(lease_id, reason)
             case c.Abandon(lease_id=lease_id):
-                self._warn(lease_id, "lost its lease; its result will be discarded")
+                self._warn(workers.job_of(lease_id), "lost its lease; its result will be discarded")
                 workers.abandon(lease_id)
             case c.ReplaceSlot(lease_id=lease_id):
-                self._warn(lease_id, "did not stop; a new worker takes its slot")
+                self._warn(workers.job_of(lease_id), "did not stop; a new worker takes its slot")
                 workers.replace(lease_id)
 
-    def _log_refused(self, lease_id: UUID) -> None:
-        """Log that a finished job's result was discarded."""
-        job = self._workers.ended_job(lease_id)
+    def _warn(self, job: LeasedJob | None, what: str) -> None:
         if job is not None:
-            self._warn_of(job, "lost its lease before its result was confirmed; it may run again")
-
-    def _warn(self, lease_id: UUID, what: str) -> None:
-        job = self._workers.job_of(lease_id)
-        if job is not None:
-            self._warn_of(job, what)
-
-    def _warn_of(self, job: LeasedJob, what: str) -> None:
-        extra = fields_of(job, pump=self._pump.info)
-        job_logger.warning("job %s (%s) %s", job.job_id, job.wire_name, what, extra=extra)
+            extra = fields_of(job, pump=self._pump.info)
+            job_logger.warning("job %s (%s) %s", job.job_id, job.wire_name, what, extra=extra)

@@ -1,4 +1,4 @@
-"""The recording of a halted pump, as a file for a bug report."""
+"""Saves a halted pump's last events and decisions in a file, for a bug report."""
 
 import gzip
 import json
@@ -13,7 +13,7 @@ logger = SafeLogger("backwave.pump")
 
 
 def save_recording(recorder: Recorder, *, pump: str, problem: str, version: str) -> None:
-    """Write a file that only this user can read, and log where it is. Raises nothing."""
+    """Write the recording to a private file, and log its path. Raises nothing."""
     problem = without_rows(problem)
     # The same problem replaces its file, so that a pump that halts for days fills no disk.
     name = f"backwave-halt-{crc32(ascii((pump, problem)).encode()):08x}.json.gz"

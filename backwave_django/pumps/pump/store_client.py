@@ -1,4 +1,4 @@
-"""One round trip to the store for each store command, and the event that answers it."""
+"""Runs a driver's commands on the store, and turns each answer into an event."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ class PumpStore(Store, Protocol):
         """Forget a connection that may be broken; the next call opens a new one."""
 
     def limit_lock_wait(self, seconds: float | None) -> None:
-        """Wait no longer than this for a lock that a job may hold; ``None`` ends the limit."""
+        """Limit the wait for a lock that a job may hold to ``seconds``. ``None`` lifts that."""
 
     def retry_unroutable(self, queues: Sequence[str], *, now: datetime) -> None:
-        """Make the jobs of ``queues`` due that wait because no pump could run them."""
+        """Make due the jobs of ``queues`` that are waiting because no pump could run them."""
 
     def add_attempts(self, counts: Iterable[AttemptCount]) -> None:
-        """Add to the counts of ended attempts."""
+        """Add ``counts`` to the stored statistics of ended attempts."""
 
     def write_successes(self, successes: Sequence[Success]) -> list[Success]:
         """Store the results of Celery's tasks. Return those whose rows are locked."""
@@ -65,7 +65,7 @@ class Clocked(Protocol):
 
 
 class Turn(Struct, frozen=True, kw_only=True):
-    """A report and the claim that follows it, sent together."""
+    """A report of outcomes and the claim that follows it, sent in one round trip."""
 
     report: c.Report
     claim: c.Claim
@@ -102,7 +102,7 @@ class StoreClient:
         self._locked: dict[UUID, Success] = {}
 
     def start(self) -> None:
-        """Register, and do the startup work once. Raises ``StoreError``."""
+        """Register, retry unroutable jobs, and call ``greeting``. Raises ``StoreError``."""
         self.register()
         self.store.retry_unroutable(self._info.queues, now=self._clock.now())
         if self._on_connect is not None:
@@ -154,7 +154,7 @@ class StoreClient:
         self._count_attempts()
 
     def _prepare_report(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
-        """Store the results of Celery's tasks, and return the outcomes as the store gets them.
+        """Store the results of Celery's tasks, and return the outcomes that are ready to report.
 
         An outcome is left out if its result could not be stored.
         """
@@ -177,7 +177,7 @@ class StoreClient:
     def _report_returned(
         self, report: c.Report | c.Release, answer: ReportAnswer
     ) -> e.ReportReturned:
-        """Return the store's answer. Outcomes that were left out are busy, and are sent again."""
+        """Return the event for ``answer``. Outcomes that were left out count as busy, to retry."""
         if self._locked:
             waiting = [each.lease_id for each in report.outcomes if each.lease_id in self._locked]
             busy = [Reported(lease_id, Verdict.BUSY) for lease_id in waiting]
@@ -261,7 +261,7 @@ class StoreClient:
         return e.HeartbeatReturned(answer=answer)
 
     def _count_attempts(self) -> None:
-        """Store the counts. If the database is unavailable, keep them for the next time."""
+        """Store the counts of ended attempts. Keep them if the database is unavailable."""
         counts = self._tally.take()
         if not counts:
             return
@@ -275,7 +275,7 @@ class StoreClient:
             logger.exception("could not store the counts of %d attempts", len(counts))
 
     def _observe_clock(self, answer: Answer, *, sent_at: float) -> Answer:
-        """Adjust the clock to a response before the response is used."""
+        """Adjust the pump's clock to the time in ``answer``, and return ``answer``."""
         received_at = self._clock.mark()
         self._vitals.count_call(seconds=received_at - sent_at)
         if not self._clock.observe(answer.clock, sent_at=sent_at, received_at=received_at):
@@ -283,7 +283,7 @@ class StoreClient:
         return answer
 
     def _measure(self) -> None:
-        """Ask for the database's clock and follow it: a machine slept, or a clock was set."""
+        """Read the database's clock again and follow it, after a suspend or a clock change."""
         before = self._clock.now()
         for _ in range(_MEASUREMENTS):
             sent_at = self._clock.mark()
@@ -303,7 +303,7 @@ class StoreClient:
 
 
 def merge_turns(commands: Sequence[c.Command]) -> list[c.Command | Turn]:
-    """Return the commands of one step, each report merged with the claim right after it."""
+    """Return ``commands`` with each report and the claim right after it merged into a ``Turn``."""
     plan: list[c.Command | Turn] = []
     for command in commands:
         last = plan[-1] if plan else None

@@ -1,10 +1,10 @@
 """The queue from a pump to its worker threads, which wakes one thread at a time.
 
-A thread that takes a piece of work wakes the next thread if there is more. So very short jobs run
+A thread that takes an item of work wakes the next thread if there is more. So very short jobs run
 one after the other on few threads, and a slow job still does not block them. Waking a thread for
 each job took half of a short job's processor time.
 
-A *held-back* piece waits until few enough threads run such pieces; see ``core.driver.batching``.
+A *held-back* item waits until few enough threads run such items; see ``core.driver.batching``.
 """
 
 import time
@@ -17,36 +17,36 @@ from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
 
-#: If no held-back piece begins for this long, the running ones are not short, so all may begin.
+#: If no held-back item begins for this long, the running ones are not short, so all may begin.
 STALL_SECONDS: Final = 0.015
 
 
 class WorkQueue(Generic[T]):
-    """Pieces of work in their order. One thread puts them, many take them.
+    """A queue of work for threads. One thread puts items, and many take them in order.
 
-    There is no lock. In a race, one more thread takes a held-back piece, which does no harm.
+    There is no lock. In a race, one more thread takes a held-back item, which does no harm.
     """
 
     def __init__(self) -> None:
         self._free: deque[T] = deque()
         self._held_back: deque[tuple[T, int]] = deque()
-        #: The threads that run a held-back piece.
+        #: The threads that run a held-back item.
         self._busy: set[int] = set()
         self._moved_at = 0.0
         self._wakeups: SimpleQueue[None] = SimpleQueue()
         #: A thread was woken. It resets this flag, and then checks the queue.
         self._wakeup_pending = False
 
-    def put(self, pieces: Iterable[T], held_back: Iterable[tuple[T, int]] = ()) -> None:
-        """Add pieces. Each of ``held_back`` comes with how many threads may run such pieces."""
+    def put(self, items: Iterable[T], held_back: Iterable[tuple[T, int]] = ()) -> None:
+        """Add items. Each of ``held_back`` is paired with how many threads may run such items."""
         if not self._held_back:
             self._moved_at = time.perf_counter()
-        self._free.extend(pieces)
+        self._free.extend(items)
         self._held_back.extend(held_back)
         self._wake_one()
 
     def watch(self) -> float | None:
-        """Let all held-back pieces begin if they are stuck. Return when to look again, if ever."""
+        """Release the held-back items if they are stuck. Return the seconds to the next check."""
         if not self._held_back:
             return None
         left = self._moved_at + STALL_SECONDS - time.perf_counter()
@@ -56,7 +56,7 @@ class WorkQueue(Generic[T]):
         return None
 
     def release(self) -> None:
-        """Let all held-back pieces begin."""
+        """Let threads take all held-back items, regardless of their limits."""
         with suppress(IndexError):
             while True:
                 self._free.append(self._held_back.popleft()[0])
@@ -64,15 +64,15 @@ class WorkQueue(Generic[T]):
         self._wake_one()
 
     def take(self, *, seconds: float | None = None) -> T:
-        """Wait for the next one. Raises ``queue.Empty`` when ``seconds`` are over."""
+        """Wait for the next item and return it. Raises ``queue.Empty`` after ``seconds``."""
         me = get_ident()
         self._busy.discard(me)
         while True:
             try:
                 if self._free or len(self._busy) >= self._held_back[0][1]:
-                    piece = self._free.popleft()
+                    item = self._free.popleft()
                 else:
-                    piece, _ = self._held_back.popleft()
+                    item, _ = self._held_back.popleft()
                     self._busy.add(me)
                     self._moved_at = time.perf_counter()
             except IndexError:
@@ -81,7 +81,7 @@ class WorkQueue(Generic[T]):
                     self._wakeup_pending = False
                 continue
             self._wake_one()
-            return piece
+            return item
 
     def _has_work(self) -> bool:
         try:

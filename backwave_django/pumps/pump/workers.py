@@ -1,4 +1,4 @@
-"""The slots of a pump: threads that run plain job functions, and tasks for async ones."""
+"""The workers of a pump: threads that run plain job functions, and tasks for async ones."""
 
 import threading
 import time
@@ -91,7 +91,7 @@ class Workers:
 
     @property
     def executing(self) -> int:
-        """How many job functions hold a slot."""
+        """How many jobs the workers are running, without those that lost their slot."""
         return len(self._running)
 
     @property
@@ -121,7 +121,7 @@ class Workers:
         self._timed += command.timed
 
     def observations(self) -> list[Event]:
-        """Return the events that do not wake the pump: starts of held-back jobs, and measurements.
+        """Return the events that do not wake the pump: starts of held-back jobs, and CPU load.
 
         Raises ``RuntimeError`` if a worker has failed in a way that may have left a job behind.
         """
@@ -141,7 +141,7 @@ class Workers:
         return found
 
     def watch(self) -> float | None:
-        """Let held-back jobs begin if they are stuck. Return when to look again, if ever."""
+        """Start the held-back jobs if they are stuck. Return the seconds to the next check."""
         return self._work_queue.watch()
 
     def job_of(self, lease_id: UUID) -> LeasedJob | None:
@@ -150,7 +150,7 @@ class Workers:
         return None if assignment is None or assignment.committing else assignment.job
 
     def assignments(self) -> tuple[Assignment, ...]:
-        """Return those whose functions still run, even if they have lost their slots."""
+        """Return the assignments that are still running, even if they have lost their slots."""
         return (*tuple(self._running.values()), *tuple(self._replaced.values()))
 
     def ended_job(self, lease_id: UUID) -> LeasedJob | None:
@@ -188,7 +188,7 @@ class Workers:
             assignment.void = True
 
     def note_renewed(self, lease_ids: Iterable[UUID], *, until: datetime) -> None:
-        """Note until when leases last that a heartbeat has renewed."""
+        """Note that a heartbeat has renewed these leases up to ``until``."""
         for lease_id in lease_ids:
             assignment = self._running.get(lease_id)
             if assignment is not None:
@@ -252,7 +252,7 @@ class Workers:
         self._end(assignment, event)
 
     def _lose(self, assignment: Assignment, error: BaseException) -> AttemptEnded:
-        """Log an error of ours, and return the end of its attempt."""
+        """Log an error in Backwave's own code, and return the event for the lost attempt."""
         job = assignment.job
         text = "%s: lost the attempt of job %s (%s) by an unexpected error"
         logger.error(text, self._name, job.job_id, job.wire_name, exc_info=error)

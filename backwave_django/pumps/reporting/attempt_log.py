@@ -232,7 +232,6 @@ class _LineLimiter:
         return has_room
 
     def catch_up(self) -> None:
-        """Log how many lines of an earlier second were left out."""
         second = int(time.perf_counter())
         if second == self._second:
             return
