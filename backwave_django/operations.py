@@ -57,6 +57,8 @@ if TYPE_CHECKING:
     from django.contrib.auth.base_user import AbstractBaseUser
     from django.contrib.auth.models import AnonymousUser
 
+    from backwave_django.store.store import DatabaseStore
+
 
 #: The states of jobs that each action on jobs applies to.
 STATES: Final = {
@@ -127,11 +129,11 @@ def requeue(
 
 def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> ActionAnswer:
     """End a job's sleep, or time its wait for an event out. ``None`` means its only such wait."""
-    _check_reason(actor)
+    store = _store_for(actor)
     name = None if name is None else check_wait_name(name)
-    if default_store().foreign_jobs(pk=job_id):
+    if store.foreign_jobs(pk=job_id):
         return _gone(job_id)
-    return default_store().end_wait(job_id, name, actor=actor, now=now)
+    return store.end_wait(job_id, name, actor=actor, now=now)
 
 
 def find_parts(job_ids: Iterable[UUID]) -> list[UUID]:
@@ -207,10 +209,9 @@ def on_jobs(
     from ``job_ids`` then. Several jobs have one entry in the operator log, which counts their
     results and keeps ``chosen``, the conditions that they were chosen by. Raises ``InvalidOption``.
     """
-    _check_reason(actor)
+    store = _store_for(actor)
     if action == "move":
         options = _read_move(**options)
-    store = default_store()
     act: Callable[..., tuple[ActionAnswer, ...]] = partial(_in_tenant, getattr(store, action))
     repeat = options.pop("repeat_succeeded", None) if action == "requeue" else True
     if action == "requeue":
@@ -219,6 +220,7 @@ def on_jobs(
         act = partial(_requeue_once, act, {})
     if action == "cancel":
         act = partial(_cancel_and_warn, act)
+    conditions = redact_conditions(chosen or {}, action=action)
     whole: OperatorAction | None = None
     counts: Counter[ActionResult] = Counter()
     for batch in _batches(job_ids):
@@ -229,7 +231,7 @@ def on_jobs(
         if whole is not None:
             give_way(store)
         with transaction.atomic(using=get_config().database):
-            whole = whole or _create_summary_entry(action, chosen or {}, actor=actor, now=now)
+            whole = whole or _log(action, "jobs", actor, at=now, before=conditions)
             answers = act(batch, actor=replace(actor, part_of=whole.pk), now=now, **options)
             counts.update(answer.result for answer in answers)
             whole.after = counts
@@ -282,14 +284,6 @@ def dependents_of(answers: Iterable[ActionAnswer]) -> list[ActionAnswer]:
     return [each for one in every.values() for each in one.dependents if each.job_id not in every]
 
 
-def _create_summary_entry(
-    action: str, chosen: Mapping[str, str], *, actor: Actor, now: datetime
-) -> OperatorAction:
-    """Create the entry of the operator log that sums up an action on many jobs."""
-    before = redact_conditions(chosen, action=action)
-    return _log(action, "jobs", actor, at=now, before=before, result=ActionResult.REFUSED)
-
-
 def _log(action: str, kind: str, actor: Actor, **fields: Any) -> OperatorAction:
     """Create an entry of the operator log. By default, its result is ``done``."""
     who = {"actor_name": actor.name, "actor_id": actor.user_id, "source": actor.source}
@@ -300,18 +294,16 @@ def _log(action: str, kind: str, actor: Actor, **fields: Any) -> OperatorAction:
 def pause(queue: str, *, until: datetime | None = None, actor: Actor, now: datetime) -> None:
     """Pause ``queue`` until then, or until it is resumed."""
     queue = _read_queue(queue)
-    _check_reason(actor)
     until = None if until is None else validate_instant("until", until)
     if until is not None and until <= now:
         raise InvalidOption("until", until.isoformat(), "must be in the future")
-    default_store().pause(queue, until=until, actor=actor, now=now)
+    _store_for(actor).pause(queue, until=until, actor=actor, now=now)
 
 
 def resume(queue: str, *, actor: Actor, now: datetime) -> None:
     """Resume a paused queue."""
     queue = _read_queue(queue, stored=Queue.objects.filter(pk=queue, paused=True))
-    _check_reason(actor)
-    default_store().resume(queue, actor=actor, now=now)
+    _store_for(actor).resume(queue, actor=actor, now=now)
 
 
 def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChange]) -> None:
@@ -322,14 +314,12 @@ def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChan
     one applies again, if any.
     """
     key = _read_key(key, undo=all(value is None for value in change.values()))
-    _check_reason(actor)
-    default_store().set_limit(key, actor=actor, now=now, **change)
+    _store_for(actor).set_limit(key, actor=actor, now=now, **change)
 
 
 def lift_hold(key: str, *, actor: Actor, now: datetime) -> bool:
     """Let the jobs of a limit key that a job has held start again. Return whether it was held."""
-    _check_reason(actor)
-    return default_store().lift_hold(_read_key(key, undo=True), actor=actor, now=now)
+    return _store_for(actor).lift_hold(_read_key(key, undo=True), actor=actor, now=now)
 
 
 limit_queue = old_setter(set_limit, "limit_queue")
@@ -347,50 +337,42 @@ def open_queue(queue: str, window: str | None, *, actor: Actor, now: datetime) -
     """
     own = Queue.objects.filter(pk=queue, window__isnull=False)
     queue = _read_queue(queue, stored=own if window is None else None)
-    _check_reason(actor)
-    default_store().set_window(queue, window, actor=actor, now=now)
+    _store_for(actor).set_window(queue, window, actor=actor, now=now)
 
 
 def drain(pump_id: UUID, *, actor: Actor, now: datetime) -> bool:
     """Request a pump to shut down gracefully; return false when it is not running."""
-    _check_reason(actor)
-    return default_store().request_drain(pump_id, actor=actor, now=now)
+    return _store_for(actor).request_drain(pump_id, actor=actor, now=now)
 
 
 def pause_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Pause a schedule until it is resumed."""
-    _check_reason(actor)
-    return default_store().pause_schedule(name, actor=actor, now=now)
+    return _store_for(actor).pause_schedule(name, actor=actor, now=now)
 
 
 def resume_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Resume a paused schedule from now on."""
-    _check_reason(actor)
-    return default_store().resume_schedule(name, actor=actor, now=now)
+    return _store_for(actor).resume_schedule(name, actor=actor, now=now)
 
 
 def trigger_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Enqueue one job of a schedule, due now. The next runs do not change."""
-    _check_reason(actor)
-    return default_store().trigger_schedule(name, actor=actor, now=now)
+    return _store_for(actor).trigger_schedule(name, actor=actor, now=now)
 
 
 def acknowledge_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """End the alert about a run that a schedule has skipped."""
-    _check_reason(actor)
-    return default_store().acknowledge_schedule(name, actor=actor, now=now)
+    return _store_for(actor).acknowledge_schedule(name, actor=actor, now=now)
 
 
 def save_schedule(spec: ScheduleSpec, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Create or change a schedule that code does not declare."""
-    _check_reason(actor)
-    return default_store().save_schedule(spec, actor=actor, now=now)
+    return _store_for(actor).save_schedule(spec, actor=actor, now=now)
 
 
 def delete_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer:
     """Delete a schedule that code does not declare, or that is retired. Its jobs remain."""
-    _check_reason(actor)
-    return default_store().delete_schedule(name, actor=actor, now=now)
+    return _store_for(actor).delete_schedule(name, actor=actor, now=now)
 
 
 def acknowledge_failure(key: str, *, actor: Actor, now: datetime) -> bool:
@@ -421,8 +403,7 @@ def run_job_type(
     """
     _check_reason(actor)
     job_type = registry.get_schedulable(wire_name)
-    alias = get_config().database
-    with transaction.atomic(using=alias):
+    with transaction.atomic(using=get_config().database):
         job_id = job_type.enqueue(*args, **kwargs).id
         _log("run", "job_type", actor, at=now, target=wire_name, after={"job": str(job_id)})
     return job_id
@@ -445,8 +426,7 @@ def purge_steps(*, now: datetime) -> Iterator[int]:
 
 def cancel_workflow(workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
     """Cancel the waiting jobs of a workflow and request its running jobs to stop."""
-    _check_reason(actor)
-    return _on_workflow(default_store().cancel_workflow, workflow_id, actor=actor, now=now)
+    return _on_workflow(_store_for(actor).cancel_workflow, workflow_id, actor=actor, now=now)
 
 
 def retry_workflow(
@@ -458,8 +438,7 @@ def retry_workflow(
     now: datetime,
 ) -> WorkflowAnswer:
     """Requeue the failed jobs of a workflow, all together; see ``RetryScope``."""
-    _check_reason(actor)
-    retry = partial(default_store().retry_workflow, scope=scope)
+    retry = partial(_store_for(actor).retry_workflow, scope=scope)
     return _on_workflow(retry, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now)
 
 
@@ -467,8 +446,7 @@ def restart_workflow(
     workflow_id: UUID, *, repeat_succeeded: bool = False, actor: Actor, now: datetime
 ) -> WorkflowAnswer:
     """Enqueue all jobs of an ended workflow again, as a new workflow with new IDs."""
-    _check_reason(actor)
-    act = partial(default_store().restart_workflow, new_id=new_id)
+    act = partial(_store_for(actor).restart_workflow, new_id=new_id)
     return _on_workflow(act, workflow_id, repeat_succeeded=repeat_succeeded, actor=actor, now=now)
 
 
@@ -538,10 +516,13 @@ def _read_key(key: str, *, undo: bool) -> str:
     return key
 
 
+def _store_for(actor: Actor) -> DatabaseStore:
+    """Return the store for an action. Raises ``InvalidOption`` if the reason is too long."""
+    _check_reason(actor)
+    return default_store()
+
+
 def _check_reason(actor: Actor) -> None:
     if len(actor.reason) > bounds.MAX_REASON_CHARS:
-        raise InvalidOption(
-            "reason",
-            f"{actor.reason[:20]}…",
-            f"must have at most {bounds.MAX_REASON_CHARS:,} characters",
-        )
+        hint = f"must have at most {bounds.MAX_REASON_CHARS:,} characters"
+        raise InvalidOption("reason", f"{actor.reason[:20]}…", hint)

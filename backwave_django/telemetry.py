@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
@@ -115,16 +115,11 @@ def attributes(operation: str, jobs: Sequence[NewJob | LeasedJob]) -> dict[str, 
     }
     if len(jobs) > 1:
         found["messaging.batch.message_count"] = len(jobs)
-    _add_common(found, _QUEUE, (job.queue for job in jobs))
-    _add_common(found, "backwave.job.type", (job.wire_name for job in jobs))
+    if len({job.queue for job in jobs}) == 1:
+        found[_QUEUE] = jobs[0].queue
+    if len({job.wire_name for job in jobs}) == 1:
+        found["backwave.job.type"] = jobs[0].wire_name
     return found
-
-
-def _add_common(found: dict[str, str | int], name: str, values: Iterable[str]) -> None:
-    """Add an attribute if all jobs have the same value."""
-    first, *others = set(values)
-    if not others:
-        found[name] = first
 
 
 def mark_failed(span: Span, error: str) -> None:

@@ -11,11 +11,11 @@ from backwave_django.admin.job_types import JobTypeAdmin
 from backwave_django.admin.jobs.admin import JobAdmin
 from backwave_django.admin.limits import LimitAdmin
 from backwave_django.admin.mixins import BackwaveJobsAdminMixin
-from backwave_django.admin.operator_log.admin import OperatorActionAdmin
+from backwave_django.admin.operator_log import OperatorActionAdmin
 from backwave_django.admin.pumps import PumpAdmin
 from backwave_django.admin.queues import QueueAdmin
 from backwave_django.admin.schedules.admin import ScheduleAdmin
-from backwave_django.admin.workflows.admin import WorkflowAdmin
+from backwave_django.admin.workflows import WorkflowAdmin
 from backwave_django.models import (
     FailureGroup,
     Job,

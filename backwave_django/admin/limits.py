@@ -101,9 +101,9 @@ def _change(key: str, values: Mapping[str, Any], **by: Any) -> bool:
 
 
 def _set(target: Limited, values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    if not _change(_key_of(target), values, **by):
-        return unchanged(_("this limit is already set"))
     key = _key_of(target)
+    if not _change(key, values, **by):
+        return unchanged(_("this limit is already set"))
     queue = queue_of(key)
     if queue is None:
         return ActionMessage(_("Changed the limit of key %(key)s.") % {"key": key})

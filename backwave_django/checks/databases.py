@@ -50,23 +50,20 @@ def check_databases(config: conf.Config) -> Messages:
 
 @checks.register(checks.Tags.database, SERVER_TAG)
 def check_server(
-    *,
-    databases: Sequence[str] | None = None,
-    **_kwargs: object,
+    *, databases: Sequence[str] | None = None, **_kwargs: object
 ) -> list[checks.CheckMessage]:
     """Report a database server that does not suit jobs. Runs with ``check --database``.
 
     ``migrate`` and ``runpumps`` run it too.
     """
-    if conf.problems():
+    if conf.problems() or (alias := conf.get_config().database) not in (databases or ()):
         return []
-    alias = conf.get_config().database
     connection = connections[alias]
-    if alias in (databases or ()) and connection.vendor == "mysql":
+    if connection.vendor == "mysql":
         from backwave_django.checks.mysql import server_errors  # noqa: PLC0415
 
         return list(server_errors(connection))
-    if alias not in (databases or ()) or connection.vendor != "sqlite":
+    if connection.vendor != "sqlite":
         return []  # Django refuses a PostgreSQL that is too old for us
     version = connection.get_database_version()
     if version >= OLDEST_SQLITE:

@@ -10,7 +10,7 @@ from django.db import connections
 from django.utils.module_loading import import_string
 
 from backwave_django import conf
-from backwave_django.checks.settings import TAG, Messages, config_check
+from backwave_django.checks.settings import Messages, config_check, plain_check
 from backwave_django.compat.limits import SameKey
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, UsageError
@@ -24,38 +24,27 @@ READ_COMMITTED = 2
 _MAX_THREADS: Final = 200
 
 
-@checks.register(TAG)
-def check_own_process(**_kwargs: object) -> list[checks.CheckMessage]:
-    """Warn about job types that need their own process but cannot get one."""
-    wanting = [
-        job_type.wire_name
-        for job_type in registry.all()
-        if (job_type.own_process and not CAN_ISOLATE) or (job_type.memory_limit and not IS_LINUX)
-    ]
-    if not wanting:
-        return []
-    return [
-        checks.Warning(
-            f"{wanting[0]!r} cannot be isolated here: own_process needs Linux or macOS, and "
-            "memory_limit needs Linux. Its jobs run without them.",
-            hint="Run the pumps on Linux.",
-            id="backwave.W009",
-        )
-    ]
+@plain_check
+def check_own_process() -> Messages:
+    """Warn about the first job type that needs its own process but cannot get one."""
+    for each in registry.all():
+        if (each.own_process and not CAN_ISOLATE) or (each.memory_limit and not IS_LINUX):
+            yield checks.Warning(
+                f"{each.wire_name!r} cannot be isolated here: own_process needs Linux or macOS, "
+                "and memory_limit needs Linux. Its jobs run without them.",
+                hint="Run the pumps on Linux.",
+                id="backwave.W009",
+            )
+            return
 
 
-@checks.register(TAG)
-def check_slips(**_kwargs: object) -> list[checks.CheckMessage]:
+@plain_check
+def check_slips() -> Messages:
     """Warn about declarations that are valid, but probably do not do what they seem to."""
-    return [
-        checks.Warning(
-            f"Job type {each.wire_name!r} may not do what you mean: it {text}",
-            hint=hint,
-            id="backwave.W077",
-        )
-        for each in registry.all()
-        for text, hint in _slips(each)
-    ]
+    for each in registry.all():
+        for text, hint in _slips(each):
+            message = f"Job type {each.wire_name!r} may not do what you mean: it {text}"
+            yield checks.Warning(message, hint=hint, id="backwave.W077")
 
 
 def _slips(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
@@ -70,20 +59,17 @@ def _slips(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
             yield f"has one limit for all jobs: {limit.by.key!r}.", "Pass by=, or remove the *."
 
 
-@checks.register(TAG)
-def check_schedules(**_kwargs: object) -> list[checks.CheckMessage]:
+@plain_check
+def check_schedules() -> Messages:
     """Report declared schedules that cannot be stored: bad arguments, or a duplicate name."""
     try:
         schedules.specs()
     except UsageError as error:
-        return [
-            checks.Error(
-                f"A schedule in your code is not valid: {error}.",
-                hint="Fix the arguments of @backwave.schedule or backwave.add_schedule.",
-                id="backwave.E033",
-            )
-        ]
-    return []
+        yield checks.Error(
+            f"A schedule in your code is not valid: {error}.",
+            hint="Fix the arguments of @backwave.schedule or backwave.add_schedule.",
+            id="backwave.E033",
+        )
 
 
 @config_check

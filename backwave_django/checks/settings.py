@@ -24,6 +24,11 @@ TAG = "backwave"
 Messages: TypeAlias = Iterator[checks.CheckMessage]
 
 
+def plain_check(find: Callable[[], Messages]) -> Callable[..., list[checks.CheckMessage]]:
+    """Register a generator of messages as a check that also runs with invalid settings."""
+    return checks.register(lambda **_kwargs: list(find()), TAG)
+
+
 def config_check(
     find: Callable[[conf.Config], Messages],
 ) -> Callable[..., list[checks.CheckMessage]]:
@@ -35,31 +40,24 @@ def config_check(
     return checks.register(check, TAG)
 
 
-@checks.register(TAG)
-def check_settings(**_kwargs: object) -> list[checks.CheckMessage]:
+@plain_check
+def check_settings() -> Messages:
     """Report each value of ``BACKWAVE`` that cannot work, and a project without time zones."""
-    found: list[checks.CheckMessage] = [
-        checks.Error(problem.text, hint=problem.hint, id=f"backwave.{problem.check}")
-        for problem in conf.problems()
-    ]
+    for problem in conf.problems():
+        yield checks.Error(problem.text, hint=problem.hint, id=f"backwave.{problem.check}")
     prefixed = [name for name in dir(settings) if name.startswith("BACKWAVE_")]
     if prefixed and not hasattr(settings, "BACKWAVE"):
-        found.append(
-            checks.Warning(
-                f"Backwave does not read {', '.join(prefixed)}.",
-                hint='Set one dict, such as BACKWAVE = {"TIMEOUT": 60}.',
-                id="backwave.W070",
-            )
+        yield checks.Warning(
+            f"Backwave does not read {', '.join(prefixed)}.",
+            hint='Set one dict, such as BACKWAVE = {"TIMEOUT": 60}.',
+            id="backwave.W070",
         )
     if not settings.USE_TZ:
-        found.append(
-            checks.Error(
-                "USE_TZ is False, but Backwave needs time zones.",
-                hint="Set USE_TZ = True.",
-                id="backwave.E030",
-            )
+        yield checks.Error(
+            "USE_TZ is False, but Backwave needs time zones.",
+            hint="Set USE_TZ = True.",
+            id="backwave.E030",
         )
-    return found
 
 
 @config_check

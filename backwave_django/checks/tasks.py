@@ -8,27 +8,24 @@ from django.conf import settings
 from django.core import checks
 
 from backwave_django import conf
-from backwave_django.checks.settings import TAG, Messages, config_check
+from backwave_django.checks.settings import Messages, config_check, plain_check
 from backwave_django.jobs.declare.registry import registry
 
 BACKPORT = "django_tasks"
 
 
-@checks.register(TAG)
-def check_backport(**_kwargs: object) -> list[checks.CheckMessage]:
+@plain_check
+def check_backport() -> Messages:
     """Report a backport of Django's tasks that uses our backend, but is not an installed app."""
     # From Django 6 on, Django itself checks TASKS.
     is_needed = django.VERSION < (6, 0) and registry.uses_django_tasks
-    if not is_needed or BACKPORT not in sys.modules or apps.is_installed(BACKPORT):
-        return []
-    return [
-        checks.Warning(
+    if is_needed and BACKPORT in sys.modules and not apps.is_installed(BACKPORT):
+        yield checks.Warning(
             "Tasks are in use, but django_tasks is not in INSTALLED_APPS: TASKS is not checked, "
             "and the framework logs nothing.",
             hint='Add "django_tasks" to INSTALLED_APPS.',
             id="backwave.W012",
         )
-    ]
 
 
 @config_check

@@ -28,13 +28,7 @@ _READ: Final = """
     WHERE p.task <> 'celery.backend_cleanup'
     ORDER BY p.name
 """
-_IGNORED: Final = (
-    "expire_seconds",
-    "exchange",
-    "routing_key",
-    "priority",
-    "headers",
-)
+_IGNORED: Final = ("expire_seconds", "exchange", "routing_key", "priority", "headers")
 
 
 class BeatSchedule(Struct, frozen=True):

@@ -94,7 +94,7 @@ def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) 
         command, action, selection.ids(), chosen=wanted.texts, now=wanted.now, **how
     )
     if action == "delete":
-        _print_unfinished(command, monitor.Selection(wanted, states=frozenset(JobState) - TERMINAL))
+        _print_unfinished(command, wanted)
     check_changed(counts)
 
 
@@ -122,7 +122,8 @@ def _cancel_before_delete(
     """Cancel the waiting jobs, if they are to be deleted too; return the filter as of then."""
     states = CANCELLABLE if options["include_waiting"] else frozenset[JobState]()
     waiting = monitor.Selection(wanted, states=states)
-    _check_number(_count(ended) + _count(waiting), options["number"])
+    if (count := _count(ended) + _count(waiting)) != options["number"]:
+        raise CommandError(f"Found {format_job_count(count)}. To confirm, pass --number {count}")
     if not states:
         return wanted
     # The log does not get the conditions: they may name a customer whose data is deleted.
@@ -131,15 +132,7 @@ def _cancel_before_delete(
     return replace(wanted, now=monitor.database_clock())
 
 
-def _check_number(count: int, number: int | None) -> None:
-    """Raise ``CommandError`` unless ``--number`` confirms how many jobs are about to change."""
-    if number != count:
-        raise CommandError(f"Found {format_job_count(count)}. To confirm, pass --number {count}")
-
-
-def _print_unfinished(command: BaseCommand, selection: monitor.Selection) -> None:
-    """Print how many jobs meet the conditions and stay, because they have not ended."""
-    number = _count(selection)
-    if number:
+def _print_unfinished(command: BaseCommand, wanted: monitor.JobConditions) -> None:
+    if number := _count(monitor.Selection(wanted, states=frozenset(JobState) - TERMINAL)):
         more = format_job_count(number, "unfinished job")
         command.stdout.write(f"Left {more} alone. Cancel such jobs, then repeat the command.")

@@ -18,7 +18,7 @@ from backwave_django.models import Dependency, FailureGroup, Job, OperatorAction
 from backwave_django.models.choices import FAILING_STATES
 from backwave_django.monitor.labels import kind_label
 from backwave_django.monitor.messages import MAX_READ, code_of, fold, raised_in, sum_up
-from backwave_django.monitor.stats.counts import CAP, Capped
+from backwave_django.monitor.stats.counts import CAP, ZERO, Capped
 from backwave_django.store import default_store
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Statement
@@ -36,7 +36,6 @@ HOURS: Final = 24
 TRIAL: Final = 10
 #: The maximum number of recent actions on many jobs that are searched for a trial.
 _MAX_ACTIONS: Final = 50
-_NONE: Final = Capped(0, more=False)
 
 
 class FailureRow(NamedTuple):
@@ -62,7 +61,7 @@ class FailureRow(NamedTuple):
     acknowledged_by: str
     note: str
     #: Those of ``dead`` that no pump could start.
-    quarantined: Capped = _NONE
+    quarantined: Capped = ZERO
 
     @property
     def came_back(self) -> bool:

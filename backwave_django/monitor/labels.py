@@ -14,7 +14,7 @@ from backwave_django.models import Job, Outcome
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.formats import format_duration
 
-CAUSE_LABELS: Final = {
+CAUSE_LABELS: Final[dict[str, object]] = {
     Cause.SUCCEEDED: gettext_lazy("the job function returned"),
     Cause.FAILED: gettext_lazy("no attempts left"),
     Cause.GAVE_UP: gettext_lazy("failure not retried"),
@@ -32,7 +32,7 @@ CAUSE_LABELS: Final = {
     Cause.JOB: gettext_lazy("cancelled by its own code"),
 }
 
-KIND_LABELS: Final = {
+KIND_LABELS: Final[dict[str, object]] = {
     OutcomeKind.SUCCEEDED: gettext_lazy("succeeded"),
     OutcomeKind.FAILED: gettext_lazy("failed"),
     OutcomeKind.TIMED_OUT: gettext_lazy("timed out"),
@@ -50,7 +50,7 @@ KIND_LABELS: Final = {
 
 
 #: Causes that have a sentence of their own, which is clearer than the state and the cause.
-_ENDINGS: Final = {
+_ENDINGS: Final[dict[str, object]] = {
     Cause.CRASHED: gettext_lazy(
         "The job is dead-lettered because it killed its own process (%(crashed)d times in a row). "
         "Nothing else was running in that process."
@@ -79,7 +79,7 @@ def outcome_label(outcome: Outcome) -> str:
 
 def kind_label(kind: str) -> str:
     """Return the words for how an attempt ended; for a kind unknown to this version, the kind."""
-    return str(KIND_LABELS[OutcomeKind(kind)]) if kind in set(OutcomeKind) else kind
+    return str(KIND_LABELS.get(kind, kind))
 
 
 def state_label(state: str) -> str:
@@ -88,18 +88,8 @@ def state_label(state: str) -> str:
 
 
 def cause_label(cause: str | None) -> str:
-    """Return the words for a cause; for one that this version does not know, the cause."""
-    if not cause:
-        return ""
-    known = _known_cause(cause)
-    return cause if known is None else str(CAUSE_LABELS[known])
-
-
-def _known_cause(stored: str | None) -> Cause | None:
-    try:
-        return Cause(stored or "")
-    except ValueError:
-        return None
+    """Return the label of a cause, or the stored value if this release does not know it."""
+    return str(CAUSE_LABELS.get(cause, cause)) if cause else ""
 
 
 def describe_ending(job: Job, last: Outcome | None) -> str:
@@ -114,10 +104,9 @@ def describe_ending(job: Job, last: Outcome | None) -> str:
         "crashed": job.crashed,
         "lost": job.lost,
     }
-    cause = _known_cause(job.cause)
-    if cause is not None and cause in _ENDINGS:
-        text = str(_ENDINGS[cause])
-    elif cause in {Cause.FAILED, Cause.TIMED_OUT}:
+    if job.cause in _ENDINGS:
+        text = str(_ENDINGS[job.cause])
+    elif job.cause in {Cause.FAILED, Cause.TIMED_OUT}:
         text = ngettext(
             "The job is %(state)s after %(spent)d attempt: %(cause)s.",
             "The job is %(state)s after %(spent)d attempts: %(cause)s.",
@@ -126,7 +115,7 @@ def describe_ending(job: Job, last: Outcome | None) -> str:
     else:
         text = _("The job is %(state)s: %(cause)s.")
     sentence = text % words
-    if words["error"] and cause is not Cause.CRASHED:
+    if words["error"] and job.cause != Cause.CRASHED:
         sentence = f"{sentence} {_('The last attempt raised %(error)s.') % words}"
     return sentence
 

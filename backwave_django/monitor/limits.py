@@ -308,11 +308,7 @@ def full_text(view: LimitView) -> str:
 def rate_text(view: LimitView, next_start: datetime, *, clock: datetime) -> str:
     """Return a sentence or two that say why the rate lets no job start, and until when."""
     queue, rate = queue_of(view.key), view.cap.rate
-    words = {
-        "name": queue or view.key,
-        "rate": str(rate),
-        "at": format_instant(next_start, now=clock),
-    }
+    words = {"name": queue or view.key, "rate": rate, "at": format_instant(next_start, now=clock)}
     if isinstance(rate, UnreadableRate):
         return unreadable_rate_text(view.key, rate)
     if queue is None:

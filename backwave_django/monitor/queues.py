@@ -90,17 +90,13 @@ class QueueView(NamedTuple):
             if origin is not None
         }
         if self.window is not None:
-            set_by["window"] = OPERATOR if self._own_window else SETTINGS
+            set_by["window"] = OPERATOR if self.switches and self.switches.window else SETTINGS
         return set_by
-
-    @property
-    def _own_window(self) -> str | None:
-        return None if self.switches is None else self.switches.window
 
     @property
     def window(self) -> str | None:
         """When the queue is served, as it is written; ``None`` for one that always is."""
-        return self._own_window or self.declared_window
+        return (self.switches.window if self.switches else None) or self.declared_window
 
     @property
     def opens_at(self) -> datetime | None:
@@ -146,9 +142,26 @@ def queue_views(
     """
     found = pump_views(clock=clock) if pumps is None else pumps
     pumps = [view for view in found if view.claims]
-    if names is not None:
-        return _views(names, pumps, clock)
-    return _views(sorted(queue_names(pumps))[:MAX_QUEUES], pumps, clock)
+    if names is None:
+        names = sorted(queue_names(pumps))[:MAX_QUEUES]
+    config = get_config()
+    switches = Queue.objects.using(config.database).in_bulk(names)
+    counts = lane_counts(names, now=clock)
+    limits = limit_views([queue_key(name) for name in names], clock=clock, job_types={})
+    windows = declared_limits().windows
+    return [
+        QueueView(
+            name=name,
+            counts=counts.get(name, NOTHING),
+            pumps=tuple(pump for pump in pumps if pump.serves(name)),
+            groups=tuple(group.name for group in config.groups.values() if name in group.queues),
+            switches=switches.get(name),
+            limit=limits[queue_key(name)],
+            declared_window=windows.get(name),
+            clock=clock,
+        )
+        for name in names
+    ]
 
 
 def queue_names(pumps: Sequence[PumpView] | None = None) -> set[str]:
@@ -174,27 +187,6 @@ def worst_first(views: Iterable[QueueView]) -> list[QueueView]:
 def queue_view(name: str, *, clock: datetime) -> QueueView:
     """Return one queue; for an unknown name, an empty one."""
     return queue_views(clock=clock, names=[name])[0]
-
-
-def _views(names: Sequence[str], pumps: Sequence[PumpView], clock: datetime) -> Sequence[QueueView]:
-    config = get_config()
-    switches = Queue.objects.using(config.database).in_bulk(names)
-    counts = lane_counts(names, now=clock)
-    limits = limit_views([queue_key(name) for name in names], clock=clock, job_types={})
-    windows = declared_limits().windows
-    return [
-        QueueView(
-            name=name,
-            counts=counts.get(name, NOTHING),
-            pumps=tuple(pump for pump in pumps if pump.serves(name)),
-            groups=tuple(group.name for group in config.groups.values() if name in group.queues),
-            switches=switches.get(name),
-            limit=limits[queue_key(name)],
-            declared_window=windows.get(name),
-            clock=clock,
-        )
-        for name in names
-    ]
 
 
 def known_queues(pumps: Iterable[PumpView]) -> set[str]:

@@ -3,6 +3,7 @@
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from enum import StrEnum
 from itertools import islice, takewhile
@@ -281,7 +282,9 @@ def _views(rows: Iterable[Schedule], *, clock: datetime) -> list[ScheduleView]:
     runs |= _with_tasks(
         {row.pk: runs.get(row.pk, ()) for row in found if row.wire_name == BEAT_TYPE}
     )
-    declared = _declared_specs()
+    declared: dict[str, ScheduleSpec] = {}
+    with suppress(UsageError):  # A system check reports it.
+        declared = {spec.name: spec for spec in schedules.specs()}
     return [_view(row, runs=runs.get(row.pk, ()), declared=declared, clock=clock) for row in found]
 
 
@@ -329,13 +332,6 @@ def _find_status(row: Schedule, *, problem: str, clock: datetime) -> ScheduleSta
         return ScheduleStatus.ERROR
     overdue = row.next_at is not None and clock - row.next_at > OVERDUE_AFTER
     return ScheduleStatus.OVERDUE if overdue else ScheduleStatus.ACTIVE
-
-
-def _declared_specs() -> dict[str, ScheduleSpec]:
-    try:
-        return {spec.name: spec for spec in schedules.specs()}
-    except UsageError:
-        return {}  # a system check reports it
 
 
 def _drift(row: Schedule, declared: Mapping[str, ScheduleSpec]) -> tuple[str, ...]:

@@ -218,11 +218,8 @@ def workflow_graph(
 
 
 def _failures(nodes: Sequence[GraphNode], *, messages: bool) -> tuple[GraphFailure, ...]:
-    if not nodes:
-        return ()
-    outcomes = Outcome.objects.using(get_config().database).filter(
-        job_id__in=[node.id for node in nodes]
-    )
+    ids = [node.id for node in nodes]
+    outcomes = Outcome.objects.using(get_config().database).filter(job_id__in=ids)
     columns = ("job_id", "error_class", *(("message",) if messages else ()))
     last = {row[0]: row[1:] for row in outcomes.order_by("id").values_list(*columns)}
     return tuple(

@@ -142,19 +142,6 @@ SEEN: Final = "seen"
 _CHANGED: Final = [result for result in ActionResult if result.changed]
 
 
-class Confirmation(Struct, frozen=True):
-    """The actor and time of a confirmation, and the newest log entry that the actor had seen."""
-
-    actor: Actor
-    now: datetime
-    seen: int
-
-    def overtaken_by(self, kind: str, key: str) -> OperatorAction | None:
-        """Return the log entry of another user's later change to the same row, if there is one."""
-        entries = _log(target_kind=kind, target=key, pk__gt=self.seen, result__in=_CHANGED)
-        return entries.exclude(at=self.now, actor_name=self.actor.name).first()
-
-
 def _log(**conditions: Any) -> QuerySet[OperatorAction]:
     log = OperatorAction.objects.using(get_config().database)
     return log.filter(**conditions).order_by("-pk")
@@ -293,10 +280,8 @@ class ActingAdmin(ReadOnlyAdmin):
         from before the target was read.
         """
         about = About() if target is None else self.about(target, clock=now)
-        seen = request.POST.get(SEEN, "")
-        form = action.form(
-            request.POST if seen.isdecimal() else None, target=target, request=request
-        )
+        is_confirmed = request.POST.get(SEEN, "").isdecimal()
+        form = action.form(request.POST if is_confirmed else None, target=target, request=request)
         form.fields["reason"].required = action.reason_required
         if form.is_valid():
             actor = operations.actor_for(request.user, reason=form.cleaned_data["reason"])
@@ -305,20 +290,38 @@ class ActingAdmin(ReadOnlyAdmin):
                 if target is not None and about.row is None:
                     message = run()  # many rows: the operation skips those that have changed
                 else:
-                    confirmation = Confirmation(actor, now, int(seen))
-                    message = self._run_on_row(request, run, about.row, confirmation)
+                    message = self._run_on_row(request, run, about.row, actor=actor, now=now)
             except UsageError as error:
                 form.refuse(error)
             else:
                 return self._report(request, action, message, about)
-        return self._question(request, action, target, form=form, about=about, newest=newest)
+        row = about.row
+        several = target is not None and row is None
+        label = action.plural if several else action.label
+        context = {
+            "title": label if row is None else f"{label}: {row}",
+            "label": label,
+            "action": action,
+            "about": about,
+            "applies": action.applies_to(target),
+            "warnings": tuple(action.warnings(target)),
+            "command": action.command(target),
+            "form": form,
+            "media": self.media + form.media,
+            "seen": newest,
+            "list_url": self.url("changelist"),
+            "back": about.back or (self.url("changelist") if row is None else self.row_url(row.pk)),
+        }
+        return self.page(request, "ask", context)
 
     def _run_on_row(
         self,
         request: HttpRequest,
         run: Callable[[], ActionMessage],
         row: Model | None,
-        confirmation: Confirmation,
+        *,
+        actor: Actor,
+        now: datetime,
     ) -> ActionMessage:
         """Act on one row, unless another user changed it after the confirmation page was shown."""
         alias = get_config().database
@@ -326,14 +329,16 @@ class ActingAdmin(ReadOnlyAdmin):
             message = run()
             key = message.key if row is None else str(row.pk)
             # The row is locked by now, so an earlier action has committed and is in the log.
-            other = confirmation.overtaken_by(self.kind, key) if message.changed else None
+            later = _log(target_kind=self.kind, target=key, pk__gt=int(request.POST[SEEN]))
+            changes = later.filter(result__in=_CHANGED).exclude(at=now, actor_name=actor.name)
+            other = changes.first() if message.changed else None
             if other is None:
                 return message
             transaction.set_rollback(True, using=alias)
         words = {
             "who": other.actor_name if has_perm(request, "view_operatoraction") else _("Somebody"),
             "action": other.action,
-            "span": monitor.format_duration(abs(confirmation.now - other.at)),
+            "span": monitor.format_duration(abs(now - other.at)),
         }
         text = _("%(who)s was faster (%(action)s, %(span)s ago). You changed nothing.")
         return ActionMessage(text % words, changed=False)
@@ -353,32 +358,3 @@ class ActingAdmin(ReadOnlyAdmin):
         """Return the URL of a row, or of the list if the row no longer exists."""
         exists = key and self.get_target(request, key, clock=monitor.database_clock()) is not None
         return self.row_url(key) if exists else self.url("changelist")
-
-    def _question(
-        self,
-        request: HttpRequest,
-        action: Action[Any],
-        target: Any,
-        *,
-        form: ActionForm,
-        about: About,
-        newest: int,
-    ) -> HttpResponse:
-        row = about.row
-        several = target is not None and row is None
-        label = action.plural if several else action.label
-        context = {
-            "title": label if row is None else f"{label}: {row}",
-            "label": label,
-            "action": action,
-            "about": about,
-            "applies": action.applies_to(target),
-            "warnings": tuple(action.warnings(target)),
-            "command": action.command(target),
-            "form": form,
-            "media": self.media + form.media,
-            "seen": newest,
-            "list_url": self.url("changelist"),
-            "back": about.back or (self.url("changelist") if row is None else self.row_url(row.pk)),
-        }
-        return self.page(request, "ask", context)

@@ -12,6 +12,8 @@ from django.db.models.expressions import Combinable
 from django.http import HttpRequest
 from django.utils.safestring import SafeString, mark_safe
 
+from backwave_django import monitor
+from backwave_django.models import OperatorAction
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.pagination import Cursor, Page, Segment, read_page
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -19,9 +21,10 @@ from backwave_django.store.sql.time_limits import StatementTimeout
 AFTER: Final = "after"
 BEFORE: Final = "before"
 SIZE: Final = "per"
+#: The ID of a log entry about many jobs. The log then lists the entry of each job.
+PART_OF: Final = "part_of"
 _HEAD: Final = re.compile("^<th")
 SIZES: Final = (50, 100, 200)
-NEWEST_FIRST: Final = (Segment(columns=("id",), descending=True),)
 
 
 def _mark_row_header(cell: str) -> SafeString:
@@ -40,7 +43,7 @@ class KeysetChangeList(ChangeList):
 
     def segments(self) -> Sequence[Segment]:
         """Return the order of the list. The default is newest first."""
-        return NEWEST_FIRST
+        return (Segment(columns=("id",), descending=True),)
 
     def read(self, **place: Cursor | None) -> Page:
         """Return the page ``after`` one cursor, or ``before`` another."""
@@ -114,3 +117,30 @@ class KeysetChangeList(ChangeList):
         if not text:
             return None
         return Cursor.decode(text, model=self.model, segments=self.segments())
+
+
+class LogChangeList(KeysetChangeList):
+    """Entries, newest first. An action on many jobs is one entry, which links to its parts."""
+
+    own_params = (*KeysetChangeList.own_params, PART_OF)
+
+    def get_queryset(
+        self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
+    ) -> QuerySet[OperatorAction]:
+        """Return whole actions, and also their parts if the request names a target or an entry."""
+        rows: QuerySet[OperatorAction] = super().get_queryset(request, exclude_parameters)
+        whole = self.params.get(PART_OF, "")
+        if whole:
+            return rows.filter(part_of=int(whole)) if whole.isdecimal() else rows.none()
+        return rows if self.query.strip() else rows.filter(part_of__isnull=True)
+
+
+class WorkflowChangeList(KeysetChangeList):
+    """Newest first; the members of the workflows on the page are counted together."""
+
+    def get_results(self, request: HttpRequest) -> None:
+        """Read one page, and count the members of its workflows by state."""
+        super().get_results(request)
+        counts = monitor.member_counts([row.pk for row in self.page.rows])
+        for row in self.page.rows:
+            row.counts = counts.get(row.pk, {})

@@ -76,12 +76,8 @@ def instant(at: datetime | None, *, now: datetime | None = None) -> SafeString |
     present = now or timezone.now()
     distance = format_distance(abs(at - present))
     text = _("in %(span)s") if at > present else _("%(span)s ago")
-    return format_html(
-        '<time datetime="{}" title="{}">{}</time>',
-        at.isoformat(),
-        exact(at),
-        text % {"span": distance},
-    )
+    html = '<time datetime="{}" title="{}">{}</time>'
+    return format_html(html, at.isoformat(), exact(at), text % {"span": distance})
 
 
 def duration(length: timedelta | None) -> str:

@@ -143,20 +143,12 @@ def _window(columns: Sequence[Sequence[GraphNode]]) -> Sequence[Sequence[GraphNo
     """Return the columns to show: all, or those around the first failure or unfinished job."""
     if len(columns) <= MAX_COLUMNS:
         return columns
-    failed = (place for place, column in enumerate(columns) if _has(column, FAILURES))
-    unfinished = (
-        place
-        for place, column in enumerate(columns)
-        if any(node.state != "succeeded" for node in column)
-    )
+    states = [{node.state for node in column} for column in columns]
+    failed = (place for place, found in enumerate(states) if not found.isdisjoint(FAILURES))
+    unfinished = (place for place, found in enumerate(states) if found - {JobState.SUCCEEDED})
     middle = next(failed, next(unfinished, 0))
     start = min(max(middle - MAX_COLUMNS // 2, 0), len(columns) - MAX_COLUMNS)
     return columns[start : start + MAX_COLUMNS]
-
-
-def _has(column: Iterable[GraphNode], states: Iterable[JobState]) -> bool:
-    wanted = set(states)
-    return any(node.state in wanted for node in column)
 
 
 def _group_nodes(column: Sequence[GraphNode]) -> list[NodeGroup]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from datetime import datetime
 from typing import Any, TypeAlias
 from uuid import UUID
@@ -116,10 +116,8 @@ class JobPage:
         yield _("Queue"), self._queue_link(job.queue)
         yield _("Priority"), -job.priority
         yield _("Attempt"), cells.attempt(job)
-        yield (
-            _("Started"),
-            ngettext("%(count)d time", "%(count)d times", job.run) % {"count": job.run},
-        )
+        starts = ngettext("%(count)d time", "%(count)d times", job.run)
+        yield _("Started"), starts % {"count": job.run}
         yield _("Enqueued"), cells.instant(job.created_at, now=clock)
         yield _("Due"), cells.instant(job.due_at, now=clock)
         if job.deadline is not None:
@@ -130,13 +128,14 @@ class JobPage:
         yield from monitor.own_policy(job)
         if job.about is not None:
             yield _("About"), self._subject_link(job.about, job.tags)
-        yield from _drop_missing(
+        optional = (
             (_("Unique key"), job.unique_key),
             *((_("Limit key"), key) for key in own_keys(job.limit_key)),
             (_("Share"), job.share or None),
             (_("Schedule"), job.schedule),
             (_("Workflow"), self._workflow_link(job.workflow)),
         )
+        yield from ((label, value) for label, value in optional if value is not None)
         yield from self._saved_facts(clock)
         yield from (self._tag(key, job.tags[key]) for key in sorted(job.tags))
 
@@ -241,7 +240,3 @@ def _show_result(start: str) -> str:
     if start in {"", "null"}:
         return ""
     return f"{start}…" if len(start) >= SHORT_RESULT else redaction.values_of(start)
-
-
-def _drop_missing(*facts: Fact) -> Sequence[Fact]:
-    return [(label, value) for label, value in facts if value is not None]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from argparse import ArgumentParser
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
@@ -28,7 +28,7 @@ HOUR = timedelta(hours=1)
 class Command(DatabaseCommand):
     """Show alerts, queues, pumps and job counts."""
 
-    outage_code = 2  # no work is being done
+    outage_code = NEEDS_ATTENTION
     help = (
         "Show alerts, queues, pumps and job counts. Exits with 2 if jobs are not being run, "
         "otherwise with 0. Counts stop at 10,000."
@@ -71,16 +71,6 @@ class Command(DatabaseCommand):
             return bool(status["healthy"])
         alerts = monitor.alerts(clock=clock)
         queues, pumps = monitor.queue_views(clock=clock), monitor.pump_views(clock=clock)
-        self._write_text(alerts, queues, pumps, clock)
-        return not any(alert.severe for alert in alerts)
-
-    def _write_text(
-        self,
-        alerts: Sequence[monitor.Alert],
-        queues: Sequence[monitor.QueueView],
-        pumps: Sequence[monitor.PumpView],
-        clock: datetime,
-    ) -> None:
         print_alerts(self, alerts)
         self.stdout.write(f"{'queue':<24}{'running':>9}{'due':>9}{'later':>9}{'pumps':>7}")
         for queue in queues:
@@ -107,6 +97,7 @@ class Command(DatabaseCommand):
         ends = monitor.attempts_since(clock - HOUR).items()
         attempts = ", ".join(f"{number:,} {monitor.kind_label(kind)}" for kind, number in ends)
         self.stdout.write(f"attempts in the last hour: {attempts or 'none'}")
+        return not any(alert.severe for alert in alerts)
 
 
 def _notify() -> None:
@@ -116,25 +107,16 @@ def _notify() -> None:
 
 
 def _queue_notes(view: monitor.QueueView) -> Iterator[str]:
-    """Iterate over the notes beside a queue's counts."""
-    sources = view.sources
+    def until(at: datetime) -> str:
+        return monitor.format_duration(at - view.clock)
+
     if view.paused:
         yield "paused"
     if view.cap.number is not None:
-        yield f"limit {view.cap.number} ({sources['limit']})"
+        yield f"limit {view.cap.number} ({view.sources['limit']})"
     if view.cap.rate is not None:
-        token = view.next_token
-        used_up = (
-            ""
-            if token is None
-            else f", next start in {monitor.format_duration(token - view.clock)}"
-        )
-        yield f"rate {view.cap.rate} ({sources['rate']}{used_up})"
+        used_up = f", next start in {until(view.next_token)}" if view.next_token else ""
+        yield f"rate {view.cap.rate} ({view.sources['rate']}{used_up})"
     if view.window is not None:
-        opening = view.opens_at
-        state = (
-            "open"
-            if opening is None
-            else f"opens in {monitor.format_duration(opening - view.clock)}"
-        )
-        yield f"window {view.window} ({sources['window']}, {state})"
+        state = f"opens in {until(view.opens_at)}" if view.opens_at else "open"
+        yield f"window {view.window} ({view.sources['window']}, {state})"

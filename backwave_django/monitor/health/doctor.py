@@ -19,6 +19,7 @@ from backwave_django.monitor.health.alerts import alerts
 from backwave_django.monitor.health.findings import new_alert
 from backwave_django.monitor.health.migrations import find_unapplied
 from backwave_django.monitor.health.preflight import find_stranded
+from backwave_django.monitor.remedies import command
 from backwave_django.store.opening import DjangoExecutor
 from backwave_django.store.upkeep.purge import past_retention
 
@@ -138,9 +139,5 @@ def _retention_alerts(clock: datetime) -> Iterator[Alert]:
         if each.queue:
             text = _("Queue %(queue)s has %(state)s jobs older than RETENTION allows.")
             remedy = _("Start a pump, or run: %(command)s")
-            words = {
-                "queue": each.queue,
-                "state": each.kind,
-                "command": "python manage.py backwave_purge",
-            }
+            words = {"queue": each.queue, "state": each.kind, "command": command("backwave_purge")}
             yield new_alert("purge", text % words, remedy % words)

@@ -26,8 +26,13 @@ from backwave_django.models import (
     Pump,
 )
 from backwave_django.monitor.jobs.checkpoints import SavedSteps, saved_steps
-from backwave_django.monitor.jobs.claim_context import ClaimContext
-from backwave_django.monitor.jobs.explain import blocking_limits, headline, iter_reasons, why
+from backwave_django.monitor.jobs.explain import (
+    ClaimContext,
+    blocking_limits,
+    headline,
+    iter_reasons,
+    why,
+)
 from backwave_django.monitor.jobs.selection import of_tenant
 from backwave_django.monitor.messages import last_error
 from backwave_django.monitor.pumps import PumpView, view
@@ -180,8 +185,7 @@ def _relatives(job_id: UUID, *, here: str, there: str) -> tuple[Relative, ...]:
     alias = get_config().database
     edges = Dependency.objects.using(alias).filter(**{here: job_id}).order_by("id")[:MAX_EDGES]
     ids = [getattr(edge, there) for edge in edges]
-    jobs = Job.objects.using(alias).filter(pk__in=ids).defer(*SENSITIVE_JOB)
-    found = {job.pk: job for job in jobs} if ids else {}
+    found = Job.objects.using(alias).defer(*SENSITIVE_JOB).in_bulk(ids)
     return tuple(
         Relative(other, found.get(other), edge.mode, edge.settled)
         for other, edge in zip(ids, edges, strict=True)

@@ -4,11 +4,12 @@ The first reason that blocks is the decisive one. The others are listed too, so 
 fix them all together. A job that nothing blocks has one reason, which says what happens next.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
+from functools import cache, cached_property
 from uuid import UUID
 
-from django.db.models import Exists, OuterRef
+from django.db.models import Count, Exists, OuterRef
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
@@ -18,6 +19,7 @@ from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import REQUEUEABLE, TERMINAL, Cause, JobState
 from backwave_django.core.lifecycle.workflows import TRIAL_TYPE
 from backwave_django.core.limits.keys import keys_of, own_keys, queue_of
+from backwave_django.core.limits.reservations import Reservation
 from backwave_django.jobs.declare.registry import declared_limits, registry
 from backwave_django.jobs.ports import Reason
 from backwave_django.jobs.validators import is_found
@@ -26,24 +28,77 @@ from backwave_django.monitor import remedies
 from backwave_django.monitor.database import database_clock
 from backwave_django.monitor.formats import format_duration, format_instant
 from backwave_django.monitor.jobs.checkpoints import saved_at, waits_of
-from backwave_django.monitor.jobs.claim_context import MAX_HOLDERS, ClaimContext
 from backwave_django.monitor.labels import describe_ending
 from backwave_django.monitor.limits import (
     LimitView,
     closed_text,
     full_text,
+    has_key,
     hold_text,
+    limit_views,
     opens_at,
     rate_text,
     set_by,
 )
-from backwave_django.monitor.pumps import ENDED, PumpView, pump_of
+from backwave_django.monitor.pumps import ENDED, PumpView, pump_of, pump_views
 from backwave_django.monitor.queues import is_paused
+from backwave_django.store import default_store
 from backwave_django.store.backends import database_of
+from backwave_django.store.claim.reservations import read_reservations
 from backwave_django.store.tenant_jobs import foreign_jobs
 
 #: Parents that are named before the rest is summed up.
 MAX_PARENTS = 20
+#: The maximum number of running jobs that the reason for a full limit names.
+MAX_HOLDERS = 5
+
+
+class ClaimContext:
+    """A cache that reads each fact when it is first needed, once for all ``jobs``.
+
+    Reasons say who paused a queue, and why, only if ``pauses``.
+    """
+
+    def __init__(self, jobs: Sequence[Job], *, clock: datetime, pauses: bool = True) -> None:
+        self.pauses = pauses
+        self._jobs = jobs
+        self._clock = clock
+        self.holders = cache(_holders)
+
+    @cached_property
+    def queues(self) -> Mapping[str, Queue]:
+        """The queues of the jobs, if they have a row."""
+        return Queue.objects.using(get_config().database).in_bulk({job.queue for job in self._jobs})
+
+    @cached_property
+    def limits(self) -> Mapping[str, LimitView]:
+        """The limits of the jobs' queues and keys."""
+        keys = {key for job in self._jobs for key in keys_of(job.queue, job.limit_key)}
+        return limit_views(sorted(keys), clock=self._clock)
+
+    @cached_property
+    def reservations(self) -> Mapping[str, Reservation]:
+        """The places that are reserved under the jobs' keys."""
+        keys = [key for key, view in self.limits.items() if view.may_be_reserved]
+        return read_reservations(default_store(), keys, now=self._clock)
+
+    @cached_property
+    def pumps(self) -> Sequence[PumpView]:
+        """The pumps that claim jobs."""
+        return pump_views(clock=self._clock, gone=False)
+
+    @cached_property
+    def running(self) -> Mapping[UUID, int]:
+        """How many jobs each busy pump is running."""
+        leases = Lease.objects.using(get_config().database).order_by()
+        return dict(leases.values_list("pump_id").annotate(count=Count("pk")))
+
+
+def _holders(key: str) -> list[UUID]:
+    """Return jobs that run under a limit: one more than are named, if there are so many."""
+    queue, leases = queue_of(key), Lease.objects.using(get_config().database)
+    held = leases.filter(has_key(key)) if queue is None else leases.filter(queue=queue)
+    return list(held.order_by("job_id").values_list("job_id", flat=True)[: MAX_HOLDERS + 1])
 
 
 def why(job: Job, *, clock: datetime, around: ClaimContext | None = None) -> tuple[Reason, ...]:
@@ -125,7 +180,9 @@ def _explain_ended(job: Job) -> Iterator[Reason]:
     if job.cause == Cause.PARENT:
         yield from _cancelled_by_parents(job)
     if job.state == JobState.QUARANTINED:
-        then = _("Finally, requeue the job: %(command)s") % {"command": _requeue(job.pk)}
+        then = _("Finally, requeue the job: %(command)s") % {
+            "command": remedies.command("backwave_requeue", job.pk)
+        }
         yield Reason(
             "quarantined", f"{remedies.unknown_type_remedy(job.wire_name)} {then}", blocks=False
         )
@@ -142,16 +199,16 @@ def _explain_ended(job: Job) -> Iterator[Reason]:
             yield Reason("duplicate", text % words, blocks=False)
 
 
-def _requeue(job_id: UUID) -> str:
-    return remedies.command("backwave_requeue", job_id)
-
-
 def _cancelled_by_parents(job: Job) -> Iterator[Reason]:
     failed = list(_failed_parents(job))
     yield from failed
     if not failed and job.wire_name != TRIAL_TYPE:
         text = _("That parent has been requeued since. Requeue this job too: %(command)s")
-        yield Reason("stranded", text % {"command": _requeue(job.pk)}, blocks=False)
+        yield Reason(
+            "stranded",
+            text % {"command": remedies.command("backwave_requeue", job.pk)},
+            blocks=False,
+        )
 
 
 def _failed_parents(job: Job) -> Iterator[Reason]:

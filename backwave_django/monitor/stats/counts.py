@@ -38,9 +38,8 @@ class LaneCounts(NamedTuple):
     oldest_due: datetime | None
 
 
-NOTHING: Final = LaneCounts(
-    Capped(0, more=False), Capped(0, more=False), Capped(0, more=False), None
-)
+ZERO: Final = Capped(0, more=False)
+NOTHING: Final = LaneCounts(ZERO, ZERO, ZERO, None)
 
 
 class _Lane(NamedTuple):

@@ -43,7 +43,7 @@ class OperatorActionAdmin(ReadOnlyAdmin):
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
         """Read pages by key."""
-        from backwave_django.admin.operator_log.changelist import LogChangeList  # noqa: PLC0415
+        from backwave_django.admin.base.changelist import LogChangeList  # noqa: PLC0415
 
         return LogChangeList
 

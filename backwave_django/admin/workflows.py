@@ -151,7 +151,7 @@ class WorkflowAdmin(ActingAdmin):
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
         """Read pages by key."""
-        from backwave_django.admin.workflows.changelist import WorkflowChangeList  # noqa: PLC0415
+        from backwave_django.admin.base.changelist import WorkflowChangeList  # noqa: PLC0415
 
         return WorkflowChangeList
 
@@ -202,9 +202,8 @@ class WorkflowAdmin(ActingAdmin):
         from backwave_django.admin.display.graph import draw  # noqa: PLC0415
 
         def url(node_group: NodeGroup) -> str:
-            if len(node_group.nodes) == 1:
-                return self._job_url(request, node_group.nodes[0].id)
-            return ""
+            first, *others = node_group.nodes
+            return "" if others else self._job_url(request, first.id)
 
         return draw(graph, url=url, state=monitor.state_label)
 
