@@ -1,7 +1,7 @@
-"""``BACKWAVE["ALERTS"]``: tells people once of each problem that lasts for two checks.
+"""``BACKWAVE["ALERTS"]``: report each problem once, when two checks in a row have seen it.
 
-The check is not a job, because stopped pumps could not run it. Each command with pumps checks each
-minute, and web processes take over when they do not.
+The check is not a job, because stopped pumps could not run it. Each ``runpumps`` command checks
+once a minute. If none does, web processes take over.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ WEB_AFTER: Final = timedelta(minutes=3)
 
 
 def check(*, late: timedelta = timedelta(0)) -> None:
-    """Report the new problems, if a check is due. The next one repeats a delivery that raises."""
+    """Report new problems, if a check is due. If the delivery raises, the next check repeats it."""
     now = ports.get_ports().now()
     with notices.turn_to_check(late=late, now=now) as is_elected:
         if is_elected:
@@ -58,7 +58,7 @@ def check(*, late: timedelta = timedelta(0)) -> None:
 
 
 def _deliver(alerts: list[ports.Alert]) -> None:
-    """Tell the recipient. Mail bypasses the queue, which may be the problem."""
+    """Send alerts to the recipient in ``ALERTS``. Mail bypasses the queue, which may be broken."""
     from backwave_django.mail.backend import directly  # noqa: PLC0415
 
     recipient = get_config().alerts
@@ -72,7 +72,7 @@ def _deliver(alerts: list[ports.Alert]) -> None:
 
 
 def _mail_admins(alerts: list[ports.Alert]) -> None:
-    """Do as Django's ``mail_admins``, but with a timeout: a silent server would end all checks."""
+    """Mail ``ADMINS`` with a timeout, because a silent mail server would block all later checks."""
     from backwave_django.mail import smtp  # noqa: PLC0415
 
     if not settings.ADMINS:
@@ -99,14 +99,14 @@ def _database_alert(error: Exception) -> ports.Alert:
 
 
 class _Outage:
-    """Reports once that the database cannot be used. Only this process can remember that."""
+    """A check that reports a database outage once, and keeps that state in memory."""
 
     def __init__(self) -> None:
         self._checks = 0
         self._is_reported = False
 
     def check(self) -> None:
-        """Make a check, and report the second one in a row that the database fails."""
+        """Check for alerts. Report an outage when the database fails the second check in a row."""
         try:
             read_in_time(bool)  # Without this, a silent server would hold up the check forever.
             check()
@@ -130,7 +130,7 @@ def _quietly(look: Callable[[], None]) -> None:
 
 @contextmanager
 def checking() -> Iterator[None]:
-    """Check each minute on a thread of its own, while the block runs."""
+    """Check for alerts once a minute on a background thread, while the block runs."""
     ended, outage = threading.Event(), _Outage()
 
     def run() -> None:
@@ -145,7 +145,7 @@ def checking() -> Iterator[None]:
 
 
 class _AfterRequests:
-    """A receiver of ``request_finished`` that looks once a minute at most, on another thread."""
+    """A receiver of ``request_finished`` that starts a check on a thread, at most once a minute."""
 
     next_look = float("-inf")
 

@@ -13,7 +13,7 @@ class BackwaveConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def import_models(self) -> None:
-        """Also let Celery find ``backwave://``, because an earlier app's ``ready`` may connect."""
+        """Also register ``backwave://`` with Celery, before another app's ``ready`` can connect."""
         super().import_models()
         from backwave_django.wiring import may_serve_celery  # noqa: PLC0415 - as in ready
 

@@ -1,6 +1,6 @@
 """A bridge for modules that were written for Celery. New projects use ``backwave://`` instead.
 
-Import ``shared_task`` from here, and tasks are jobs, under Celery's task names. A task still runs
+If you import ``shared_task`` from here, tasks become jobs with Celery's names. A task still runs
 once, unless it asks for more: by ``autoretry_for``, ``max_retries``, ``acks_late`` or
 ``self.retry``. Features that jobs lack are refused, and the error says what to use instead.
 """
@@ -137,7 +137,7 @@ class AsyncResult(_NotSupported):
         return self._read()[0] == "FAILURE"
 
     def get(self, timeout: float | None = None) -> Any:
-        """Wait for the end, at most ``timeout`` seconds, and return or raise the result."""
+        """Wait up to ``timeout`` seconds for the task to end, and return or raise its result."""
         if not self.ready():
             self.handle.wait(MAX_DURATION if timeout is None else timeout)
         if isinstance(result := self.result, Exception):
@@ -147,7 +147,7 @@ class AsyncResult(_NotSupported):
 
 @dataclass(frozen=True, kw_only=True)
 class Request(_NotSupported):
-    """The run that a task is in. ``retries`` counts the attempts before it.
+    """Information about a task's current attempt. ``retries`` counts the earlier attempts.
 
     >>> from backwave_django.celery import shared_task
     >>> @shared_task(name="count", bind=True)
@@ -175,7 +175,7 @@ class Task(_NotSupported):
     'negate'
     """
 
-    #: The run that this code is in.
+    #: The ``Request`` of the attempt that is running.
     request = property(lambda _: _request.get())
 
     def __init__(self, function: Callable[..., Any], options: Mapping[str, Any]) -> None:
@@ -248,7 +248,7 @@ class Task(_NotSupported):
             _request.reset(token)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        """Run the function here and now."""
+        """Run the function directly, without a job."""
         return self._run(_DIRECTLY, args, kwargs)
 
     def retry(
@@ -275,7 +275,7 @@ class Task(_NotSupported):
             self._bound({}).on_commit(*args, **kwargs)
 
     def apply_async(self, args: Any = None, kwargs: Any = None, **options: Any) -> AsyncResult:
-        """Enqueue one job with Celery's options. Raises ``InvalidOption`` for those jobs lack."""
+        """Enqueue one job with Celery's options. Raises ``InvalidOption`` for unsupported ones."""
         _refuse_unknown(options, CALL_OPTIONS)
         if getattr(settings, "CELERY_TASK_ALWAYS_EAGER", False):
             return self.apply(args, kwargs)
@@ -301,7 +301,7 @@ class Task(_NotSupported):
         )
 
     def apply(self, args: Any = None, kwargs: Any = None) -> AsyncResult:
-        """Run the task here and now, once. The result keeps what it returned or raised."""
+        """Run the task once in this thread. The result holds its return value or exception."""
         call, task_id = (tuple(args or ()), dict(kwargs or {})), str(new_id())
         if not self.job.parameters.is_guess:
             self.job.parameters.bind(self.name, *call)

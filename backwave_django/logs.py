@@ -1,4 +1,4 @@
-"""Loggers that never raise, and whose values cannot forge a line."""
+"""Loggers that never raise, and that escape values so that no value can forge a log line."""
 
 import logging
 import traceback
@@ -14,10 +14,10 @@ running_context: Final[ContextVar[Any]] = ContextVar("backwave_current_context",
 
 
 class SafeLogger(logging.LoggerAdapter[logging.Logger]):
-    """Logs to the logger ``name``, whatever the project's filters and handlers raise.
+    """A logger that catches the exceptions of the project's filters and handlers.
 
-    Filters often expect a request. Their exception must not end a worker or halt a pump. The first
-    one is printed, so that the missing lines can be explained.
+    Filters often expect a request, and their exception must not end a worker or halt a pump. The
+    first exception is printed, to explain why lines are missing.
     """
 
     def __init__(self, name: str) -> None:
@@ -27,13 +27,14 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
 
     @cached_property
     def logger(self) -> logging.Logger:  # type: ignore[override]  # an attribute of the base class
-        """The logger. ``LOGGING`` would disable one that an import had created before."""
+        """The real logger. It is created late, because ``LOGGING`` can disable existing loggers."""
         return logging.getLogger(self._name)
 
     def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
-        """Log a line as ``Logger.log`` does, with control characters in ``args`` spelled out.
+        """Log a line as ``Logger.log`` does, but escape control characters in ``args``.
 
-        A last value on a line of its own, such as a stack, keeps its line ends.
+        If ``msg`` puts the last value on a line of its own, as for a stack, that value keeps its
+        line breaks.
         """
         try:
             if args and self.logger.isEnabledFor(level):
@@ -61,7 +62,7 @@ def warn_in_job(text: str, *values: object) -> None:
 
 
 def _escape_value(value: object, *, lines: bool = False) -> object:
-    """Return a harmless value as it is, because handlers and formats may rely on its type."""
+    """Return a value as escaped text. One that needs no escapes keeps its type for the handlers."""
     try:
         text = str(value)
     except Exception:  # the handlers report it

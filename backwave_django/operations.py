@@ -74,10 +74,9 @@ _IMPERSONAL: Final = frozenset({"state", "type", "queue", "error", "timing", "si
 
 
 def target_states(action: str, asked: JobState | None) -> frozenset[JobState]:
-    """Return the states of the jobs that an action on a filter applies to.
+    """Return the states of the jobs that a bulk action applies to, limited to ``asked``.
 
-    Unless the filter asks for them, cancelled jobs are not requeued, because they were ended on
-    purpose.
+    Cancelled jobs are requeued only if ``asked`` is that state, because they were ended on purpose.
     """
     if asked is not None:
         return STATES[action] & {asked}
@@ -128,7 +127,7 @@ def requeue(
 
 
 def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> ActionAnswer:
-    """End a job's sleep, or time its wait for an event out. ``None`` means its only such wait."""
+    """End a job's sleep, or make its wait for an event time out. ``None`` names its only wait."""
     store = _store_for(actor)
     name = None if name is None else check_wait_name(name)
     if store.foreign_jobs(pk=job_id):
@@ -137,7 +136,7 @@ def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> 
 
 
 def find_parts(job_ids: Iterable[UUID]) -> list[UUID]:
-    """Return the unfinished jobs that only these jobs gather, to any depth. Changes nothing."""
+    """Return the unfinished jobs that only ``job_ids`` gather, at any depth. Changes nothing."""
     return default_store().find_parts(_own(job_ids))
 
 
@@ -154,12 +153,12 @@ def send_event(
 
 
 def count_dependents(job_ids: Iterable[UUID]) -> int:
-    """Return how many other jobs a requeue of these would include now. Changes nothing."""
+    """Return how many dependent jobs a requeue of ``job_ids`` would include. Changes nothing."""
     return default_store().count_dependents(_own(job_ids))
 
 
 def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
-    """Return the jobs whose unique key has succeeded since. Changes nothing."""
+    """Return the jobs whose unique key has since succeeded in another job. Changes nothing."""
     return {x for batch in _batches(job_ids) for x in default_store().find_repeats(_own(batch))}
 
 
@@ -182,7 +181,7 @@ def _gone(job_id: UUID) -> ActionAnswer:
 def _in_tenant(
     act: Callable[..., tuple[ActionAnswer, ...]], batch: Sequence[UUID], **options: Any
 ) -> tuple[ActionAnswer, ...]:
-    """Act on those jobs of one batch that the current tenant may reach."""
+    """Act on the current tenant's jobs in a batch, and answer ``gone`` for all other jobs."""
     answers = {answer.job_id: answer for answer in act(_own(batch), **options)}
     return tuple(answers.get(job_id) or _gone(job_id) for job_id in batch)
 
@@ -201,13 +200,13 @@ def on_jobs(
     chosen: Mapping[str, str] | None = None,
     **options: Any,
 ) -> Iterator[ActionAnswer]:
-    """Act on any number of jobs, and yield an answer for each.
+    """Act on any number of jobs, and yield an answer for each. Raises ``InvalidOption``.
 
-    ``action`` is ``cancel``, ``requeue`` (perhaps from a start), ``run_now``, ``move``
-    (with a ``queue`` or a ``priority``, high first) or ``delete``. Each step of up to 500 jobs is
-    a transaction of its own. The next one begins when its first answer is asked for, and reads on
-    from ``job_ids`` then. Several jobs have one entry in the operator log, which counts their
-    results and keeps ``chosen``, the conditions that they were chosen by. Raises ``InvalidOption``.
+    ``action`` is ``cancel``, ``requeue``, ``run_now``, ``move`` (with a ``queue`` or a
+    ``priority``, high first) or ``delete``. Each batch of up to 500 jobs is one transaction. It is
+    read from ``job_ids`` and run only when its first answer is needed. An action on several jobs
+    has a summary entry in the operator log, which counts the results and keeps the conditions
+    ``chosen``.
     """
     store = _store_for(actor)
     if action == "move":
@@ -243,7 +242,7 @@ def on_jobs(
 def _cancel_and_warn(
     act: Callable[..., tuple[ActionAnswer, ...]], batch: Sequence[UUID], **options: Any
 ) -> tuple[ActionAnswer, ...]:
-    """Cancel one batch, and log the steps that waiting jobs will not take. Pumps log the others."""
+    """Cancel one batch, and log the steps that waiting jobs skip. Pumps log it for running jobs."""
     answers = act(batch, **options)
     ended = [answer.job_id for answer in answers if answer.result is ActionResult.DONE]
     rows = Checkpoint.objects.using(get_config().database).filter(job_id__in=ended, name=HELD_BACK)
@@ -279,7 +278,7 @@ def _requeue_once(
 
 
 def dependents_of(answers: Iterable[ActionAnswer]) -> list[ActionAnswer]:
-    """Return the answers for the dependent jobs of a requeue that were not named themselves."""
+    """Return the answers for the dependent jobs that a requeue included without being asked to."""
     every = {answer.job_id: answer for answer in answers}
     return [each for one in every.values() for each in one.dependents if each.job_id not in every]
 
@@ -292,7 +291,7 @@ def _log(action: str, kind: str, actor: Actor, **fields: Any) -> OperatorAction:
 
 
 def pause(queue: str, *, until: datetime | None = None, actor: Actor, now: datetime) -> None:
-    """Pause ``queue`` until then, or until it is resumed."""
+    """Pause ``queue`` until the time ``until``, or until it is resumed."""
     queue = _read_queue(queue)
     until = None if until is None else validate_instant("until", until)
     if until is not None and until <= now:
@@ -318,7 +317,7 @@ def set_limit(key: str, *, actor: Actor, now: datetime, **change: Unpack[CapChan
 
 
 def lift_hold(key: str, *, actor: Actor, now: datetime) -> bool:
-    """Let the jobs of a limit key that a job has held start again. Return whether it was held."""
+    """End the hold on a limit key, so that its jobs can start. Return whether it was on hold."""
     return _store_for(actor).lift_hold(_read_key(key, undo=True), actor=actor, now=now)
 
 
@@ -376,10 +375,10 @@ def delete_schedule(name: str, *, actor: Actor, now: datetime) -> ScheduleAnswer
 
 
 def acknowledge_failure(key: str, *, actor: Actor, now: datetime) -> bool:
-    """Acknowledge a failure. Return false if its group no longer exists.
+    """Acknowledge a failure. Return false if the failure no longer exists.
 
-    ``key`` is that of a ``monitor.FailureRow``, and the actor's reason a note for others. Both hold
-    until the failure comes back.
+    ``key`` is ``monitor.FailureRow.key``. The actor's reason becomes a note for other operators.
+    The acknowledgement lasts until the failure comes back.
     """
     _check_reason(actor)
     alias = get_config().database
@@ -495,7 +494,7 @@ def _read_move(*, queue: str | None = None, priority: int | None = None) -> dict
 
 
 def _read_queue(text: str, *, stored: QuerySet[Any] | None = None) -> str:
-    """Return a name without blanks around it, unless an action undoes what is ``stored`` so."""
+    """Return a queue's name without blanks around it, unless ``stored`` has it with the blanks."""
     name = trim(text)
     if name != text and stored is not None and stored.using(get_config().database).exists():
         return text

@@ -18,5 +18,5 @@ except ImportError as error:
     _PROBLEM = str(error)
 
     def __getattr__(name: str) -> object:
-        """Say which package is missing."""
+        """Raise an ``ImportError`` that names the missing package."""
         raise ImportError(_PROBLEM) if name in __all__ else AttributeError(name)

@@ -56,7 +56,7 @@ def _tracer_of(provider: TracerProvider) -> Tracer:
 def send(
     jobs: Sequence[NewJob], insert: Callable[[Sequence[NewJob]], tuple[Enqueued, ...]]
 ) -> tuple[Enqueued, ...]:
-    """Return ``insert(jobs)``, called inside one span that their attempts refer to."""
+    """Return ``insert(jobs)``, called inside a span. The jobs store it as their trace context."""
     tracer = get_tracer()
     if tracer is None:
         return insert(jobs)
@@ -83,7 +83,7 @@ def send(
 
 
 def add_creation_span(job: NewJob) -> NewJob:
-    """Return the job of a schedule with a span that its attempts refer to. Raises nothing."""
+    """Return a schedule's new job with the trace context of a new span. Raises nothing."""
     tracer = get_tracer()
     if tracer is None:
         return job
@@ -107,7 +107,7 @@ def trace_id(job: LeasedJob) -> str | None:
 
 
 def attributes(operation: str, jobs: Sequence[NewJob | LeasedJob]) -> dict[str, str | int]:
-    """Return the attributes that a span about ``jobs`` begins with."""
+    """Return the initial attributes of a span about ``jobs``."""
     found: dict[str, str | int] = {
         "messaging.system": "backwave",
         "messaging.operation.name": operation,
@@ -123,7 +123,7 @@ def attributes(operation: str, jobs: Sequence[NewJob | LeasedJob]) -> dict[str, 
 
 
 def mark_failed(span: Span, error: str) -> None:
-    """Mark a span as failed. ``error`` names the kind of error, of which there are few."""
+    """Mark a span as failed. ``error`` is the kind of error, such as a class, not a message."""
     from opentelemetry.trace import StatusCode  # noqa: PLC0415
 
     span.set_attribute("error.type", error)
@@ -131,7 +131,7 @@ def mark_failed(span: Span, error: str) -> None:
 
 
 def current() -> str | None:
-    """Return the current span as jobs keep it."""
+    """Return the current span's W3C ``traceparent`` header, which jobs store."""
     from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415
 
     carrier: dict[str, str] = {}
@@ -140,7 +140,7 @@ def current() -> str | None:
 
 
 def context_of(span: str | None) -> Context:
-    """Return the context of a span as ``current`` wrote it; an empty one for anything else."""
+    """Return the context for a ``traceparent`` header, or an empty context if it is invalid."""
     from opentelemetry.context import Context  # noqa: PLC0415
     from opentelemetry.trace.propagation import tracecontext  # noqa: PLC0415
 
@@ -149,7 +149,7 @@ def context_of(span: str | None) -> Context:
 
 
 def follow(span: str | None) -> None:
-    """Make this thread's next spans children of one that another process has begun."""
+    """Make this thread's next spans children of ``span``, a header from another process."""
     if span is not None:
         from opentelemetry.context import attach  # noqa: PLC0415
 

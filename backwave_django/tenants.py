@@ -66,7 +66,7 @@ def public_schema() -> str:
 
 
 def enqueuing_schema() -> str | None:
-    """Return ``private_schema()`` for a job that is enqueued now."""
+    """Return the tenant schema that a job enqueued now belongs to; ``None`` for the public one."""
     with as_registered():
         return private_schema()
 
@@ -74,7 +74,7 @@ def enqueuing_schema() -> str | None:
 def as_registered() -> AbstractContextManager[object]:
     """Run a block in the tenant that registered the running commit callback, if there is one.
 
-    A tenant that the callback itself has entered stays.
+    If the callback has entered another tenant itself, the block runs in that tenant.
     """
     found = _callback.get()
     if found is None or found[0] is not _connection().tenant:
@@ -91,7 +91,7 @@ class _Savepoints(set[str]):
 
 @cache
 def follow_commit_callbacks() -> None:
-    """Note the tenant of each ``on_commit``, because the transaction may end in another."""
+    """Make each ``on_commit`` remember its tenant, because the commit may happen in another one."""
     wrapper: Any = type(_connection())
     register, run_all = wrapper.on_commit, wrapper.run_and_clear_commit_hooks
 
@@ -142,7 +142,7 @@ def in_public() -> AbstractContextManager[object]:
 
 
 def identity(carried: Mapping[str, object]) -> dict[str, str]:
-    """Return the tag that ``verify`` reads, for a job that carries the current schema."""
+    """Return a tag with the current tenant's primary key, if ``carried`` has its schema."""
     schema = private_schema()
     key = _key(schema) if schema is not None and schema in carried.values() else None
     return {} if key is None else {KEY: key}
@@ -189,7 +189,7 @@ def separate_content_types() -> None:
 
 
 class _BySchema(dict[object, Any]):
-    """A cache as ``ContentTypeManager`` uses it. Its keys are the aliases of databases."""
+    """A cache for ``ContentTypeManager`` that has separate entries for each schema."""
 
     def __getitem__(self, alias: object) -> Any:
         return super().__getitem__((alias, _connection().schema_name))

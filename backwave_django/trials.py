@@ -50,9 +50,10 @@ def begin(
     actor: Actor,
     now: datetime,
 ) -> tuple[tuple[ActionAnswer, ...], int]:
-    """Requeue the first of up to 10,000 jobs; return their answers, and how many jobs follow.
+    """Start a trial: requeue a few of up to 10,000 jobs now, and the rest if these succeed.
 
-    The first have the commonest message. No job follows if none of them could be requeued.
+    Return the answers for the first jobs, and the number of jobs that follow. The first jobs have
+    the commonest error message. No job follows if none of them could be requeued.
     """
     # Jobs that will be left out get their answer now, and take no place among the first.
     repeats = set() if repeat_succeeded else operations.find_repeats(job_ids)

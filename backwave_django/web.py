@@ -112,7 +112,7 @@ class _Lifespan:
 
 
 class _Pumps:
-    """The pumps of one process. A copy of it that a fork makes starts pumps of its own."""
+    """The pumps of one web process. After a fork, the new process starts its own pumps."""
 
     def __init__(self, groups: tuple[str, ...]) -> None:
         # wsgi.py imports this module before it sets Django up, which models need.
@@ -212,7 +212,7 @@ def _stop_at_exit(stop: Callable[[], None]) -> None:
 
 
 def _warn_of_only_worker() -> None:
-    """Warn if gunicorn replaces its only worker, whose methods have called this function."""
+    """Warn if gunicorn has one worker and restarts it. The call stack has its settings."""
     frame = currentframe()
     while frame is not None:
         if frame.f_globals.get("__name__", "").startswith("gunicorn.workers."):

@@ -88,7 +88,7 @@ def _fit_tables(*, using: str, **_: object) -> None:
 
 
 def may_serve_celery() -> bool:
-    """Return whether Celery names us in the settings, or has its configuration elsewhere."""
+    """Return whether Celery uses ``backwave://``, or is loaded without a broker in the settings."""
     broker = getattr(settings, "CELERY_BROKER_URL", None) or getattr(settings, "BROKER_URL", None)
     urls = (
         broker,
@@ -132,10 +132,10 @@ def _is_set(key: str) -> bool:
 def _sync_schedules(
     *, using: str, verbosity: int = 1, stdout: TextIO | None = None, **_: object
 ) -> None:
-    """Bring the schedules that code declares into the database, once it has all our tables.
+    """Store the schedules that code declares, once the database has all our tables.
 
-    ``flush`` sends the signal too, without ``stdout``. So does the creation of a tenant, in a web
-    process whose code may be older than the schedules.
+    ``flush`` also sends ``post_migrate``, without ``stdout``. The creation of a tenant sends it
+    too, and is ignored, because its web process may have older code than the schedules.
     """
     is_ours = using == get_config().database and carried.private_schema() is None
     if not is_ours or monitor.find_unapplied(connections[using]):

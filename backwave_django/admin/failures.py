@@ -28,16 +28,16 @@ from backwave_django.admin.jobs.actions import ACTIONS as JOB_ACTIONS
 from backwave_django.models import FailureGroup, Job
 from backwave_django.monitor.formats import format_distance
 
-#: Failures that one page shows.
+#: The maximum number of failures on the page.
 MAX_SHOWN: Final = 50
-#: Characters of a message or a line that the page shows.
+#: The maximum number of characters that the page shows of a message.
 _MAX_CHARS: Final = 400
 #: The height of the highest bar, as the template draws them.
 _HEIGHT: Final = 24
 
 
 class FailureBar(Struct, frozen=True):
-    """The jobs that failed last in one hour, as a part of a picture."""
+    """One bar of a failure's chart, for the jobs whose last attempt failed in one hour."""
 
     x: int
     y: int
@@ -104,7 +104,7 @@ ACKNOWLEDGE: Final[Action[monitor.FailureRow]] = Action(
 
 
 class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
-    """One page with everything that fails."""
+    """The page that lists all current failures, grouped by error."""
 
     row_actions = (ACKNOWLEDGE,)
     kind = "failure"
@@ -132,7 +132,7 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.FailureRow | None:
-        """Return a failure, if jobs still have it."""
+        """Return the failure with this key, or ``None`` if no job has it any more."""
         return next((row for row in monitor.failure_groups(now=clock) if row.key == key), None)
 
     def about(self, target: monitor.FailureRow, *, clock: datetime) -> About:

@@ -54,7 +54,7 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
     kind = "job_type"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return the types with the most failures first."""
+        """Return a row for each job type. Types with the most failures come first."""
         from backwave_django.admin.display import charts, history  # noqa: PLC0415
 
         span = history.chosen_span(request)

@@ -39,7 +39,7 @@ Limited: TypeAlias = "monitor.LimitView | monitor.QueueView"
 
 
 class LimitForm(ActionForm):
-    """How many jobs run together, how many start in a period, and why."""
+    """The form that asks for a concurrency limit, a rate limit and a reason."""
 
     number = forms.IntegerField(
         label=gettext_lazy("Concurrency limit"),
@@ -85,7 +85,6 @@ def _key_of(target: Limited) -> str:
 
 
 def _read_operator_limit(key: str) -> Cap:
-    """Return the limit that an operator set for a key."""
     row = Limit.objects.using(get_config().database).exclude(source="code").filter(pk=key).first()
     return UNLIMITED if row is None else Cap(row.limit, stored_rate(row.rate))
 
@@ -173,7 +172,7 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     kind = "limit_key"
 
     def get_urls(self) -> list[URLPattern]:
-        """Keep the URL that the form had in an earlier release."""
+        """Return the URL patterns, with a redirect from the old address of the form."""
         view = self.admin_site.admin_view(self._redirect_old_address)
         return [path("set/", view, name="backwave_limit_set"), *super().get_urls()]
 

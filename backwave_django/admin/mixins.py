@@ -27,7 +27,7 @@ from backwave_django.store.sql.time_limits import StatementTimeout
 
 
 class Row(Struct, frozen=True):
-    """One job as the page of its subject shows it."""
+    """One job, as it is listed on the admin page of the row that it is about."""
 
     name: str
     url: str
@@ -76,7 +76,7 @@ class BackwaveJobsAdminMixin:
 
 
 def _section(site: admin.AdminSite, text: str, *, pauses: bool) -> dict[str, Any]:
-    """Return the template context for the jobs about one subject."""
+    """Return the template context for the jobs whose ``about`` is ``text``."""
     clock = monitor.database_clock()
     found: Sequence[monitor.JobAbout] | None = None
     with suppress(StatementTimeout), statement_timeout():
@@ -102,7 +102,7 @@ def _row(site: admin.AdminSite, each: monitor.JobAbout, clock: datetime) -> Row:
 
 
 def subject_url(site: admin.AdminSite, request: HttpRequest, text: str) -> str:
-    """Return the URL of the row that a job is about, if the user may see it there."""
+    """Return the admin URL of the row that ``text`` names, or ``""`` if the user may not see it."""
     label, _colon, key = text.partition(":")
     if not key:
         return ""

@@ -42,7 +42,7 @@ class OperatorActionAdmin(ReadOnlyAdmin):
     )
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
-        """Read pages by key."""
+        """Return the class of the list, which reads pages by key instead of by offset."""
         from backwave_django.admin.base.changelist import LogChangeList  # noqa: PLC0415
 
         return LogChangeList
@@ -50,7 +50,7 @@ class OperatorActionAdmin(ReadOnlyAdmin):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[OperatorAction], search_term: str
     ) -> tuple[QuerySet[OperatorAction], bool]:
-        """Search for a target, in the way an index can answer."""
+        """Return the entries whose target is exactly the search term, which an index can find."""
         term = search_term.strip()
         if not term:
             return queryset, False
@@ -65,7 +65,7 @@ class OperatorActionAdmin(ReadOnlyAdmin):
 
     @admin.display(description=gettext_lazy("target"))
     def what(self, entry: OperatorAction) -> SafeString | str:
-        """Return the target. A job links to its page, and many jobs link to their results."""
+        """Return an entry's target, with a link if that is a job, a failure or many jobs."""
         if entry.target_kind == "jobs":
             number = sum(entry.after.values())
             text = ngettext("%(count)s job", "%(count)s jobs", number) % {"count": f"{number:,}"}

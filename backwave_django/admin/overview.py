@@ -27,7 +27,7 @@ from backwave_django.store.sql.time_limits import StatementTimeout
 
 #: The number of alerts that are visible without a click.
 MAX_ALERTS: Final = 5
-#: After how long a queue's due jobs get a note, unless ``MAX_WAIT`` says.
+#: How long jobs are due before their queue gets a note, if ``MAX_WAIT`` is not set.
 _NOTABLE_WAIT: Final = timedelta(minutes=5)
 #: The permission to see each part of the page.
 _VIEW: Final = {
@@ -48,19 +48,19 @@ class Link(Struct, frozen=True):
 
 
 class AlertRow(Struct, frozen=True):
-    """One alert: its first sentence, the others, and what can be done about it."""
+    """One alert on the page. ``headline`` is its first sentence, and ``text`` is the rest."""
 
     headline: str
     text: str
     remedy: str
     bad: bool
     links: tuple[Link, ...]
-    #: What stays the same while the numbers change, so that a live page can tell a new alert.
+    #: An identifier without the changing numbers, so that a live page can recognize a new alert.
     key: str = ""
 
 
 class Tile(Struct, frozen=True):
-    """One number. ``url`` is empty if the user may not see the linked page."""
+    """A box with one number. ``url`` is empty if the user may not see the linked page."""
 
     label: str
     number: object
@@ -70,7 +70,7 @@ class Tile(Struct, frozen=True):
 
 
 def panel(request: HttpRequest) -> dict[str, Any]:
-    """Return the panel's context. Nothing is read for a user who has no view permission."""
+    """Return the overview's template context. It reads nothing for a user without permissions."""
     sees = {kind: has_perm(request, permission) for kind, permission in _VIEW.items()}
     sees["log"] = has_perm(request, "view_operatoraction")
     if not any(sees.values()):
@@ -93,7 +93,6 @@ def _has_ended_jobs(alert: Alert) -> bool:
 
 
 def _hidden_alerts_row(alerts: Sequence[Alert]) -> AlertRow:
-    """Return the row that stands for alerts which the user may not see."""
     text = ngettext(
         "%(count)d problem is hidden from you.",
         "%(count)d problems are hidden from you.",
@@ -180,7 +179,7 @@ class _Panel:
         )
 
     def _waiting_queues(self) -> Iterator[AlertRow]:
-        """Yield a note for each queue whose jobs have waited for a while, but raise no alert."""
+        """Yield a note for each queue that has no alert, but whose jobs have been due for long."""
         found, text = self._found, _("Jobs in queue %(queue)s have been due for %(span)s.")
         named = {alert.about for alert in found.alerts}
         for view in found.queues if self._sees["queue"] else ():

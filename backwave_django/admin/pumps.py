@@ -47,7 +47,7 @@ class PumpAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     kind = "pump"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return every pump, those that claim jobs first."""
+        """Return a row for each pump. Pumps that take jobs come first."""
         views = sorted(monitor.pump_views(clock=clock), key=lambda view: not view.claims)
         if not sees_sensitive(request):
             monitor.hide_problems(views)
@@ -75,7 +75,7 @@ class PumpAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.PumpView | None:
-        """Return a pump that is in the registry."""
+        """Return the pump with this ID, or ``None``."""
         pump_id = as_id(key)
         return None if pump_id is None else monitor.pump_of(pump_id, clock=clock)
 

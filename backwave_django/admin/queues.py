@@ -36,7 +36,7 @@ SPANS: Final = {
 
 
 class _DateAndTime(widgets.AdminSplitDateTime):
-    """Django's two fields, with a label for each."""
+    """Django's date and time inputs, each with a label for screen readers."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -45,7 +45,7 @@ class _DateAndTime(widgets.AdminSplitDateTime):
 
 
 class PauseForm(ActionForm):
-    """How long a queue is paused, and why."""
+    """The form that asks how long to pause a queue, and why."""
 
     length = forms.ChoiceField(
         label=gettext_lazy("Pause"),
@@ -68,7 +68,7 @@ class PauseForm(ActionForm):
 
 
 class WindowForm(ActionForm):
-    """When a queue is served, and why."""
+    """The form that asks for the hours in which a queue is open, and for a reason."""
 
     window = forms.CharField(
         label=gettext_lazy("Window"),
@@ -158,7 +158,7 @@ class QueueAdmin(OnePageAdmin, ActingAdmin):
     kind = "queue"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return every queue, the worst first, and the shares that wait."""
+        """Return a row for each queue, the worst first, and the shares that have due jobs."""
         from backwave_django.admin.display.charts import attempts_chart  # noqa: PLC0415
 
         views = monitor.worst_first(monitor.queue_views(clock=clock))
@@ -188,7 +188,7 @@ class QueueAdmin(OnePageAdmin, ActingAdmin):
         return monitor.queue_view(key, clock=clock)
 
     def row_url(self, key: object) -> str:
-        """Return the URL of the list, because actions on a queue end there."""
+        """Return the URL of the list, because users return to the list after an action."""
         return self.url("changelist")
 
     def details(
@@ -215,7 +215,6 @@ class QueueAdmin(OnePageAdmin, ActingAdmin):
 
 
 def _notes(view: monitor.QueueView) -> list[str]:
-    """Return a note for each pause, window or limit of a queue."""
     clock, notes = view.clock, []
     if view.paused and view.switches is not None:
         notes.append(monitor.paused_text(view.switches, clock=clock))

@@ -45,7 +45,7 @@ class JsonField(forms.CharField):
 
 
 class _DurationField(forms.DurationField):
-    """Takes the durations of the other forms, such as 30m, besides those that Django prints."""
+    """A field that accepts durations such as ``30m`` as well as Django's formats."""
 
     def to_python(self, value: Any) -> timedelta | None:
         try:
@@ -78,9 +78,9 @@ _EXAMPLES: Final[Mapping[object, str]] = {
 
 
 class RunForm(ActionForm):
-    """The arguments of one job, and the reason.
+    """The form that asks for the arguments of one job, and for a reason.
 
-    An empty field leaves its argument to the function's default or, without one, passes ``None``.
+    For an empty field, the job gets the parameter's default, or ``None`` if there is no default.
     """
 
     def __init__(self, data: Any, *, target: monitor.TypeView, **about: Any) -> None:
@@ -111,7 +111,7 @@ class RunForm(ActionForm):
 
 
 def call_of(job_type: JobType[..., Any], values: Mapping[str, Any]) -> inspect.BoundArguments:
-    """Return the call that the values of a form make."""
+    """Return the values of a ``RunForm`` as arguments for the job function."""
     signature = job_type.parameters.signature
     given = {
         name: None if value is _NULL else value

@@ -44,13 +44,13 @@ _FAILED: Final = frozenset({WorkflowStatus.FAILED, WorkflowStatus.FAILING})
 
 
 class RestartForm(ActionForm):
-    """Whether jobs run although their unique key has succeeded since."""
+    """The form that asks whether to also run jobs whose unique key has succeeded since."""
 
     repeat_succeeded = forms.BooleanField(label=gettext_lazy("Repeat succeeded"), required=False)
 
 
 class RetryForm(RestartForm):
-    """Which jobs a retry runs again, and why."""
+    """The form that asks which jobs of a workflow to run again, and why."""
 
     scope = forms.TypedChoiceField(
         label=gettext_lazy("Run again"),
@@ -70,7 +70,7 @@ class RetryForm(RestartForm):
 def _make_runner(
     operation: Callable[..., WorkflowAnswer], done: Plural
 ) -> Callable[..., ActionMessage]:
-    """Return the ``run`` function for an operation, whose options are the fields but the reason."""
+    """Return an action's ``run`` function, which passes the form's values to ``operation``."""
 
     def run(found: monitor.WorkflowDetail, values: Mapping[str, Any], **by: Any) -> ActionMessage:
         options = {name: value for name, value in values.items() if name != "reason"}
@@ -150,7 +150,7 @@ class WorkflowAdmin(ActingAdmin):
     search_fields = ("id",)
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
-        """Read pages by key."""
+        """Return the class of the list, which reads pages by key instead of by offset."""
         from backwave_django.admin.base.changelist import WorkflowChangeList  # noqa: PLC0415
 
         return WorkflowChangeList
@@ -158,7 +158,7 @@ class WorkflowAdmin(ActingAdmin):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Workflow], search_term: str
     ) -> tuple[QuerySet[Workflow], bool]:
-        """Search for an id."""
+        """Return the workflow whose ID is the search term."""
         term = search_term.strip()
         if not term:
             return queryset, False
@@ -179,7 +179,7 @@ class WorkflowAdmin(ActingAdmin):
     def details(
         self, request: HttpRequest, target: monitor.WorkflowDetail, *, clock: datetime
     ) -> dict[str, Any]:
-        """Return the jobs of a workflow, each with its parents."""
+        """Return the context of a workflow's page: its picture, its jobs and its failures."""
         record, sees_log = target.record, has_perm(request, "view_operatoraction")
         graph = monitor.workflow_graph(record.id, record.steps, messages=sees_sensitive(request))
         return {
@@ -208,7 +208,6 @@ class WorkflowAdmin(ActingAdmin):
         return draw(graph, url=url, state=monitor.state_label)
 
     def _job_url(self, request: HttpRequest, job_id: UUID) -> str:
-        """Return the URL of a job, if the user may see it."""
         return self.url("change", job_id, model="job") if has_perm(request, "view_job") else ""
 
     @admin.display(description=gettext_lazy("status"))
@@ -218,7 +217,7 @@ class WorkflowAdmin(ActingAdmin):
 
     @admin.display(description=gettext_lazy("jobs"))
     def jobs(self, workflow: Workflow) -> SafeString | str:
-        """Return how many of its jobs are in each state."""
+        """Return how many of the workflow's jobs are in each state."""
         return _badges(_counts(workflow)) or cells.NOTHING
 
     @admin.display(description=gettext_lazy("started"))
@@ -237,6 +236,5 @@ def _counts(workflow: Workflow) -> Mapping[JobState, int]:
 
 
 def _badges(counts: Mapping[JobState, int]) -> SafeString:
-    """Return each state that has members, with their number."""
     shown = ((cells.state_badge(state), f"{count:,}") for state, count in counts.items())
     return format_html_join(" ", "{} {}", shown)

@@ -102,7 +102,7 @@ def _allows_tables(alias: str) -> bool:
 
 
 def _routing_errors(config: conf.Config) -> Messages:
-    """Report tables in another database. Another alias for the same one may migrate them."""
+    """Report a router that puts our tables into another database than the one that stores jobs."""
     if config.is_pooled or len(connections.settings) == 1 or _allows_tables(config.database):
         return
     names = {alias: each["NAME"] for alias, each in connections.settings.items()}
@@ -208,7 +208,7 @@ def _pool_warnings(alias: str, values: Mapping[str, Any], config: conf.Config) -
 
 @config_check
 def check_caches(config: conf.Config) -> Messages:
-    """Report a query cache that covers a table of Backwave. It never notices a pump's writes."""
+    """Report a query cache that covers our tables, because it would miss the pumps' writes."""
     for package, hint in _caches(config):
         yield checks.Warning(
             f"{package} caches Backwave's tables, so handles and the admin show old states.",
@@ -218,7 +218,7 @@ def check_caches(config: conf.Config) -> Messages:
 
 
 def _caches(config: conf.Config) -> Iterator[tuple[str, str]]:
-    """Yield each such package with its remedy. The packages' own functions read their settings."""
+    """Yield the name of each package that caches our tables, with the remedy."""
     models = [*apps.get_app_config("backwave").get_models()]
     if apps.is_installed("cachalot"):
         own = import_string("cachalot.settings.cachalot_settings")

@@ -1,4 +1,4 @@
-"""Checks of what code declares: schedules, and what job types need from their pumps."""
+"""Checks of the schedules and job types that the project declares."""
 
 import re
 from collections.abc import Iterator
@@ -74,7 +74,7 @@ def check_schedules() -> Messages:
 
 @config_check
 def check_atomic(config: conf.Config) -> Messages:
-    """Report atomic job types that cannot work as the settings are. Opens no connection."""
+    """Report settings under which atomic job types cannot work. Opens no connection."""
     atomic = [job_type.wire_name for job_type in registry.all() if job_type.atomic]
     if atomic and connections[config.database].vendor == "sqlite":
         yield from _sqlite_errors(atomic[0], config)
@@ -106,7 +106,7 @@ def _isolation_errors(wire_name: str, config: conf.Config) -> Messages:
 
 @config_check
 def check_event_loop(config: conf.Config) -> Messages:
-    """Warn about settings that make each of very many jobs take a thread."""
+    """Warn about settings under which many concurrent jobs would each need a thread."""
     yield from _sync_middleware_warnings(config)
     yield from _sync_job_warnings(config)
 

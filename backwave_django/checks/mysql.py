@@ -11,7 +11,7 @@ from backwave_django.store.backends.mysql.connection import isolation_problem
 
 #: The first mysqlclient that sends many UPDATEs in one round trip.
 OLDEST_DRIVER: Final = (2, 3)
-#: By whether it is MariaDB. Before 10.11.5, MariaDB sorts the IDs of jobs in another order.
+#: The key is ``mysql_is_mariadb``. Before 10.11.5, MariaDB sorts job IDs in another order.
 OLDEST_SERVER: Final = {False: (8, 4), True: (10, 11, 5)}
 #: An outcome has an output of up to 1 MiB, which escapes can double, and a traceback.
 _SMALLEST_PACKET: Final = 4 * 1024 * 1024

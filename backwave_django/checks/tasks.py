@@ -1,4 +1,4 @@
-"""Checks that Django 5.2 is set up for tasks, and Celery for us. Backends check themselves."""
+"""Checks of the setup of Django's tasks on Django 5.2, and of Celery."""
 
 import sys
 
@@ -30,7 +30,7 @@ def check_backport() -> Messages:
 
 @config_check
 def check_celery(_config: conf.Config) -> Messages:
-    """Report what a Celery app asks for, and cannot have from ``backwave://``."""
+    """Report settings and features of a Celery app that ``backwave://`` does not support."""
     if registry.source is not None:
         from backwave_django.celery_broker.checks import find_problems  # noqa: PLC0415
 
@@ -39,7 +39,7 @@ def check_celery(_config: conf.Config) -> Messages:
 
 @config_check
 def check_celery_bridge(_config: conf.Config) -> Messages:
-    """Name the settings and tasks of Celery that ``backwave_django.celery`` does not take over."""
+    """Report the Celery settings and tasks that ``backwave_django.celery`` ignores."""
     if "backwave_django.celery" not in sys.modules:
         return
     read = ("BROKER_URL", "TASK_ALWAYS_EAGER", "TASK_EAGER_PROPAGATES")

@@ -10,14 +10,14 @@ from backwave_django.jobs.declare.registry import registry
 
 @config_check
 def check_old_settings(config: conf.Config) -> Messages:
-    """Name the old forms in the settings, because Python hides deprecation warnings."""
+    """Report deprecated settings, because Python hides deprecation warnings by default."""
     for form in config.deprecated:
         yield checks.Info(describe(*form), id="backwave.I001")
 
 
 @checks.register(TAG, deploy=True)
 def check_single_attempts(**_kwargs: object) -> list[checks.CheckMessage]:
-    """Point job types with one attempt to the option that prevents a second start."""
+    """Suggest ``at_most_once`` for job types with one attempt, which can still start twice."""
     return [
         checks.Info(
             f"{each.wire_name!r} has max_attempts=1, but starts again if its process is killed.",

@@ -1,4 +1,4 @@
-"""Forms that earlier releases had. Each is translated here, with a warning that names the new one.
+"""Deprecated settings, names and arguments. Each is translated here, with a warning.
 
 ``docs/how-to/operate/upgrade.md`` lists them. Start with ``deprecation``.
 """

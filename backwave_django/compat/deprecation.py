@@ -14,7 +14,7 @@ R = TypeVar("R")
 
 
 def describe(old: str, instead: str) -> str:
-    """Return the sentence about an old form. ``instead`` begins with a verb."""
+    """Return the sentence that says that ``old`` is deprecated. ``instead`` begins with a verb."""
     return f"{old} is deprecated: {instead}."
 
 
@@ -27,7 +27,7 @@ def warn(old: str, instead: str) -> None:
 
 
 def old_attribute(old: str, instead: str, read: Callable[[Any], object]) -> Any:
-    """Return a property for an attribute that has been replaced."""
+    """Return a property that warns that an attribute is deprecated, and then calls ``read``."""
 
     def get(instance: object) -> object:
         warn(old, instead)
@@ -37,7 +37,7 @@ def old_attribute(old: str, instead: str, read: Callable[[Any], object]) -> Any:
 
 
 def old_input_function(name: str) -> Callable[..., Any]:
-    """Return a function of ``operations`` that has moved into the store, which loads late."""
+    """Return a deprecated function of ``operations`` that calls ``name`` in ``store.inputs``."""
 
     def call(*args: Any, **kwargs: Any) -> Any:
         warn(f"operations.{name}()", "keep large values in your own models")

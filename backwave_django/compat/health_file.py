@@ -1,4 +1,4 @@
-"""``runpumps --health-file``."""
+"""The deprecated option ``runpumps --health-file``."""
 
 from pathlib import Path
 
@@ -8,14 +8,14 @@ logger = SafeLogger("backwave.pump")
 
 
 class HealthFile:
-    """A file whose age says how long ago all pumps of this process were well."""
+    """A file that is touched while all pumps of this process are healthy."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._has_failed = False
 
     def touch(self) -> None:
-        """Renew the file. If that fails, log it once."""
+        """Update the file's modification time. Log only the first failure."""
         try:
             self._path.touch()
         except OSError as error:

@@ -1,4 +1,4 @@
-"""Forms of ``Limit``, and of the operators' functions, that earlier releases had."""
+"""Deprecated forms of ``Limit``, and deprecated functions that set limits."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from backwave_django.core.limits.keys import is_pattern, queue_key, queue_of
 
 @dataclass(frozen=True)
 class SameKey:
-    """The ``by`` of a pattern that was declared without one."""
+    """A ``Limit``'s ``by`` function that returns one key, for a pattern declared without ``by``."""
 
     key: str
 
@@ -22,7 +22,7 @@ class SameKey:
 
 
 def translate_limit(key: Any, by: object) -> dict[str, object]:
-    """Return the fields that stand for an old form of ``Limit``; none for today's form."""
+    """Return the current fields for a deprecated form of ``Limit``; ``{}`` for the current form."""
     if by is not None:
         return {}
     if callable(key):
@@ -38,12 +38,12 @@ def translate_limit(key: Any, by: object) -> dict[str, object]:
 
 
 def _fields_for_function(function: Callable[..., object]) -> dict[str, object]:
-    # The function gives the whole key, so a key does not tell whose numbers it has.
+    # The function returns the whole key, so only the job type shows which limit applies.
     return {"key": "*", "by": function, "is_by_job_type": True}
 
 
 def literal_key(key: str) -> str:
-    """Return a limit key that cannot be taken for the key of a queue."""
+    """Return a limit key, with a prefix if it would otherwise look like a queue's key."""
     return key if queue_of(key) is None else f"key:{key}"
 
 

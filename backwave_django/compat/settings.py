@@ -43,7 +43,7 @@ _KEYS: Final[dict[str, tuple[Reader[Any], str, str]]] = {
 
 
 class Translation(Struct):
-    """Settings without old keys, what these meant, and each old form with what to do instead."""
+    """The result of ``translate``: current settings, ``Config`` fields and deprecation notes."""
 
     settings: Any
     fields: dict[str, Any] = field(default_factory=dict)
@@ -51,7 +51,7 @@ class Translation(Struct):
 
 
 def translate(given: object) -> Translation:
-    """Take the old keys out of ``given``. Raises ``InvalidOption`` for a wrong value of one."""
+    """Translate the deprecated keys in ``given``. Raises ``InvalidOption`` for an invalid value."""
     if not isinstance(given, Mapping):
         return Translation(given)
     found = Translation(dict(given))

@@ -1,9 +1,8 @@
-"""The authority on ``settings.BACKWAVE``.
+"""The reading and validation of ``settings.BACKWAVE``.
 
-``get_config`` gives the rest of the package frozen values. ``problems`` lists every invalid value,
-with the id under which ``checks`` reports it and a hint. Each setting is declared in one place:
-those of the project in ``conf.config``, those of a worker group in ``GroupSettings``, and those
-that a store obeys in ``StoreSettings``.
+``get_config`` returns the settings as frozen values. ``problems`` lists every invalid value, with a
+hint and the ID of its system check. Each setting is declared once: in ``Config`` for the project,
+in ``GroupSettings`` for a worker group, or in ``StoreSettings`` for the store.
 """
 
 from dataclasses import replace

@@ -56,7 +56,7 @@ def _functions(value: object, name: str) -> tuple[DottedPath, DottedPath]:
 
 
 class _Key(bytes):
-    """A key that no message or error report shows."""
+    """An encryption key whose value never appears in messages or error reports."""
 
     def __repr__(self) -> str:
         return "<not shown>"
@@ -86,7 +86,7 @@ def _recipient(value: object, name: str) -> str:
 
 @dataclass(frozen=True, kw_only=True)
 class MailSettings(Section):
-    """Where the mail of Backwave's email backend goes, in a project without ``MAILERS``."""
+    """The settings of Backwave's email backend, for a project without ``MAILERS``."""
 
     backend: DottedPath = setting(
         dotted_path,
@@ -223,15 +223,15 @@ class Config(StoreSettings, JobDefaults):
 
     @cached_property
     def store_settings(self) -> StoreSettings:
-        """The settings that a store obeys."""
+        """The part of the settings that the store uses."""
         return StoreSettings(**self.values(StoreSettings))
 
     @property
     def is_pooled(self) -> bool:
-        """Whether a transaction pooler stands in front of the database.
+        """Whether the database is behind a transaction pooler, such as PgBouncer.
 
-        Django projects disable server-side cursors then. Some do so without a pooler: they name
-        the database itself as the direct one.
+        ``DISABLE_SERVER_SIDE_CURSORS`` is the sign of a pooler. A project that sets it without one
+        says so by setting ``DIRECT_DATABASE`` to the same alias as ``DATABASE``.
         """
         without_cursors = connections[self.database].settings_dict.get(
             "DISABLE_SERVER_SIDE_CURSORS"

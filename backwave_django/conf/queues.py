@@ -47,7 +47,7 @@ def _cap(value: object, name: str) -> Cap:
 
 
 def waits(value: object, name: str) -> Mapping[str, timedelta]:
-    """One duration for all queues, or a dict of durations by queue."""
+    """Read ``MAX_WAIT``, which is one duration for all queues, or a dict of durations by queue."""
     if isinstance(value, Mapping):
         return by_name(_WAIT, named=_QUEUE, example='{"mail": "5m"}')(value, name)
     return {} if value is None else {ANY_QUEUE: _WAIT(value, name)}

@@ -36,7 +36,7 @@ class Place(Struct, frozen=True):
     check: str
 
     def below(self, setting: Setting) -> Place:
-        """Return the place of a setting of the section here."""
+        """Return the place of ``setting`` inside the section at this place."""
         return replace(self.named(setting.key), check=setting.check or self.check)
 
     def named(self, name: str) -> Place:
@@ -133,7 +133,7 @@ class Reader:
                 self.problems.append(Problem(place.check, text, advice.strip()))
 
     def _next_step(self, key: str, valid: Sequence[str]) -> str:
-        """Return where an unknown key belongs, or what replaces it. Empty if neither is known."""
+        """Return advice on where an unknown key belongs or what replaces it, or ``""``."""
         name = key.upper().removeprefix("CELERY_")
         if name in valid:
             return f"Use {name!r}."
@@ -141,7 +141,7 @@ class Reader:
         return habits.advice_for(name, habits.SETTINGS) or next(homes, "")
 
     def refuse(self, error: InvalidOption, place: Place) -> None:
-        """Record a value that its reader has refused."""
+        """Add an invalid value to ``problems``, with the hint of ``error``."""
         valid = error.hint.removeprefix("must be ")
         advice = f"Set {valid}." if valid != error.hint else f"{valid[0].upper()}{valid[1:]}."
         self._note(place, error.value, advice)

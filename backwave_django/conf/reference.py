@@ -33,9 +33,9 @@ def listing(section: type[Section], *, around: type[Section] | None = None) -> s
 def defaults_of(
     section: type[Section], around: type[Section] | None
 ) -> Iterator[tuple[Setting, str]]:
-    """Iterate over settings and their defaults, by key.
+    """Yield each setting of a section with its default as text, sorted by key.
 
-    A section inherits its defaults from the one ``around`` it, where that has the same setting.
+    If the enclosing section ``around`` has the same setting, the default is that section's value.
     """
     shared = {each.key for each in settings_of(around)} if around else set()
     for each in sorted(settings_of(section), key=attrgetter("key")):

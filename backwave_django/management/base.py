@@ -118,9 +118,10 @@ def add_queue_check(parser: ArgumentParser) -> None:
 
 
 def queue_from(command: BaseCommand, options: dict[str, Any], *, undo: bool = False) -> str:
-    """Return the queue that the options name. Refuses a likely typing error.
+    """Return the queue that the options name. Raises ``CommandError`` for a likely typo.
 
-    To ``undo`` a pause, limit or window, a name counts as it was stored, however wrong it is.
+    With ``undo``, the name of a queue that has an operator's pause, limit or window is accepted
+    exactly as it was typed, even if it is misspelled.
     """
     text = options["queue"]
     name = trim(text)

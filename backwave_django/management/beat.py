@@ -43,7 +43,7 @@ class BeatSchedule(Struct, frozen=True):
 
     @property
     def enabled(self) -> bool:
-        """Whether beat runs it."""
+        """Whether the schedule is enabled in django-celery-beat."""
         return bool(self.row["enabled"])
 
     @property
@@ -68,7 +68,7 @@ class BeatSchedule(Struct, frozen=True):
         )
 
     def _check_dates(self, now: datetime) -> None:
-        """Refuse a row that runs only for a time, because our schedules have no start or end."""
+        """Refuse a row with an end or a future start, because our schedules have neither."""
         start, end = (_make_aware(self.row[name]) for name in ("start_time", "expires"))
         if end is not None:
             hint = "it has ended" if end <= now else "schedules have no end: clear it in beat first"
@@ -93,7 +93,7 @@ class BeatSchedule(Struct, frozen=True):
 
 
 def _make_aware(at: datetime | None) -> datetime | None:
-    """Make a time aware. Without a zone, Django stores UTC, or local time without ``USE_TZ``."""
+    """Make a naive time aware. Django stores it in UTC, or in local time without ``USE_TZ``."""
     if at is None or timezone.is_aware(at):
         return at
     return timezone.make_aware(at, UTC if settings.USE_TZ else None)

@@ -30,10 +30,10 @@ def format_job_count(number: int, noun: str = "job") -> str:
 def act_and_report(
     command: BaseCommand, action: str, ids: Iterable[UUID], **options: Any
 ) -> Counter[ActionResult]:
-    """Act on jobs, print what was done even if that is cut short, and count the results.
+    """Run an action on jobs, print the results even if it is interrupted, and count them.
 
-    ``options`` are those of ``operations.on_jobs``. Jobs that were ``chosen`` by conditions are
-    summed up; the others get a line each.
+    ``options`` go to ``operations.on_jobs``. With ``chosen`` among them, only totals are printed.
+    Otherwise, each job gets a line.
     """
     counts: Counter[ActionResult] = Counter()
     dependents: dict[UUID, ActionAnswer] = {}

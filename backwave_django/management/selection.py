@@ -15,7 +15,7 @@ from backwave_django.management import results
 from backwave_django.management.base import actor_from, add_actor_arguments, assume_utc, job_id
 from backwave_django.management.results import act_and_report, check_changed, format_job_count
 
-#: Jobs that a dry run names.
+#: The maximum number of jobs that a dry run lists.
 MAX_NAMED: Final = 20
 _OPTIONS: Final = {name: f"--{name.replace('_', '-')}" for name in monitor.CONDITIONS}
 _HELP: Final = {
@@ -119,7 +119,7 @@ def _cancel_before_delete(
     ended: monitor.Selection,
     options: dict[str, Any],
 ) -> monitor.JobConditions:
-    """Cancel the waiting jobs, if they are to be deleted too; return the filter as of then."""
+    """Check ``--number``, cancel waiting jobs if asked, and return conditions that include them."""
     states = CANCELLABLE if options["include_waiting"] else frozenset[JobState]()
     waiting = monitor.Selection(wanted, states=states)
     if (count := _count(ended) + _count(waiting)) != options["number"]:

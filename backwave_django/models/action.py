@@ -21,7 +21,7 @@ class _NoneIfDeleted(ForwardManyToOneDescriptor):  # type: ignore[type-arg]  # g
 
 
 class _UserKey(models.ForeignKey):
-    """A key whose user reads as ``None`` once deleted. ``dumpdata`` follows it."""
+    """A foreign key that reads as ``None`` if its user was deleted, so that ``dumpdata`` works."""
 
     forward_related_accessor_class = _NoneIfDeleted
 
@@ -34,8 +34,8 @@ class _UserKey(models.ForeignKey):
 class OperatorAction(PartlyIndexed):
     """One operator action, written in the transaction that carried it out. Append-only.
 
-    An action on many jobs has one entry of the kind ``jobs``, whose ``after`` counts the results
-    while the action works, and one more for each job, which is ``part_of`` the first.
+    An action on many jobs has a summary entry of the kind ``jobs``, whose ``after`` counts the
+    results so far. Each of its jobs also has an entry, whose ``part_of`` is the summary.
 
     ``actor`` may name a user who was deleted. Users often have another database than jobs, so
     deleting one must not touch this table.

@@ -5,7 +5,7 @@ from django.utils.translation import gettext_lazy as _
 
 
 class AttemptCount(models.Model):
-    """The attempts of one period with the same outcome. See ``core.lifecycle.attempt_counts``."""
+    """A count of similar attempts in one period. See ``core.lifecycle.attempt_counts``."""
 
     id = models.BigAutoField(primary_key=True)
     period = models.DateTimeField()
@@ -32,7 +32,7 @@ class AttemptCount(models.Model):
 
 
 class JobType(AttemptCount):
-    """A job type, for the page that sums up its attempts. The key of a row is its wire name."""
+    """A proxy model that gives job types an admin page. Its primary key holds the wire name."""
 
     class Meta:
         proxy = True

@@ -4,7 +4,7 @@ from django.db import models
 
 
 class CeleryValue(models.Model):
-    """One value by name: a result in Celery's encoding, or a mark such as a revocation.
+    """One named value: a task's result in Celery's encoding, or a marker such as a revocation.
 
     Nothing replaces a value that ``is_final``. Without ``expires_at``, it is kept for ever.
     """
@@ -23,10 +23,10 @@ class CeleryValue(models.Model):
 
 
 class CeleryChord(models.Model):
-    """The counters of one chord. Each member locks this row while it adds its part.
+    """The counters of one Celery chord. Each member locks this row while it adds its result.
 
     The chord has ``size`` members, and ``added`` more that joined while it ran. ``expires_at`` is
-    set once all of them have ``ended``. ``is_done`` means that the body is enqueued.
+    set once all members have ``ended``. ``is_done`` means that the chord's body is enqueued.
     """
 
     name = models.CharField(max_length=255, primary_key=True)

@@ -5,12 +5,12 @@ from django.utils.translation import gettext_lazy as _
 
 
 class Checkpoint(models.Model):
-    """One saved value of a job: its position, which has no name, or a remembered answer.
+    """One value that a job has saved: its position, which has no name, or the result of a step.
 
-    ``value`` is a JSON text of the payload codec, written by ``version`` of the job type in the
-    run ``run``. ``saves`` counts how often it was written, so that nothing is written twice when
-    the answer to a commit is lost. No index has a column that changes: a position is written with
-    every chunk.
+    ``value`` is JSON from the payload codec, written by ``version`` of the job type in the run
+    ``run``. ``saves`` counts the writes, so that a write is not repeated when the answer to its
+    commit is lost. No index has a column that changes, because a position is written after every
+    chunk.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -1,4 +1,4 @@
-"""Dependencies between jobs, the queue of parents whose edges wait for a sweep, and workflows."""
+"""Dependencies between jobs, the parents whose children a sweep must update, and workflows."""
 
 from django.db import models
 from django.utils.translation import gettext_lazy as _
@@ -7,7 +7,7 @@ from backwave_django.models.shapes import ObjectField, PartlyIndexed
 
 
 class Dependency(PartlyIndexed):
-    """``child`` waits until ``parent`` is terminal; a settled edge waits no more.
+    """An edge that makes ``child`` wait until ``parent`` has ended. Then it is ``settled``.
 
     The edges of a deleted parent stay, so that the next sweep finds the children that wait for it.
     ``kind`` is NULL for ``after=``. It is ``line`` for the next job of a unique key, and ``gather``
@@ -57,7 +57,10 @@ class Dependency(PartlyIndexed):
 
 
 class SettleQueue(models.Model):
-    """A parent whose edges wait for the sweep: too many, locked, or linked while it ended."""
+    """An ended parent whose children the next sweep must update.
+
+    Its edges were too many, were locked, or were added while it ended.
+    """
 
     id = models.BigAutoField(primary_key=True)
     parent_id = models.UUIDField()
@@ -71,7 +74,7 @@ class SettleQueue(models.Model):
 
 
 class Workflow(models.Model):
-    """The name and id of a set of jobs tied by dependencies; its status is derived.
+    """A named set of jobs with dependencies. Its status follows from the states of the jobs.
 
     ``steps`` maps the names of steps to the ids of their jobs; ``size`` is how many jobs the
     workflow began with.

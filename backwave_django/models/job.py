@@ -17,8 +17,8 @@ class Job(PartlyIndexed):
     """One piece of work and its state.
 
     ``priority`` is stored inverted (-100 is most urgent), so that one ascending index serves the
-    claim order. ``unique_live`` repeats ``unique_key`` while the job is not terminal, and is the
-    last in its line: a unique index keeps those keys unique, or a lock on MySQL.
+    claim order. ``unique_live`` repeats ``unique_key`` in the newest unfinished job with that key.
+    A unique index, or a lock on MySQL, keeps this column unique.
 
     ``payload`` and ``output`` are JSON texts of the payload codec. ``fingerprint`` and
     ``failed_at`` say how and when the last attempt failed; NULL: it did not. ``lost`` and
@@ -29,7 +29,7 @@ class Job(PartlyIndexed):
     ``limit_key``.
 
     ``about`` names the job's subject, as ``jobs.enqueue.about`` writes it. ``progress`` is the last
-    one of the last attempt; the lease has that of a running attempt.
+    progress of the last ended attempt. The progress of a running attempt is in its lease.
 
     >>> from backwave_django.models import Job
     >>> handle = add.enqueue(1, 2)

@@ -1,4 +1,4 @@
-"""Leases: one narrow row for each running job, which fences its writes."""
+"""Leases: one small row for each running job. Only its holder can record the outcome."""
 
 from django.db import models
 from django.utils.translation import gettext_lazy as _
@@ -7,12 +7,12 @@ from backwave_django.models.shapes import PartlyIndexed
 
 
 class Lease(PartlyIndexed):
-    """A pump's time-bounded claim on one job for one attempt.
+    """A pump's right to run one attempt of a job, until ``expires_at``.
 
-    Deleted by exactly one of report, recover, expire and dispose. ``retry`` holds the numbers that
-    govern the attempt, so that any node can dispose of it. No foreign key constraint: its trigger
-    costs more than the statements; the store keeps the reference true. If a job is deleted in SQL,
-    the next sweep deletes its lease.
+    Exactly one of the store's report, recover, expire and dispose deletes it. ``retry`` holds the
+    attempt's retry policy, so that any process can end an expired attempt. ``job`` has no foreign
+    key constraint, because its trigger would cost more than the statements. If a job is deleted in
+    SQL, the next sweep deletes its lease.
     """
 
     id = models.UUIDField(primary_key=True, editable=False)

@@ -1,4 +1,4 @@
-"""The problems that people were told about."""
+"""The alerts that ``BACKWAVE["ALERTS"]`` has seen and reported."""
 
 from django.db import models
 

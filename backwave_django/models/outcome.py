@@ -1,4 +1,4 @@
-"""The append-only record of how attempts, and jobs without one, ended."""
+"""The append-only record of how each attempt ended, and of jobs that ended without an attempt."""
 
 from django.db import models
 from django.utils.translation import gettext_lazy as _

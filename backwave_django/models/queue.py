@@ -1,4 +1,4 @@
-"""Operators' settings for queues and limit keys, and what pumps note about each key."""
+"""Operators' settings for queues and limit keys, and the state that pumps keep for each key."""
 
 from django.db import models
 from django.db.models import Q
@@ -72,10 +72,10 @@ class Limit(PartlyIndexed):
 
 
 class Bucket(models.Model):
-    """How far the rate of one key is used up. Only pumps write here.
+    """The used part of one key's rate limit, as a token bucket. Only pumps write these rows.
 
-    ``full_at`` is when as many jobs may start immediately as the rate allows. A key without a row
-    has started nothing for as long as that takes.
+    From ``full_at`` on, the full number of jobs that the rate allows may start immediately. A key
+    without a row has a full bucket.
     """
 
     key = models.CharField(max_length=200, primary_key=True)
@@ -89,7 +89,7 @@ class Bucket(models.Model):
 
 
 class Hold(models.Model):
-    """No job with this limit key starts before ``until``, as the job ``job_id`` has requested."""
+    """A hold on a limit key: none of its jobs starts before ``until``. ``job_id`` requested it."""
 
     key = models.CharField(max_length=200, primary_key=True)
     until = models.DateTimeField()
@@ -104,7 +104,7 @@ class Hold(models.Model):
 
 
 class Reservation(models.Model):
-    """The next place of a limit key is reserved for the jobs with ``limit_key``, before ``until``.
+    """The next free place under ``key``, kept for the jobs with ``limit_key`` until ``until``.
 
     ``used_at`` is when the jobs whose stored limit key is ``key`` last used a reservation.
     """

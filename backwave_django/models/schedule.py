@@ -18,7 +18,7 @@ class Schedule(PartlyIndexed):
     """A cron expression or an interval, with the job that it enqueues.
 
     ``cursor`` is the instant up to which every scheduled time has been handled, and ``next_at`` is
-    the first scheduled time after it. ``priority`` is as a caller writes it, high first.
+    the first scheduled time after it. ``priority`` is not inverted: high numbers run first.
     """
 
     name = models.CharField(_("name"), max_length=200, primary_key=True)
@@ -52,7 +52,7 @@ class Schedule(PartlyIndexed):
     last_skipped_at = models.DateTimeField(null=True)
     last_skip_reason = models.CharField(max_length=16, null=True)  # noqa: DJ001
     problem = models.TextField(_("problem"), default="", blank=True)
-    #: A run that was skipped unasked, until the schedule runs again or somebody acknowledges it.
+    #: The time of a missed run. The next run clears it, and so does an acknowledgement.
     missed_at = models.DateTimeField(null=True)
     #: Empty unless code has saved the schedule at run time: see ``ScheduleRow``.
     shape = models.CharField(max_length=16, default="", db_default="", blank=True)

@@ -16,7 +16,7 @@ from backwave_django.core.texts import names_in, object_in
 
 
 class _ShapedField(models.JSONField):
-    """A JSON column that reads as ``shape`` returns it. Nested values are not checked."""
+    """A JSON column whose values pass through ``shape`` when read. Nested values are unchecked."""
 
     shape: Callable[[object], Any]
 
@@ -34,19 +34,19 @@ class _ShapedField(models.JSONField):
 
 
 class ObjectField(_ShapedField):
-    """A JSON object."""
+    """A JSON column that always reads as a dict."""
 
     shape = staticmethod(object_in)
 
 
 class NamesField(_ShapedField):
-    """A JSON list of names."""
+    """A JSON column that always reads as a list of names."""
 
     shape = staticmethod(names_in)
 
 
 class PartlyIndexed(models.Model):
-    """A model whose partial indexes and constraints a migration replaces, where there are none."""
+    """A model with partial indexes. On MySQL, which has none, a migration creates substitutes."""
 
     class Meta:
         abstract = True
@@ -59,9 +59,9 @@ class PartlyIndexed(models.Model):
 
 
 class PartialUnique(models.UniqueConstraint):
-    """A unique constraint with a condition, on a model that has database defaults.
+    """A conditional unique constraint that MySQL can skip on a model with database defaults.
 
-    If such a table is made without migrations, Django sends "None" to MySQL in its place.
+    If such a table is made without migrations, Django would send the text "None" to MySQL as SQL.
     """
 
     def create_sql(self, model: Any, schema_editor: Any) -> Any:

@@ -4,7 +4,7 @@ No query reads more rows than it shows: counts stop at ``CAP``, lists have a lim
 walks the history. Ages of heartbeats and leases are measured by the database's clock,
 ``database_clock``, because the nodes' clocks differ.
 
-Most processes ask nothing, so the queries are loaded at the first ``monitor.NAME``.
+Most processes need none of this, so the queries are imported at the first ``monitor.NAME``.
 """
 
 from functools import cache

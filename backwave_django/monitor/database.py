@@ -51,8 +51,8 @@ def statement_timeout() -> Iterator[None]:
 def read_in_time(read: Callable[[datetime], T]) -> T:
     """Return ``read(database_clock())``. Raises ``StatementTimeout`` if the server is silent.
 
-    A server cannot cancel statements while it is frozen or cut off, so another thread reads. It
-    must know the clock after ``TIMEOUT_SECONDS``, and have finished three times as long later.
+    A frozen or unreachable server cannot cancel a statement, so ``read`` runs on another thread.
+    That thread has ``TIMEOUT_SECONDS`` to read the clock, and three times as long for ``read``.
     """
     answered = threading.Event()
     result: Future[T] = Future()

@@ -1,7 +1,7 @@
 """Failures: the jobs of each type whose last attempt failed in the same way.
 
-Only jobs that fail are in the index that this reads, and of each group it counts the newest up to
-``CAP``. So it costs the same with any number of jobs that succeed.
+The queries read an index that has only failing jobs, and count up to ``CAP`` jobs of each failure.
+So their cost does not depend on the number of successful jobs.
 """
 
 from collections import defaultdict
@@ -28,11 +28,11 @@ from backwave_django.store.sql.steps import for_each
 MAX_GROUPS: Final = 200
 #: The maximum number of messages that are shown of one failure.
 MAX_MESSAGES: Final = 5
-#: Of how many attempts with one message the tracebacks are read.
+#: The maximum number of tracebacks that are read for one message.
 _SAMPLES: Final = 10
 #: How far back ``FailureRow.hours`` goes.
 HOURS: Final = 24
-#: Jobs that users requeue first, to see whether the rest would succeed.
+#: The number of jobs that a trial requeues first, to see whether the rest would succeed.
 TRIAL: Final = 10
 #: The maximum number of recent actions on many jobs that are searched for a trial.
 _MAX_ACTIONS: Final = 50
@@ -60,17 +60,17 @@ class FailureRow(NamedTuple):
     acknowledged_at: datetime | None
     acknowledged_by: str
     note: str
-    #: Those of ``dead`` that no pump could start.
+    #: The jobs among ``dead`` that no pump could start.
     quarantined: Capped = ZERO
 
     @property
     def came_back(self) -> bool:
-        """Whether it failed again after it had been fixed, and nobody has acknowledged that."""
+        """Whether the failure returned after it had stopped, and nobody has acknowledged that."""
         return self.back_at is not None and not self.is_acknowledged
 
     @property
     def is_acknowledged(self) -> bool:
-        """Whether an operator has acknowledged it, and it has not come back since."""
+        """Whether an operator has acknowledged the failure, and it has not come back since."""
         at, back_at = self.acknowledged_at, self.back_at
         return at is not None and (back_at is None or back_at <= at)
 
@@ -87,7 +87,7 @@ class Sample(NamedTuple):
 
 
 class FailureMessage(NamedTuple):
-    """The jobs of a failure whose messages say the same. ``text`` is sensitive.
+    """The jobs of a failure that have the same error message. ``text`` is sensitive.
 
     ``code`` selects these jobs, and ``attempts`` has the IDs of a few of their attempts, the last
     one first.
@@ -101,12 +101,12 @@ class FailureMessage(NamedTuple):
 
     @property
     def number(self) -> int:
-        """How many jobs there are."""
+        """The number of jobs with this message."""
         return self.dead + self.retrying
 
 
 class _Said(NamedTuple):
-    """The last message of one job."""
+    """The error message of one job's last failed attempt."""
 
     failure: int
     state: JobState
@@ -115,25 +115,25 @@ class _Said(NamedTuple):
 
 
 class Trial(NamedTuple):
-    """The results of the first jobs of a failure that an operator requeued."""
+    """The results of a trial, in which an operator requeued only the first jobs of a failure."""
 
     at: datetime
     actor_name: str
     succeeded: int
     failed: int
-    #: Those that have not run since then.
+    #: The number of jobs that have not run since the requeue.
     waiting: int
     #: The job that requeues the rest.
     rest: Job | None
 
     @property
     def number(self) -> int:
-        """How many jobs there were, less those that are deleted."""
+        """The number of jobs in the trial, without deleted ones."""
         return self.succeeded + self.failed + self.waiting
 
 
 class _Part(NamedTuple):
-    """The jobs of a group that failed last in the same hour."""
+    """The counts of a failure's jobs whose last attempt failed in the same hour."""
 
     failure: int
     hour: int
@@ -224,7 +224,7 @@ SELECT f.id AS failure, {_SAID} FROM {{failure}} f CROSS JOIN {{job}} l ON l.id 
 
 
 def failure_groups(*, now: datetime) -> list[FailureRow]:
-    """Return the current failures, those with the most jobs first, in two statements.
+    """Return the current failures, the largest first, in two statements.
 
     If there are more than ``MAX_GROUPS``, only the most recent ones are returned.
     """
@@ -237,7 +237,7 @@ def failure_groups(*, now: datetime) -> list[FailureRow]:
 
 
 def errors_of(jobs: Sequence[Job]) -> dict[UUID, str]:
-    """Return the exception of each job that is failing, in at most one statement."""
+    """Return the exception class of each failing job by its ID, in at most one statement."""
     failing = [job for job in jobs if job.fingerprint and job.state in FAILING_STATES]
     groups = FailureGroup.objects.using(get_config().database).filter(
         wire_name__in={job.wire_name for job in failing},
@@ -287,7 +287,7 @@ def failure_samples(messages: Mapping[str, Sequence[FailureMessage]]) -> dict[st
 
 
 def failure_trials(rows: Sequence[FailureRow]) -> dict[str, Trial]:
-    """Return for each row, by its key, the last requeue of its jobs if that was a trial."""
+    """Return the trial of each failure by its key, if the failure's last requeue was a trial."""
     alias = get_config().database
     log = OperatorAction.objects.using(alias)
     last: dict[tuple[str, str], OperatorAction] = {}
@@ -355,7 +355,7 @@ def _row(group: FailureGroup, parts: Sequence[_Part]) -> FailureRow:
 
 
 def _part(number: int, *, of: int) -> Capped:
-    """Return the count of a part. If not all jobs were counted, it is a round number at least."""
+    """Return ``number`` as a count, or as a rounded minimum if the total ``of`` exceeds ``CAP``."""
     if of <= CAP:
         return Capped(number, more=False)
     return Capped(number // 1_000 * 1_000 or number, more=True)

@@ -26,7 +26,7 @@ HOUR = 60 * MINUTE
 DAY = 24 * HOUR
 #: A date and time, and then the name of a time zone.
 _ZONED: Final = r"(?i)(.*\d) ([a-z][\w/+-]{2,})"
-#: From here on tenths of a second are noise.
+#: From this number of seconds on, a duration has no decimals.
 WHOLE_FROM = 10
 
 _UNITS: tuple[tuple[int, Callable[[int], str], int, StrPromise], ...] = (
@@ -121,14 +121,14 @@ def format_instant(at: datetime, *, now: datetime) -> str:
 
 
 def format_distance(length: timedelta) -> str:
-    """Return how far away an instant is: without seconds from a minute on, and so on."""
+    """Return a duration rounded down to minutes, from 3 h to hours, and from 3 days to days."""
     seconds = length.total_seconds()
     unit = next((unit for unit in (DAY, HOUR) if seconds >= 3 * unit), MINUTE)
     return format_duration(timedelta(seconds=seconds // unit * unit) or length)
 
 
 def format_duration(length: timedelta) -> str:
-    """Return a duration in its two largest units."""
+    """Return a duration in its two largest units, such as ``2 h 5 min``."""
     seconds = length.total_seconds()
     if seconds < MINUTE:
         whole = seconds >= WHOLE_FROM or seconds == int(seconds)

@@ -71,19 +71,19 @@ _ENDINGS: Final[dict[str, object]] = {
 
 
 def outcome_label(outcome: Outcome) -> str:
-    """Return what happened and what the job became, in words."""
+    """Return how an attempt ended and the job's state after it, such as "failed → scheduled"."""
     happened = kind_label(outcome.kind)
     became = state_label(outcome.state)
     return happened if happened == became else f"{happened} → {became}"
 
 
 def kind_label(kind: str) -> str:
-    """Return the words for how an attempt ended; for a kind unknown to this version, the kind."""
+    """Return the label of an outcome kind, or the stored value if this release does not know it."""
     return str(KIND_LABELS.get(kind, kind))
 
 
 def state_label(state: str) -> str:
-    """Return the words for a state; for one that this version does not know, the state."""
+    """Return the label of a state, or the stored value if this release does not know it."""
     return str(dict(STATE_CHOICES).get(state, state))
 
 
@@ -121,7 +121,7 @@ def describe_ending(job: Job, last: Outcome | None) -> str:
 
 
 def own_policy(job: Job) -> Iterator[tuple[str, str]]:
-    """Yield the label and value of each option that overrides the job's type and group."""
+    """Yield the label and value of each retry or timeout option that is set on this one job."""
     policy = None if job.own_retry is None else Retry.decode(job.own_retry)
     attempts = job.own_attempts or (policy and policy.max_attempts)
     if attempts is not None:

@@ -47,13 +47,13 @@ from backwave_django.store.sql.time_limits import StatementTimeout
 SETTINGS: Final = "settings"
 #: The maximum number of limits on one page.
 MAX_SHOWN: Final = 200
-#: More limits than operators set by hand.
+#: The maximum number of stored rates, and of windows, that are checked for errors.
 MAX_LIMITS: Final = 1_000
 _JOINED: Final = Q(limit_key__range=JOINED_RANGE)
 
 
 class _Row(NamedTuple):
-    """A row about a key, from the table that ``kind`` names."""
+    """A key's hold, limit, rate bucket or reservation. ``kind`` says which of them it is."""
 
     kind: str
     key: str
@@ -103,7 +103,7 @@ class LimitView(NamedTuple):
 
     @property
     def cap(self) -> Cap:
-        """How many jobs run at the same time, and how many start in a period."""
+        """The concurrency limit and the rate limit that apply to the key."""
         return self.holding.cap
 
 
@@ -116,8 +116,8 @@ def limit_views(
 ) -> dict[str, LimitView]:
     """Return the limit of each of ``keys``. ``clock`` is the database's time.
 
-    Callers save queries if they know the wire name of a waiting job of each key (``job_types``), or
-    how many jobs run under it.
+    To save queries, pass the type of a waiting job for each key as ``job_types``, and each key's
+    number of running jobs as ``running``.
     """
     declared = declared_limits()
     names = _job_types_of(keys) if job_types is None else job_types
@@ -156,7 +156,7 @@ def has_key(key: str) -> Q:
 
 
 def _job_types_of(keys: Sequence[str]) -> dict[str, str]:
-    """Return the wire name of a waiting job of each key, if its type has the key's numbers."""
+    """Return a waiting job's type for each key whose limit is declared by job type."""
     config, names, found = get_config(), declared_limits().by_job_type, {}
     waiting = Job.objects.using(config.database).filter(state="scheduled", queue__in=config.queues)
     for key in keys if names else ():
@@ -169,8 +169,8 @@ def _job_types_of(keys: Sequence[str]) -> dict[str, str]:
 def known_limits(beginning: str = "", *, clock: datetime) -> Sequence[LimitView]:
     """Return every limit whose queue, key or pattern starts with ``beginning``, at most 200.
 
-    Queues come first, then patterns, then keys: those with a limit of their own, and those under a
-    pattern that have running jobs. Held keys come before all of them.
+    Held keys come first, then queues, patterns and other keys. A key is listed if it has a limit of
+    its own, or if it falls under a pattern and has running jobs.
     """
     alias = get_config().database
     chosen = Limit.objects.using(alias).filter(source__in=(OPERATOR, PATTERN))
@@ -178,12 +178,9 @@ def known_limits(beginning: str = "", *, clock: datetime) -> Sequence[LimitView]
     stored = running.order_by().values_list("limit_key", flat=True).distinct()[: MAX_SHOWN + 1]
     held = Hold.objects.using(alias).filter(until__gt=clock, key__startswith=beginning)
     starts = Q(key__startswith=beginning) | Q(key__startswith=queue_key(beginning))
+    declared = declared_limits().limits.caps
     found = {
-        *(
-            key
-            for key in declared_limits().limits.caps
-            if (queue_of(key) or key).startswith(beginning)
-        ),
+        *(key for key in declared if (queue_of(key) or key).startswith(beginning)),
         *chosen.filter(starts).values_list("key", flat=True)[: MAX_SHOWN + 1],
         *(key for each in stored for key in own_keys(each) if key.startswith(beginning)),
         *held.values_list("key", flat=True)[:MAX_SHOWN],
@@ -196,8 +193,8 @@ def known_limits(beginning: str = "", *, clock: datetime) -> Sequence[LimitView]
 def read_limit_key(text: str, *, undo: bool = False) -> str:
     """Return a typed limit key without the blanks around it, unless they belong to the key.
 
-    They do if code declares the key so, or a scheduled job has it. To ``undo`` a limit, they also
-    do if an operator set it so.
+    The blanks stay if code declares that exact key, or a scheduled job has it. With ``undo``, they
+    also stay if an operator has set a limit for that exact key.
     """
     alias = get_config().database
     if trim(text) == text or text in declared_limits().limits.caps:
@@ -213,7 +210,7 @@ def read_limit_key(text: str, *, undo: bool = False) -> str:
 
 
 def limited_queues() -> set[str]:
-    """Return the queues that operators or settings limit, or give a window."""
+    """Return the queues that have any limit, or a window in the settings."""
     rows = Limit.objects.using(get_config().database).filter(pk__startswith=queue_key(""))
     chosen = rows.values_list("key", flat=True)[:MAX_SHOWN]
     known = declared_limits()
@@ -236,7 +233,7 @@ def _count_running(keys: Collection[str]) -> Mapping[str, int]:
 
 
 def opens_at(window: str | None, *, now: datetime) -> datetime | None:
-    """Return when a closed window opens; ``None`` for one that is open, and for no window."""
+    """Return when a closed window opens next; ``None`` if it is open or ``window`` is ``None``."""
     return None if window is None else stored_window(window).opens_at(now)
 
 
@@ -342,7 +339,7 @@ def closed_text(queue: str, window: str, opening: datetime, *, clock: datetime) 
 
 
 def unreadable() -> Iterator[tuple[str, str]]:
-    """Yield a sentence and a command for each operator's setting that this code cannot read."""
+    """Yield a description and a repair command for each stored rate or window that is invalid."""
     alias = get_config().database
     rates = Limit.objects.using(alias).filter(rate__isnull=False, source__in=(OPERATOR, PATTERN))
     windows = Queue.objects.using(alias).filter(window__isnull=False)

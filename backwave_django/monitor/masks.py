@@ -36,7 +36,7 @@ def kwargsrepr_of(call: Any) -> str | None:
 
 
 def mask_secrets(value: object) -> object:
-    """Return a value with the mask in place of each secret in it."""
+    """Return a copy of a value in which items with a secret-looking key are masked."""
     if isinstance(value, dict):
         return {key: MASK if is_secret(key) else mask_secrets(item) for key, item in value.items()}
     if isinstance(value, list | tuple):

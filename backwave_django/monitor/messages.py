@@ -1,6 +1,6 @@
-"""Error messages: which ones say the same, and which of them is the commonest.
+"""The grouping of error messages that differ only in details, such as an order's number.
 
-Two messages say the same if they differ only in IDs, URLs, addresses and times. Status codes,
+Two messages count as the same if only their IDs, URLs, addresses and times differ. Status codes,
 errnos, SQLSTATEs and the names of keys and columns keep them apart. Messages are sensitive.
 """
 
@@ -86,7 +86,7 @@ def fold(message: str | None) -> str:
 
 
 def sum_up(messages: Sequence[str | None]) -> str:
-    """Return one line for messages that say the same. A part with few values keeps them all."""
+    """Return one line for a group of similar messages. It lists up to three values of a part."""
     texts = [(message or "")[:MAX_READ] for message in messages]
     found = ([part[0] for part in _PARTS.finditer(text)] for text in dict.fromkeys(texts))
     places = zip_longest(*found, fillvalue="")
@@ -105,7 +105,7 @@ def code_of(folded: str) -> str:
 
 
 def failed_attempts() -> QuerySet[Outcome]:
-    """Return the failed attempts of the job in an outer query, the last one first."""
+    """Return a subquery for the failed attempts of the outer query's job, newest first."""
     attempts = Outcome.objects.filter(job_id=OuterRef("pk"), run__lte=OuterRef("run"))
     return attempts.filter(kind__in=sorted(FAILING)).order_by("-run")
 
@@ -117,7 +117,7 @@ def last_error(column: str) -> Case:
 
 
 def commonest_first(job_ids: Sequence[UUID]) -> list[UUID]:
-    """Return the jobs in the order of how many of them have failed with the same message."""
+    """Return the job IDs, sorted so that jobs with the commonest error message come first."""
     jobs = Job.objects.using(get_config().database).annotate(text=last_error("message"))
     said: dict[UUID, tuple[str | None, str]] = {}
     for start in range(0, len(job_ids), bounds.MAX_BATCH):

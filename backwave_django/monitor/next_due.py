@@ -1,4 +1,4 @@
-"""The next instant at which something is due, and the waiting jobs. For tests in virtual time."""
+"""Queries for the test harness: the waiting jobs, and the next time at which anything is due."""
 
 from collections.abc import Collection, Iterator
 from datetime import datetime
@@ -19,11 +19,11 @@ from backwave_django.monitor.schedules import saved_samples
 def next_instant(
     *, after: datetime, using: str, schedules: Collection[str] | None = None
 ) -> datetime | None:
-    """Return the next instant past ``after`` at which something may be done.
+    """Return the first time after ``after`` at which a pump may have work, or ``None``.
 
-    That is a due time, a deadline, a lease's expiry, a scheduled time or the end of a pause. Where
-    a job is waiting, it is also the opening of its queue or the next start under a rate limit or
-    a hold. ``schedules`` are the names or wire names of the only schedules that count.
+    That is a due time, a deadline, a lease's expiry, a scheduled run or the end of a pause. For a
+    waiting job, it is also the opening of its queue, its next start under a rate limit, or the end
+    of a hold. If ``schedules`` is given, only schedules with these names or wire names count.
     """
     scheduled = Job.objects.using(using).filter(state=JobState.SCHEDULED)
     of_schedules = Schedule.objects.using(using).filter(enabled=True, retired_at__isnull=True)

@@ -42,7 +42,7 @@ class Segment(Struct, frozen=True, kw_only=True):
         return [f"{sign}{column}" for column in self.columns]
 
     def beyond(self, values: Sequence[object], *, backwards: bool) -> Iterator[Q]:
-        """Yield conditions that together name the rows past ``values``, the nearest first."""
+        """Yield conditions that together select the rows after ``values``, the nearest first."""
         than = "lt" if self.descending != backwards else "gt"
         for last in reversed(range(len(self.columns))):
             same = dict(zip(self.columns[:last], values, strict=False))
@@ -50,18 +50,18 @@ class Segment(Struct, frozen=True, kw_only=True):
 
 
 class Cursor(NamedTuple):
-    """A place between two rows: next to the row with ``values`` in segment ``segment``."""
+    """A position in a list: the row with the key ``values`` in the segment number ``segment``."""
 
     segment: int
     values: tuple[Any, ...]
 
     def encode(self) -> str:
-        """Return the cursor as a text for a URL. It is signed: no other values get to a query."""
+        """Return the cursor as text for a URL. It is signed, so that users cannot change it."""
         return signing.dumps([self.segment, *map(str, self.values)], salt=_SALT)
 
     @classmethod
     def decode(cls, text: str, *, model: type[Model], segments: Sequence[Segment]) -> Cursor | None:
-        """Return what ``encode`` wrote, or ``None`` for anything else."""
+        """Return the cursor in a text from ``encode``, or ``None`` for any other text."""
         try:
             number, *values = signing.loads(text, salt=_SALT)
             columns = segments[number].columns
@@ -79,7 +79,7 @@ def _field(model: type[Model], column: str) -> Field[Any, Any]:
 
 
 class Page(NamedTuple):
-    """Rows in the order of the list, with cursors to its neighbours where there are any."""
+    """The rows of one page, with encoded cursors for the previous and the next page, if any."""
 
     rows: list[Any]
     newer: str | None
@@ -96,7 +96,7 @@ def read_page(
     before: Cursor | None = None,
     size: int,
 ) -> Page:
-    """Return the page after one cursor, or before another; the first one without any."""
+    """Return the page ``after`` or ``before`` a cursor, or the first page without a cursor."""
     if before is not None:
         found = _walk(rows, segments, before, backwards=True, maximum=size + 1)
         if len(found) > size:
@@ -118,9 +118,10 @@ def search_page(  # noqa: C901 - Both directions share the inner function.
     accepts: Callable[[Any], bool] | None = None,
     seconds: float = 0,
 ) -> Page:
-    """``read_page`` for rows that no index finds: stop after ``reach`` rows of ``among``.
+    """Return a page of ``rows`` that no index finds, by scanning ``reach`` rows of ``among``.
 
-    With ``accepts``, the page has only the rows that it accepts, and the search lasts ``seconds``.
+    With ``accepts``, the page has only the rows that pass this function, and the scan continues for
+    ``seconds``. ``Page.stopped`` is set if the scan ended before the page was full.
     """
     until = monotonic() + seconds
     search = partial(scan, rows, segments, among=among, reach=reach)
@@ -159,10 +160,10 @@ def scan(
     reach: int,
     size: int,
 ) -> Iterator[tuple[Cursor, Any]]:
-    """Yield the rows past ``start`` with their places, and read ``size`` of them at a time.
+    """Yield a cursor and a row for each of ``rows`` after ``start``, reading ``size`` at a time.
 
-    No statement passes more than ``reach`` rows of ``among``. After each such stretch but the last,
-    this yields its end with ``None``, so that the caller can stop there.
+    No statement scans more than ``reach`` rows of ``among``. Between two such ranges, this yields
+    the cursor with ``None`` for the row, so that the caller can stop there.
     """
     while True:
         parts, end = _within(among, segments, start, backwards=backwards, reach=reach)
@@ -186,7 +187,7 @@ def _within(
     backwards: bool,
     reach: int,
 ) -> tuple[list[Segment], Cursor | None]:
-    """Return the segments from ``start`` until one has had ``reach`` rows, and where that is."""
+    """Return the segments, cut to ``reach`` rows from ``start``, and the cursor at the cut."""
     parts = [replace(segment, condition=Q(pk__in=())) for segment in segments]
     first = 0 if start is None else start.segment
     for number in range(first, -1, -1) if backwards else range(first, len(segments)):
@@ -212,7 +213,7 @@ def _past(
     backwards: bool,
     negated: bool = False,
 ) -> Q:
-    """Return the rows past ``values``, or the others, in a form that enters the index there."""
+    """Return an indexable condition for the rows after ``values``, or ``negated`` up to them."""
     if load_database(rows.db).is_stepwise:
         either = reduce(or_, segment.beyond(values, backwards=backwards != negated))
         return either | Q(**dict(zip(segment.columns, values, strict=True))) if negated else either
@@ -239,7 +240,7 @@ def _row(*parts: object) -> Func:
 
 
 def walk(rows: QuerySet[Any], segment: Segment, *, size: int) -> Iterator[list[Any]]:
-    """Yield all rows of a segment, the lowest first, in lists of up to ``size``.
+    """Yield all rows of a segment in ascending order, in lists of up to ``size``.
 
     Each read starts at a key in the index, so rows that have left the segment cause no gap, and no
     row comes twice.
@@ -277,7 +278,7 @@ def _walk(
 def _stretches(
     segments: Sequence[Segment], start: Cursor | None, *, backwards: bool
 ) -> Iterator[tuple[int, Q, int]]:
-    """Yield each segment's number with a condition, and how many columns that makes constant."""
+    """Yield the ranges to read: a segment's number, a condition, and how many columns it fixes."""
     numbers = range(len(segments))
     for number in reversed(numbers) if backwards else numbers:
         segment = segments[number]

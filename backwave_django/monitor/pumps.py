@@ -67,7 +67,7 @@ class PumpView(NamedTuple):
 
     @property
     def is_finishing(self) -> bool:
-        """Whether this pump has made its attempts or grown too large, and waits for its jobs."""
+        """Whether this pump reached a job or memory limit, and exits when its running jobs end."""
         return self.pump.problem == FINISHING and self.pulse not in ENDED
 
     @property
@@ -85,7 +85,7 @@ class PumpView(NamedTuple):
 
 
 def view(pump: Pump, *, clock: datetime) -> PumpView:
-    """Return ``pump`` as it is at the database's time ``clock``."""
+    """Return a pump with its liveness at the database's time ``clock``."""
     lease = stored_duration(pump.lease_seconds)
     silent = max(clock - pump.seen_at, timedelta(0))
     expires_at = min(pump.seen_at, clock) + lease
@@ -93,7 +93,7 @@ def view(pump: Pump, *, clock: datetime) -> PumpView:
 
 
 def pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
-    """Return the pumps, those seen last first; without ``gone`` only those that are alive."""
+    """Return the pumps, newest heartbeat first. Without ``gone``, only pumps that take jobs."""
     pumps = Pump.objects.using(get_config().database).order_by("-seen_at", "-id")
     views = [view(pump, clock=clock) for pump in pumps[:MAX_PUMPS]]
     if len(views) == MAX_PUMPS:
@@ -103,7 +103,7 @@ def pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]:
 
 
 def rival_servers(views: Iterable[PumpView]) -> list[str]:
-    """Return the servers that running pumps have written to at the same time, not in a failover."""
+    """Return the database servers that running pumps have written to during the same period."""
     spans = [
         (each.pump.server, each.pump.server_since, each.pump.seen_at)
         for each in views
@@ -143,7 +143,7 @@ def _liveness(pump: Pump, lease: timedelta, *, clock: datetime) -> PumpLiveness:
 _UNHEALTHY: Final = frozenset({PumpLiveness.LATE, PumpLiveness.DEGRADED})
 #: How long a vanished pump counts against its group. Its row is deleted at this age.
 LOST_FOR: Final = timedelta(days=1)
-#: Pumps keep dying if so many die within this time, until none has died for a while.
+#: Pumps keep dying if three die within an hour. That is over after 15 minutes without a death.
 _DEATHS, _DEATHS_WITHIN, _DEATHS_OVER_AFTER = 3, timedelta(hours=1), timedelta(minutes=15)
 
 
@@ -165,16 +165,16 @@ def group_health(views: Iterable[PumpView]) -> Mapping[str, GroupHealth]:
 
 
 def missed_pumps(views: Iterable[PumpView], pulse: PumpLiveness) -> Sequence[PumpView]:
-    """Return the pumps that have halted, or are gone, without another one in their place."""
+    """Return the pumps with the liveness ``pulse`` that no new pump has replaced."""
     missed = (view for group in _by_group(views).values() for view in _unreplaced(group))
     return [view for view in missed if view.pulse is pulse]
 
 
 def dying_pumps(views: Iterable[PumpView], *, clock: datetime) -> Mapping[str, list[PumpView]]:
-    """Return the pumps that have died or halted lately, in this order, where that keeps happening.
+    """Return the dead or halted pumps of each group whose pumps keep dying, oldest first.
 
-    Pumps that die together, as with their machine, are one event. So a replacement must be among
-    them.
+    Pumps that die together, as with their machine, are one event. So a group counts only if a pump
+    that started after the first death has died too.
     """
 
     def noticed_at(view: PumpView) -> datetime:
@@ -191,7 +191,7 @@ def dying_pumps(views: Iterable[PumpView], *, clock: datetime) -> Mapping[str, l
 
 
 def _count_deaths(dead: Sequence[PumpView]) -> int:
-    """Count the pumps of one process once. A container restarts with the same process ID."""
+    """Return the number of dead processes. A restarted container reuses its process ID."""
     count = 0
     ends: dict[str, datetime] = {}
     for view in dead:
@@ -218,7 +218,7 @@ def _health(group: Sequence[PumpView]) -> GroupHealth:
 
 
 def _unreplaced(group: Sequence[PumpView]) -> list[PumpView]:
-    """Return the unreplaced losses. Each loss, latest first, takes the last start after it."""
+    """Return the halted or lost pumps that are not replaced. Each later start replaces one."""
     starts = sorted(view.pump.started_at for view in group)
     halted = [view for view in group if _has_failed(view)]
     missed = []

@@ -1,4 +1,4 @@
-"""The names of the package ``monitor``, which loads this module when one is first used."""
+"""The exports of the package ``monitor``, which imports this module at their first use."""
 
 # Every import here is an export, so a list in __all__ would only repeat them.
 # mypy: implicit-reexport

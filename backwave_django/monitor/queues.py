@@ -59,7 +59,7 @@ _WITH_JOBS = Statement(
 
 
 class QueueView(NamedTuple):
-    """One queue: its jobs, its pumps, its limit, and its row (``switches``) if it has one."""
+    """One queue with its job counts, pumps and limit. ``switches`` is its ``Queue`` row, if any."""
 
     name: str
     counts: LaneCounts
@@ -77,12 +77,12 @@ class QueueView(NamedTuple):
 
     @property
     def cap(self) -> Cap:
-        """How many jobs run at the same time, and how many start in a period."""
+        """The concurrency limit and the rate limit that apply to the queue."""
         return self.limit.cap
 
     @property
     def sources(self) -> Mapping[str, str]:
-        """The source of the ``limit``, the ``rate`` and the ``window``, as far as it has them."""
+        """Who set the queue's ``limit``, ``rate`` and ``window``: an operator or the settings."""
         held = self.limit.holding
         set_by = {
             name: OPERATOR if origin.by_operator else SETTINGS
@@ -95,7 +95,7 @@ class QueueView(NamedTuple):
 
     @property
     def window(self) -> str | None:
-        """When the queue is served, as it is written; ``None`` for one that always is."""
+        """The hours in which the queue is open, as text; ``None`` if it is always open."""
         return (self.switches.window if self.switches else None) or self.declared_window
 
     @property
@@ -136,7 +136,7 @@ def queue_views(
     names: Sequence[str] | None = None,
     pumps: Sequence[PumpView] | None = None,
 ) -> Sequence[QueueView]:
-    """Return the named queues, or every one with jobs, a group, a type, a pump or a row.
+    """Return the queues in ``names``, or by default those of ``queue_names``.
 
     A caller that has read the pumps can pass ``pumps`` to save a query.
     """
@@ -165,7 +165,7 @@ def queue_views(
 
 
 def queue_names(pumps: Sequence[PumpView] | None = None) -> set[str]:
-    """Return every queue with jobs, a group, a type, a pump or a row."""
+    """Return every queue that a scheduled job, group, job type, pump, pause or limit names."""
     if pumps is None:
         pumps = pump_views(clock=database_clock(), gone=False)
     switched = Queue.objects.using(get_config().database).values_list("pk", flat=True)
@@ -185,7 +185,7 @@ def worst_first(views: Iterable[QueueView]) -> list[QueueView]:
 
 
 def queue_view(name: str, *, clock: datetime) -> QueueView:
-    """Return one queue; for an unknown name, an empty one."""
+    """Return the view of one queue. An unknown queue has no jobs and no pumps."""
     return queue_views(clock=clock, names=[name])[0]
 
 

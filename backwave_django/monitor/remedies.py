@@ -18,7 +18,7 @@ def group_for(queue: str) -> str | None:
 
 
 def start_command(group: str | None = None) -> str:
-    """Return the command that starts a group's pumps; without a group, those of the first one."""
+    """Return the command that starts the pumps of ``group``, by default of the first group."""
     return command("runpumps", "--group", group or next(iter(get_config().groups)))
 
 

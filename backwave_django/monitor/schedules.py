@@ -33,14 +33,14 @@ from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import for_each
 
-#: Runs that are shown of each schedule.
+#: The maximum number of runs that are shown of each schedule.
 MAX_RUNS: Final = 30
-#: A schedule is failing when so many runs in a row failed, or all that there are.
+#: A schedule is failing when this many runs in a row failed, or all its runs if it has fewer.
 IN_A_ROW: Final = 3
 
 
 class Run(NamedTuple):
-    """The job of one scheduled time."""
+    """The job that a schedule enqueued for one scheduled time."""
 
     schedule: str
     id: UUID
@@ -86,7 +86,7 @@ def last_runs(schedules: Sequence[str]) -> Mapping[str, tuple[Run, ...]]:
 
 
 def _with_tasks(runs: Mapping[str, Sequence[Run]]) -> dict[str, tuple[Run, ...]]:
-    """Return runs of ``beat_schedule`` with the jobs of their tasks in place of the publishers."""
+    """Return the runs of Celery's ``beat_schedule``, each with the job of the task that it sent."""
     ids = {run.id: task_id_of(run.id) for each in runs.values() for run in each}
     jobs = Job.objects.using(get_config().database).filter(about__in=ids.values())
     rows = jobs.values_list("about", "wire_name", "pk", "state", "terminal_at").order_by("pk")
@@ -103,7 +103,7 @@ def _with_tasks(runs: Mapping[str, Sequence[Run]]) -> dict[str, tuple[Run, ...]]
 
 
 def is_failing(runs: Sequence[Run]) -> bool:
-    """Return whether the last runs that have ended failed, each of them."""
+    """Return whether the last ``IN_A_ROW`` ended runs all failed, or all if there are fewer."""
     ended = [run for run in runs if run.state in TERMINAL][:IN_A_ROW]
     return bool(ended) and all(run.state in FAILURES for run in ended)
 
@@ -144,10 +144,10 @@ STATUS_LABELS: Final = {
 
 
 class ScheduleView(NamedTuple):
-    """One schedule. ``problem`` and ``drift`` are empty when nothing is wrong with it.
+    """One schedule with its status. ``problem`` and ``drift`` are empty if nothing is wrong.
 
-    ``runs`` are the last ones, newest first; ``drift`` names what the code of this process declares
-    otherwise.
+    ``runs`` are its last runs, newest first. ``drift`` names the options in which the stored
+    schedule differs from the code of this process.
     """
 
     schedule: Schedule
@@ -165,12 +165,12 @@ class ScheduleView(NamedTuple):
 
     @property
     def of_code(self) -> bool:
-        """Whether code declares it, or has saved it."""
+        """Whether code declared or saved the schedule, and not a user of the admin."""
         return self.schedule.owner is not None
 
     @property
     def missed_at(self) -> datetime | None:
-        """The time of a run that was skipped unasked, unless somebody has dealt with that."""
+        """The time of a missed run, until a later run or an acknowledgement clears it."""
         at = self.schedule.missed_at
         # A pump of an older release does not clear the column when it enqueues a run.
         is_over = at is not None and any(run.scheduled_for > at for run in self.runs)
@@ -196,9 +196,9 @@ _ENQUEUING: Final = frozenset(
 def schedule_views(*, clock: datetime, begin: str = "") -> Sequence[ScheduleView]:
     """Return schedules by name, in a bounded number of bounded statements.
 
-    Those with a problem come first, and retired ones last. If there are too many, this returns the
-    first, those that are due next, and some of each problem. With ``begin``, it returns the
-    schedules from that name on instead.
+    Schedules with a problem come first, and retired ones last. If there are too many, this returns
+    the first by name, the next to be due, and some with each problem. With ``begin``, it returns
+    the schedules from that name on instead.
     """
     if begin:
         return _views(_rows().filter(name__gte=begin).order_by("name")[:MAX_FURTHER], clock=clock)
@@ -216,7 +216,7 @@ def schedule_views(*, clock: datetime, begin: str = "") -> Sequence[ScheduleView
 
 
 def saved_samples(*, using: str) -> Iterator[Schedule]:
-    """Yield one schedule of each shape that code has saved, without reading the others."""
+    """Yield one schedule for each ``shape`` of call that code has saved at run time."""
     # Preflight may run before the migrations of further columns.
     columns = ("shape", "wire_name", "queue", "payload", "payload_version")
     rows, shape = Schedule.objects.using(using).only(*columns).order_by("shape"), ""
@@ -251,7 +251,7 @@ def rule_of(row: Schedule) -> Rule:
 
 
 def to_schedule_row(row: Schedule) -> ScheduleRow:
-    """Return a stored schedule as the core knows it."""
+    """Convert a ``Schedule`` model to the core's ``ScheduleRow``."""
     columns = {*ScheduleSpec.__struct_fields__} - {"rule", "tags"}
     values = {name: getattr(row, name) for name in columns}
     spec = ScheduleSpec(rule=rule_of(row), tags=json.dumps(row.tags or {}), **values)
@@ -316,7 +316,7 @@ def _view(
 
 
 def _describe_rule(row: Schedule) -> tuple[str, str]:
-    """Return the rule in words, or what is wrong with it."""
+    """Return the rule in words and its error. One of the two texts is empty."""
     try:
         return rule_of(row).timetable(anchor=row.created_at).describe(), ""
     except ValueError as error:

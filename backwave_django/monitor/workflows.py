@@ -1,4 +1,4 @@
-"""The current state of workflows: their status, their members, and the graph of these."""
+"""The current state of workflows: their status, their jobs, and the graph of these jobs."""
 
 from __future__ import annotations
 
@@ -79,14 +79,14 @@ def member_counts(workflow_ids: Iterable[UUID]) -> Mapping[UUID, Mapping[JobStat
 
 
 class Gate(NamedTuple):
-    """A parent that a member still waits for; ``wire_name`` is empty when it was deleted."""
+    """A parent that a workflow's job still waits for. ``wire_name`` is empty if it was deleted."""
 
     id: UUID
     wire_name: str
 
 
 class Member(NamedTuple):
-    """One job of a workflow, the name of its step, and what it still waits for."""
+    """One job of a workflow, the name of its step, and the parents that it still waits for."""
 
     job: Job
     step: str
@@ -107,12 +107,12 @@ class WorkflowDetail(NamedTuple):
 
     @property
     def unlisted(self) -> int:
-        """How many members are not among ``members``."""
+        """The number of the workflow's jobs that ``members`` leaves out."""
         return sum(self.record.counts.values()) - len(self.members)
 
 
 def workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
-    """Return the workflow with what a page of it shows, or ``None`` when there is none."""
+    """Return the data of a workflow's page, or ``None`` if the workflow does not exist."""
     record = read_workflow(workflow_id)
     if record is None:
         return None
@@ -144,7 +144,6 @@ def _is_stranded(workflow_id: UUID) -> bool:
 
 
 def _gates(children: Iterable[UUID]) -> Mapping[UUID, list[Gate]]:
-    """Return the parents that each job still waits for."""
     alias = get_config().database
     edges = Dependency.objects.using(alias).filter(child_id__in=list(children), settled=False)
     pairs = list(edges.order_by("id").values_list("child_id", "parent_id")[:MAX_GATES])
@@ -162,7 +161,7 @@ def status_label(status: WorkflowStatus | None) -> str:
 
 
 class GraphNode(NamedTuple):
-    """One job. ``step`` is its name in the workflow, if it has one."""
+    """One job in a workflow's graph. ``step`` is its name in the workflow, if it has one."""
 
     id: UUID
     wire_name: str
@@ -184,7 +183,7 @@ class GraphFailure(NamedTuple):
 
 
 class WorkflowGraph(NamedTuple):
-    """The first jobs of a workflow, and the edges between them: a parent and its child."""
+    """The first jobs of a workflow, and its edges as pairs of a parent's and a child's ID."""
 
     nodes: tuple[GraphNode, ...]
     edges: tuple[tuple[UUID, UUID], ...]
@@ -194,7 +193,7 @@ class WorkflowGraph(NamedTuple):
 def workflow_graph(
     workflow_id: UUID, steps: Mapping[str, UUID], *, messages: bool
 ) -> WorkflowGraph:
-    """Return the graph of a workflow. Messages of errors are read only if asked for."""
+    """Return the graph of a workflow. Error messages are read only if ``messages`` is true."""
     alias = get_config().database
     names = {job_id: name for name, job_id in steps.items()}
     jobs = Job.objects.using(alias).filter(workflow=workflow_id)

@@ -1,4 +1,4 @@
-"""``{% load backwave %}``: what a project's own pages of the admin may show."""
+"""``{% load backwave %}``: tags that put Backwave's overview on a project's own admin pages."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ register = template.Library()
 
 @register.inclusion_tag("admin/backwave/overview.html", takes_context=True)
 def backwave_overview(context: RequestContext) -> dict[str, Any]:
-    """Show what is wrong and what is going on, as far as the person may see it."""
+    """Show the alerts and the current activity that the user has permission to see."""
     # Django imports this module at its start, also in projects without the admin.
     from backwave_django.admin.overview import panel  # noqa: PLC0415
 

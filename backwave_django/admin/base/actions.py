@@ -45,7 +45,7 @@ Plural: TypeAlias = "Callable[[int], str]"
 
 
 class ActionMessage(Struct, frozen=True):
-    """The result of an action as a sentence. ``key`` names another row to show next, if any."""
+    """The result of an action as a sentence. ``key`` can name the row to show next."""
 
     text: str
     changed: bool = True
@@ -58,11 +58,11 @@ def unchanged(why: object) -> ActionMessage:
 
 
 class About(Struct, frozen=True):
-    """The description of a target on the confirmation page.
+    """The description of an action's target on the confirmation page.
 
     ``row`` is the target's row, or ``None`` for several rows, of which ``samples`` lists some.
-    ``hidden`` holds the form's hidden fields. ``back`` is the URL where the action began, unless
-    that is the row's page.
+    ``hidden`` holds the form's hidden fields. ``back`` is the URL to return to. If it is empty, the
+    user returns to the row's page.
     """
 
     row: Model | None = None
@@ -73,7 +73,7 @@ class About(Struct, frozen=True):
 
 
 class ActionForm(forms.Form):
-    """The reason for an action. Actions that need more input extend this form."""
+    """The form that asks for the reason of an action. Subclasses add more fields."""
 
     required_css_class = "required"
     reason = forms.CharField(
@@ -107,8 +107,8 @@ class Action(Struct, Generic[Target], frozen=True, kw_only=True):
     """An action that users can take on targets of one kind.
 
     ``run(target, values, actor=..., now=...)`` acts with the values of the form and returns an
-    ``ActionMessage``. If it raises a ``UsageError``, the form shows that. ``applies_to`` decides
-    whether the action is offered. ``run`` must detect a target that has changed since then.
+    ``ActionMessage``. If it raises a ``UsageError``, the form shows that error. ``applies_to``
+    decides whether the action is offered. ``run`` must detect a target that has changed since then.
     """
 
     name: str
@@ -136,8 +136,8 @@ class Button(Struct, frozen=True):
     destructive: bool
 
 
-#: The form field with the newest entry of the operator log when the confirmation page was shown. A
-#: POST without it only shows that page.
+#: The form field with the ID that the operator log had reached when the confirmation page was
+#: shown. A POST without this field only shows that page.
 SEEN: Final = "seen"
 _CHANGED: Final = [result for result in ActionResult if result.changed]
 
@@ -163,7 +163,7 @@ class ActingAdmin(ReadOnlyAdmin):
     kind: str
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> Any:
-        """Return the target that a key names, or ``None``."""
+        """Return the object that actions on the row ``key`` receive, or ``None``."""
         raise NotImplementedError("Subclasses must implement get_target().")
 
     def about(self, target: Any, *, clock: datetime) -> About:
@@ -276,8 +276,8 @@ class ActingAdmin(ReadOnlyAdmin):
     ) -> HttpResponse:
         """Show the confirmation page, or run the confirmed action and report the result.
 
-        An action without a target adds a row. ``newest`` is the newest entry of the operator log
-        from before the target was read.
+        An action without a target adds a row. ``newest`` is the ID of the operator log's newest
+        entry from before the target was read.
         """
         about = About() if target is None else self.about(target, clock=now)
         is_confirmed = request.POST.get(SEEN, "").isdecimal()
@@ -346,7 +346,6 @@ class ActingAdmin(ReadOnlyAdmin):
     def _report(
         self, request: HttpRequest, action: Action[Any], message: ActionMessage, about: About
     ) -> HttpResponse:
-        """Report the result to the user, and redirect to the page that shows it."""
         level = messages.SUCCESS if message.changed else messages.WARNING
         self.message_user(request, message.text, level)
         key = message.key if about.row is None else str(about.row.pk)

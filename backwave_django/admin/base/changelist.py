@@ -1,4 +1,4 @@
-"""A ChangeList that reads pages by key: no COUNT, no OFFSET, no DISTINCT."""
+"""The lists of the admin. They read pages by key, without COUNT, OFFSET or DISTINCT."""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -28,7 +28,7 @@ SIZES: Final = (50, 100, 200)
 
 
 def _mark_row_header(cell: str) -> SafeString:
-    """Mark the cell that names its row for screen readers, and empty cells for phones."""
+    """Mark a row's header cell for screen readers, and an empty cell so that phones hide it."""
     cell = _HEAD.sub('<th scope="row"', cell, count=1)
     return mark_safe(cell.replace('">-</td>', ' bw-nothing">-</td>'))  # noqa: S308 - Django escaped it
 
@@ -46,7 +46,7 @@ class KeysetChangeList(ChangeList):
         return (Segment(columns=("id",), descending=True),)
 
     def read(self, **place: Cursor | None) -> Page:
-        """Return the page ``after`` one cursor, or ``before`` another."""
+        """Return the page ``after`` or ``before`` a cursor, or the first page."""
         return read_page(self.queryset, self.segments(), size=self.page_size, **place)
 
     def get_filters_params(self, params: Any = None) -> dict[str, Any]:
@@ -103,7 +103,7 @@ class KeysetChangeList(ChangeList):
 
     @property
     def size_links(self) -> list[tuple[int, str, bool]]:
-        """The page sizes to choose from, with the one that is chosen."""
+        """Each page size with its URL, and whether it is the current size."""
         return [
             (size, self.get_query_string({SIZE: size}), size == self.page_size) for size in SIZES
         ]
@@ -120,14 +120,14 @@ class KeysetChangeList(ChangeList):
 
 
 class LogChangeList(KeysetChangeList):
-    """Entries, newest first. An action on many jobs is one entry, which links to its parts."""
+    """The operator log, newest first. An action on many jobs appears as one summary entry."""
 
     own_params = (*KeysetChangeList.own_params, PART_OF)
 
     def get_queryset(
         self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
     ) -> QuerySet[OperatorAction]:
-        """Return whole actions, and also their parts if the request names a target or an entry."""
+        """Return the entries. Parts of a summary appear only in a search, or with ``PART_OF``."""
         rows: QuerySet[OperatorAction] = super().get_queryset(request, exclude_parameters)
         whole = self.params.get(PART_OF, "")
         if whole:
@@ -136,10 +136,10 @@ class LogChangeList(KeysetChangeList):
 
 
 class WorkflowChangeList(KeysetChangeList):
-    """Newest first; the members of the workflows on the page are counted together."""
+    """The list of workflows, newest first, with their job counts."""
 
     def get_results(self, request: HttpRequest) -> None:
-        """Read one page, and count the members of its workflows by state."""
+        """Read one page, and count the jobs of its workflows by state in one query."""
         super().get_results(request)
         counts = monitor.member_counts([row.pk for row in self.page.rows])
         for row in self.page.rows:

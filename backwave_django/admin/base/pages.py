@@ -23,9 +23,9 @@ from backwave_django.conf import get_config
 
 
 def _guarded(view: Callable[..., HttpResponse]) -> Callable[..., HttpResponse]:
-    """Respond with 404 in a tenant, and to a URL that contains NUL, because no stored text does.
+    """Make a view respond with 404 in a tenant, and for a URL that contains a NUL character.
 
-    PostgreSQL refuses NUL wherever it is looked up: as a key, a filter or a search.
+    No stored text contains NUL, and PostgreSQL raises an error for a query that does.
     """
 
     @wraps(view)
@@ -48,7 +48,7 @@ class ReadOnlyAdmin(admin.ModelAdmin):
 
     @property
     def urls(self) -> list[URLPattern]:
-        """The URL patterns of these pages, including those that Django adds."""
+        """The URL patterns of these pages, with Django's own. In a tenant, they answer 404."""
         patterns: list[URLPattern] = self.get_urls()
         for pattern in patterns:
             pattern.callback = _guarded(pattern.callback)
@@ -65,19 +65,19 @@ class ReadOnlyAdmin(admin.ModelAdmin):
         return not is_in_tenant() and super().has_module_permission(request)
 
     def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
-        """Return whether the user may see the rows. Nobody may in a tenant."""
+        """Return whether the user may see the rows. In a tenant, nobody may see them."""
         return not is_in_tenant() and super().has_view_permission(request, obj)
 
     def has_add_permission(self, request: HttpRequest) -> bool:
-        """Return false."""
+        """Return false, so that nobody can add rows with Django's own pages."""
         return False
 
     def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
-        """Return false."""
+        """Return false, so that nobody can edit rows with Django's own pages."""
         return False
 
     def has_delete_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
-        """Return false."""
+        """Return false, so that nobody can delete rows with Django's own pages."""
         return False
 
     def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:
@@ -151,7 +151,7 @@ class OnePageAdmin(ReadOnlyAdmin):
 
 
 class RowlessAdmin(ReadOnlyAdmin):
-    """A list whose rows have no pages of their own."""
+    """An admin that has a list, but no page for each row."""
 
     def row_url(self, key: object) -> str:
         """Return the URL of the list."""

@@ -13,7 +13,7 @@ APP: Final = "backwave"
 def is_in_tenant() -> bool:
     """Return whether this request is in the schema of a tenant of django-tenants.
 
-    Jobs, queues and logs belong to all tenants together, so there nobody may see any of them.
+    The tables hold the jobs, queues and logs of all tenants, so no user of a tenant may see them.
     """
     if not apps.is_installed("django_tenants"):
         return False

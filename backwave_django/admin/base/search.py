@@ -34,7 +34,7 @@ _MOST_KEPT: Final = 10
 
 
 def keep_term(request: HttpRequest, term: str) -> str:
-    """Keep a search term in the session, and return what stands for it in URLs.
+    """Keep a search term in the session, and return the key that replaces it in URLs.
 
     The term may be an argument of a job, and servers write URLs to their logs.
     """
@@ -55,14 +55,14 @@ def term_of(request: HttpRequest) -> str:
 
 
 def start_of_id(term: str) -> str:
-    """Return the digits of a search term that is the beginning of an id; otherwise ``""``."""
+    """Return the hex digits of a term that could be the start of a job's ID; otherwise ``""``."""
     digits = trim(term).lower().replace("-", "")
     fits = SHORTEST_ID <= len(digits) < _ID_DIGITS and set(digits) <= set("0123456789abcdef")
     return digits if fits else ""
 
 
 def condition_in(term: str) -> str:
-    """Return ``tag`` or ``about`` if a search term is such a condition; otherwise ``""``."""
+    """Return ``"tag"`` for a term like ``a=b``, ``"about"`` for ``shop.order:42``, or ``""``."""
     label, colon, _key = read_about(term).partition(":")
     is_row = colon and label in {model._meta.label_lower for model in apps.get_models()}  # noqa: SLF001 - documented
     is_about = is_row and registry.declared(trim(term)) is None
@@ -71,13 +71,13 @@ def condition_in(term: str) -> str:
 
 
 def search(term: str) -> Q:
-    """Return the condition for a search.
+    """Return the condition for the jobs that a search term names.
 
-    It finds the beginning of an id, part of a type's name, a unique key, and the name of a wait.
-    Types are looked up among the registered ones, so that the query only tests for equality.
+    The term can be the start of an ID, part of a job type's name, a unique key, or the name of a
+    wait. Types are looked up among the registered ones, so that the query only tests for equality.
     """
     named = _named_exactly(term)
-    # A list lets the database use the primary key. Jobs that are this many turn up anyway.
+    # A list of IDs lets the database use the primary key. A scan soon finds more frequent jobs.
     ids = list(named[: _MOST_LISTED + 1])
     by_name = Q(pk__in=ids if len(ids) <= _MOST_LISTED else named)
     if digits := start_of_id(term):

@@ -54,7 +54,7 @@ def state_badge(state: str, label: str = "") -> SafeString:
 
 
 def job_badge(job: Job, *, now: datetime | None = None, waiting: str = "") -> SafeString:
-    """Return the badge of a job's state. ``waiting`` says what the job waits for, if it does.
+    """Return the badge of a job's state. A text in ``waiting`` replaces the state's label.
 
     A job that waits for its next attempt after a failure shows as retrying, as in the list's tabs.
     """
@@ -70,7 +70,7 @@ def pulse_badge(view: monitor.PumpView) -> SafeString:
 
 
 def instant(at: datetime | None, *, now: datetime | None = None) -> SafeString | str:
-    """Return how far an instant is from now, with the instant itself as the title."""
+    """Return a ``<time>`` element such as "3 min ago", with the exact time as its tooltip."""
     if at is None:
         return NOTHING
     present = now or timezone.now()
@@ -90,7 +90,7 @@ def duration(length: timedelta | None) -> str:
 
 
 def share(part: int, whole: int) -> str:
-    """Return how much of a whole a part is, in percent."""
+    """Return ``part`` as a percentage of ``whole``."""
     return f"{_round_figure(100 * part / whole)} %" if whole else NOTHING
 
 
@@ -100,7 +100,7 @@ def _round_figure(number: float) -> str:
 
 
 def exact(at: datetime) -> str:
-    """Return an instant to the second, in the user's zone, and in UTC if that differs."""
+    """Return a time to the second, in the user's time zone, and also in UTC if that differs."""
     local = monitor.local(at)
     text = date_format(local, "Y-m-d H:i:s T")
     if not local.utcoffset():
@@ -109,7 +109,7 @@ def exact(at: datetime) -> str:
 
 
 def attempt(job: Job) -> str:
-    """Return which attempt a job is at, and of how many."""
+    """Return a job's current attempt and its maximum, such as ``2/5``."""
     if not job.run:
         return NOTHING
     ended_without_success = job.terminal_at is not None and job.state != JobState.SUCCEEDED

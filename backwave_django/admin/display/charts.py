@@ -29,7 +29,7 @@ GAP: Final = 2
 HEIGHT: Final = 100
 #: The minimum height of a bar, so that every number above zero is visible.
 LEAST: Final = 3
-#: One side of the zero line is at most this many times higher, so that the labels keep apart.
+#: The largest ratio between the two sides of the zero line, so that their labels do not overlap.
 MAX_RATIO: Final = 6
 #: The maximum number of names in a title.
 MAX_NAMED: Final = 10
@@ -55,12 +55,12 @@ class Chart(Struct, frozen=True):
     bars: tuple[Bar, ...]
     ticks: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
-    #: The scale: how far down each of its lines is, and the number there.
+    #: The lines of the vertical scale, each with its distance from the top and its label.
     levels: tuple[tuple[str, str], ...] = ()
 
 
 def bar(place: tuple[float, float], size: tuple[float, float], kind: str, title: str) -> Bar:
-    """Return a bar whose upper left corner is at a place."""
+    """Return a bar whose upper left corner is at ``place``."""
     x, y, width, height = (f"{number:g}" for number in (*place, *size))
     return Bar(x, y, width, height, kind, title)
 
@@ -71,7 +71,7 @@ def clock_time(at: datetime) -> str:
 
 
 def time_in(history: History, at: datetime) -> str:
-    """Return a time of day, with its day if the history is longer than one."""
+    """Return a time of day, with the day if ``history`` covers more than 24 hours."""
     if history.span.steps * history.span.step <= timedelta(days=1):
         return clock_time(at)
     return f"{date_format(monitor.local(at), 'D j')}, {clock_time(at)}"
@@ -96,14 +96,14 @@ def activity_chart(history: History, marks: Sequence[Mark]) -> Chart:
     for mark, note in zip(marks, notes, strict=True):
         x = (mark.at - history.total.at) / history.span.step * STEP
         bars.append(bar((x, 0), (history.span.steps / 50, HEIGHT), "mark", note))
-    # A side that was only given room has no label, which readers would take for a count.
+    # A side that was enlarged has no label, because readers would take the label for a count.
     sides = ((good, above, -scale), (bad, below, scale))
     levels = {line + n * unit: f"{n:,}" for n, room, unit in sides if n == room} | {line: "0"}
     return replace(_over_time(history, _format_ends(history.total), bars, levels), notes=notes)
 
 
 def lengths_chart(history: History, length: Callable[[Runs, float], timedelta | None]) -> Chart:
-    """Return the chart of waits or durations: each period's median in front of its p95."""
+    """Return the chart of waits or run times, with the median and p95 of each period."""
 
     def describe(runs: Runs) -> str:
         return f"p50 {cells.duration(length(runs, 0.5))}, p95 {cells.duration(length(runs, 0.95))}"
@@ -141,7 +141,7 @@ _RUN: Final = {"good": 10, "bad": 18, "open": 6}
 
 
 def runs_chart(runs: Sequence[Run]) -> Chart | None:
-    """Return the last runs of a schedule, the newest at the right end; ``None`` without any."""
+    """Return the chart of a schedule's last runs, oldest first; ``None`` without runs."""
     if not runs:
         return None
     bars = []
@@ -166,7 +166,7 @@ _MIN_FAILED_HEIGHT: Final = 1.5
 
 
 def attempts_chart(history: History) -> Chart | None:
-    """Return how many attempts ended in each period, failures at the bottom; ``None`` for none."""
+    """Return a small chart of the attempts and failures in each period; ``None`` without any."""
     periods = history.periods
     maximum = max(runs.number for runs in periods)
     if not maximum:
@@ -202,9 +202,10 @@ STRIP: Final = 40
 
 
 def day_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -> Chart | None:
-    """Return how many runs begin in each quarter of the next 24 hours; ``None`` without any.
+    """Return the chart of scheduled runs in the next 24 hours; ``None`` without any.
 
-    Schedules that run every hour are left out and only counted: they would hide the others.
+    Schedules that run at least every hour are only counted, because their bars would hide all
+    others.
     """
     begin = clock.replace(minute=clock.minute // 15 * 15, second=0, microsecond=0)
     end = begin + QUARTERS * QUARTER
@@ -252,6 +253,5 @@ def day_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -> Chart | 
 
 
 def _join_names(names: Sequence[str]) -> str:
-    """Return the first names, and how many others there are."""
     shown = ", ".join(names[:MAX_NAMED])
     return f"{shown} +{len(names) - MAX_NAMED}" if len(names) > MAX_NAMED else shown

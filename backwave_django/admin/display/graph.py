@@ -1,7 +1,7 @@
 """The picture of a workflow of any size, with parents to the left of their children.
 
-Each column holds a few boxes. Where it has more jobs than that, jobs of one type and state share a
-box; failures keep their own.
+Each column holds up to ``MAX_ROWS`` boxes. In a column with more jobs, the jobs of one type and
+state share a box, but the first failed jobs keep their own.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class NodeGroup(Struct, frozen=True):
 
     @property
     def state(self) -> JobState:
-        """The state of all of them."""
+        """The state that all jobs in the box have."""
         return self.nodes[0].state
 
     @property
@@ -58,7 +58,7 @@ class NodeGroup(Struct, frozen=True):
 
 
 class Box(Struct, frozen=True):
-    """A box with its text. Coordinates are strings: see ``charts``."""
+    """A box with its text. Coordinates are strings, because templates would localize numbers."""
 
     x: str
     y: str
@@ -73,9 +73,10 @@ class Box(Struct, frozen=True):
 
 
 class Picture(Struct, frozen=True):
-    """Boxes and the lines between them: a path and whether its end was reached.
+    """A diagram of boxes and lines, which a template draws as SVG.
 
-    ``texts`` are labels with their positions. ``cut`` is true if something was left out.
+    Each line is an SVG path and a CSS class. ``texts`` are labels with their positions. ``cut`` is
+    true if some jobs or attempts were left out.
     """
 
     width: str
@@ -106,9 +107,10 @@ def draw(
         top = (rows - len(column)) * ROW / 2 + (ROW - BOX) / 2
         for number, node_group in enumerate(column):
             y = top + number * ROW
-            boxes.append(
-                _box(node_group, (x, y, width), url=url(node_group), state=state(node_group.state))
-            )
+            names = ", ".join(node.name for node in node_group.nodes[:MAX_ROWS])
+            title, kind = f"{names}: {state(node_group.state)}", node_group.state.replace("_", "-")
+            words = (STATE_ICONS[node_group.state], node_group.label, title)
+            boxes.append(box((x, y, width), kind, words, url=url(node_group)))
             for node in node_group.nodes:
                 places[node.id] = (x, y + BOX / 2, width, node_group.state)
         x += width + BETWEEN
@@ -152,7 +154,7 @@ def _window(columns: Sequence[Sequence[GraphNode]]) -> Sequence[Sequence[GraphNo
 
 
 def _group_nodes(column: Sequence[GraphNode]) -> list[NodeGroup]:
-    """Put the jobs of a column into no more boxes than it has rows."""
+    """Group the jobs of a column into at most ``MAX_ROWS`` boxes."""
     if len(column) <= MAX_ROWS:
         return [NodeGroup((node,)) for node in column]
     alone = [node for node in column if node.state in FAILURES][:MAX_ALONE]
@@ -188,17 +190,10 @@ def _sort_by_parents(
     return ordered
 
 
-def _box(node_group: NodeGroup, place: tuple[float, float, float], *, url: str, state: str) -> Box:
-    names = ", ".join(node.name for node in node_group.nodes[:MAX_ROWS])
-    kind = node_group.state.replace("_", "-")
-    words = (STATE_ICONS[node_group.state], node_group.label, f"{names}: {state}")
-    return box(place, kind, words, url=url)
-
-
 def box(
     place: tuple[float, float, float], kind: str, words: tuple[str, str, str], *, url: str = ""
 ) -> Box:
-    """Return a box by its left end, its top and its width, with an icon, a label and a title."""
+    """Return a box. ``place`` is its x, y and width, and ``words`` its icon, label and title."""
     x, y, width = place
     return Box(f"{x:g}", f"{y:g}", f"{width:g}", f"{x + 9:g}", f"{y + 17:g}", kind, *words, url)
 
@@ -207,7 +202,7 @@ def _lines(
     edges: Iterable[tuple[UUID, UUID]],
     places: Mapping[UUID, tuple[float, float, float, JobState]],
 ) -> Iterable[tuple[str, str]]:
-    """Return each line once, as a path and whether its child has run."""
+    """Return each line once, as an SVG path and a CSS class that says whether its child can run."""
     found: dict[str, str] = {}
     for parent, child in edges:
         if parent not in places or child not in places:

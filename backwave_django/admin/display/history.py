@@ -15,7 +15,7 @@ from backwave_django.monitor.health.overview import Mark
 
 
 class Figures(Struct, frozen=True):
-    """The figures of a period. Each pair holds the median and the 95th percentile."""
+    """The statistics of a period as texts. Each pair is the median and the 95th percentile."""
 
     number: str
     failed: str
@@ -25,7 +25,7 @@ class Figures(Struct, frozen=True):
 
 
 def figures(runs: monitor.Runs) -> Figures:
-    """Return the figures of some attempts as texts."""
+    """Return the statistics of the attempts in one period, formatted for display."""
     return Figures(
         number=f"{runs.number:,}",
         failed=cells.share(runs.failed, runs.number),
@@ -36,12 +36,12 @@ def figures(runs: monitor.Runs) -> Figures:
 
 
 def chosen_span(request: HttpRequest, *, default: str = "24h") -> monitor.Span:
-    """Return the span that the URL names, or the default."""
+    """Return the time span of the charts, from the query parameter ``span`` or the default."""
     return monitor.SPANS.get(request.GET.get("span", ""), monitor.SPANS[default])
 
 
 def span_context(span: monitor.Span) -> dict[str, Any]:
-    """Return the context of the links to spans. ``kept`` is set if this one outlasts the counts."""
+    """Return the context of the links to time spans. ``kept`` is the retention if it is shorter."""
     kept = get_config().retention.attempt_counts
     is_cut = kept is not None and kept < span.steps * span.step
     spans = monitor.SPANS.values()

@@ -18,10 +18,10 @@ from backwave_django.jobs.payload.codec import BESIDE_CALL, decode
 from backwave_django.jobs.payload.encryption import NoKey, decrypt
 from backwave_django.monitor.masks import kwargsrepr_of, mask_secrets
 
-#: How much of a value one page shows.
+#: The maximum number of characters of a value that a page shows.
 MAX_CHARS: Final = 16_000
 PREVIEW_CHARS: Final = 80
-#: Shapes of larger collections are summed up.
+#: The maximum number of keys that the shape of a dict lists.
 MAX_ITEMS: Final = 50
 
 _ENCODER: Final = json.JSONEncoder(indent=2, ensure_ascii=False, default=str)
@@ -38,7 +38,7 @@ def values_of(text: str | None) -> str:
 
 
 def replies_of(text: str | None) -> str:
-    """Return the output of a mail's job for display, decrypted if this process has the key."""
+    """Return the output of a job that sent mail, decrypted if this process has the key."""
     try:
         return _render(text, decrypt)
     except NoKey:
@@ -65,7 +65,7 @@ def preview_of(payload: str | None) -> str:
 
 
 def _note_on_undecoded(call: object, *, shows_values: bool = True) -> str:
-    """Return what is known of a Celery task's pickled or compressed arguments; otherwise ``""``."""
+    """Return a note on a Celery task's pickled or compressed arguments; ``""`` for other calls."""
     named = kwargsrepr_of(call)
     if named is None:
         return ""
@@ -75,7 +75,7 @@ def _note_on_undecoded(call: object, *, shows_values: bool = True) -> str:
 
 
 def _kind(value: object) -> str:
-    """Return a value that JSON lacks as text, unless it may have fields that are not masked."""
+    """Return a simple non-JSON value as text, and only the type of one that could hold secrets."""
     simple = isinstance(value, UUID | Decimal | date | time | timedelta)
     return str(value) if simple else f"<{type(value).__name__}>"
 
@@ -106,7 +106,7 @@ def _render(
 
 
 def _plain(value: object) -> object:
-    """Return a call whose arguments all have names as the dict of them."""
+    """Return a stored call without its metadata, or only its ``kwargs`` if it has no ``args``."""
     if isinstance(value, dict) and value.keys() - BESIDE_CALL == {"args", "kwargs"}:
         args, kwargs = value["args"], value["kwargs"]
         return {"args": args, "kwargs": kwargs} if args else kwargs

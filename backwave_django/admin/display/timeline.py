@@ -17,7 +17,7 @@ from backwave_django.core.lifecycle.outcomes import SPENDING, OutcomeKind
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Outcome
 
-#: Attempts that fit into a picture.
+#: The maximum number of attempts in a picture.
 MOST: Final = 8
 #: Lines grow with the length of a wait: by this much for a wait ten times as long.
 GROWTH: Final = 16
@@ -27,7 +27,7 @@ TOP: Final = 6
 
 
 class Stretch(Struct, frozen=True):
-    """One attempt, with the time since the one before. Running ones have no end yet."""
+    """One attempt in the picture: how long the job waited before it, and how long it ran."""
 
     waited: timedelta
     ran: timedelta
@@ -36,7 +36,7 @@ class Stretch(Struct, frozen=True):
 
 
 def timeline(found: monitor.JobDetail, *, clock: datetime) -> Picture | None:
-    """Return the picture of a job's last attempts; ``None`` before the first, or if it waits."""
+    """Return the picture of a job's last attempts; ``None`` if it has none, or has waits."""
     stretches = list(_stretches(found, clock))
     if not stretches or any(step.is_wait for step in found.saved.steps):
         return None

@@ -62,7 +62,7 @@ _OTHER_RESULTS: Final[dict[ActionResult, Plural]] = {
 
 
 class MoveForm(ActionForm):
-    """The queue and the priority that jobs get."""
+    """The form that asks for the new queue and priority of jobs."""
 
     queue = forms.ChoiceField(label=gettext_lazy("Queue"), required=False)
     priority = forms.IntegerField(
@@ -81,7 +81,7 @@ class MoveForm(ActionForm):
 
 
 class RequeueForm(ActionForm):
-    """How many jobs to requeue, and where jobs with saved steps start."""
+    """The form that asks how many jobs to requeue, and where jobs with saved steps start."""
 
     number = forms.ChoiceField(label=gettext_lazy("Jobs"), required=False)
     from_beginning = forms.BooleanField(
@@ -123,7 +123,7 @@ class RequeueForm(ActionForm):
 
 
 class CancelForm(ActionForm):
-    """Whether the jobs that a job gathers are cancelled with it."""
+    """The form that asks whether to also cancel the jobs that the chosen jobs are gathering."""
 
     with_parts = forms.BooleanField(required=False, initial=True)
 
@@ -156,7 +156,7 @@ class DeleteForm(ActionForm):
             del self.fields["number"]
 
     def clean_number(self) -> None:
-        """Refuse any other number. Raises ``ValidationError``."""
+        """Raise ``ValidationError`` unless the user typed the number of jobs to be deleted."""
         if self.cleaned_data["number"] != self._number:
             text = _("The action would delete %(number)d jobs.")
             raise forms.ValidationError(text % {"number": self._number})
@@ -169,7 +169,7 @@ def _format_count(text: str, number: int) -> str:
 def _describe_results(
     done: Plural, answers: Sequence[ActionAnswer], *, chosen: JobSelection, waiting: int = 0
 ) -> ActionMessage:
-    """Return each result of an action with its count. ``waiting`` jobs follow a trial."""
+    """Return a message that counts the results. ``waiting`` jobs follow if a trial succeeds."""
     if len(answers) == 1 and answers[0].detail and not answers[0].result.changed:
         return unchanged(answers[0].detail)
     if not answers:
@@ -205,7 +205,6 @@ def _explain_blocked(chosen: JobSelection) -> Iterator[str]:
 
 
 def _explain_messages(chosen: JobSelection) -> Iterator[str]:
-    """Yield a note if the jobs of a failure have several error messages."""
     if (number := len({kind.message for kind in chosen.kinds})) > 1:
         text = _("These jobs have %(count)s different error messages. See the page Failures.")
         yield _format_count(text, number)
@@ -213,13 +212,12 @@ def _explain_messages(chosen: JobSelection) -> Iterator[str]:
 
 def _explain_skipped(chosen: JobSelection) -> Iterator[str]:
     """Yield a note on the jobs that a requeue skips. See ``operations.target_states``."""
-    # A cancelled job counts as dealt with, so no failure has one.
+    # Cancelled jobs do not belong to any failure, so a fingerprint needs no such note.
     if chosen.selection is not None and not {"state", "fingerprint"} & {*chosen.by}:
         yield _("Cancelled jobs are not included. To requeue them, choose their tab first.")
 
 
 def _explain_dependents(chosen: JobSelection) -> Iterator[str]:
-    """Yield how many dependent jobs are requeued too."""
     if chosen.selection is not None and not any(kind.is_parent for kind in chosen.kinds):
         return
     try:
@@ -238,7 +236,7 @@ def _explain_dependents(chosen: JobSelection) -> Iterator[str]:
 
 
 def _explain_repeats(chosen: JobSelection) -> Iterator[str]:
-    """Yield how many of the jobs would repeat finished work."""
+    """Yield a warning about the jobs whose unique key has succeeded in another job since."""
     if not any(kind.has_key for kind in chosen.kinds):
         return
     number = len(operations.find_repeats(chosen.ids()))
@@ -250,13 +248,11 @@ def _explain_repeats(chosen: JobSelection) -> Iterator[str]:
 
 
 def _explain_unfinished(chosen: JobSelection) -> Iterator[str]:
-    """Yield a note that jobs which have not ended are not deleted."""
     if chosen.selection is not None and "state" not in chosen.by:
         yield _("Jobs that have not ended are not included. To delete them, cancel them first.")
 
 
 def _explain_running(chosen: JobSelection) -> Iterator[str]:
-    """Yield how many of the jobs an action can only ask to stop."""
     running = chosen.among(frozenset({JobState.LEASED}))
     if running:
         text = ngettext("%(count)d job is running.", "%(count)d jobs are running.", running)
@@ -273,7 +269,7 @@ def _explain_held_back(chosen: JobSelection) -> Iterator[str]:
 
 
 def _can_run_now(chosen: JobSelection) -> bool:
-    """Return whether there are scheduled jobs, other than one that would only wait again."""
+    """Return whether any job is scheduled. A single job in a sleep or a wait does not count."""
     is_waiting = chosen.total == 1 and chosen.selection is None and monitor.waits_of(chosen.jobs[0])
     return bool(chosen.among(operations.STATES["run_now"])) and not is_waiting
 
@@ -292,7 +288,7 @@ def _command(name: str, chosen: JobSelection, *more: str) -> str:
 def _cancel_parts(
     answers: Sequence[ActionAnswer], message: ActionMessage, **by: Any
 ) -> ActionMessage:
-    """Cancel the jobs that cancelled jobs gather, and add that to the message."""
+    """Also cancel the jobs that the cancelled jobs gather, and count them in the message."""
     parts = operations.find_parts(answer.job_id for answer in answers if answer.result.changed)
     count = sum(answer.result.changed for answer in operations.cancel(parts, **by))
     text = ngettext(

@@ -1,6 +1,6 @@
 """The admin of jobs: a list whose cost does not grow with the table, and a page for each job.
 
-Each process imports this module, so the list and the page are loaded when somebody opens them.
+Every process imports this module, so it imports the list and the job's page only on demand.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ LISTED: Final = (
     "unique_key",
 )
 _ON_MANY: Final = tuple(action for action in ACTIONS if action.plural)
-#: Fields of the list's form: act on all that it shows, as of an instant.
+#: The form fields that select all matching jobs, and the time at which they were selected.
 EVERYTHING: Final = "everything"
 AS_OF: Final = "as_of"
 #: The page of failures sends this field, so that the action redirects back there.
@@ -87,12 +87,12 @@ class JobAdmin(ActingAdmin):
         return super().get_queryset(request).only(*LISTED)
 
     def get_list_display(self, request: HttpRequest) -> list[Any]:
-        """Put the arguments beside the type, for users who may see them."""
+        """Return the columns. Users who may see arguments get them beside the job type."""
         replacements: dict[Any, str] = {"wire_name": "call"} if sees_sensitive(request) else {}
         return [replacements.get(column, column) for column in super().get_list_display(request)]
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[KeysetChangeList]:
-        """Read pages by key."""
+        """Return the class of the list, which reads pages by key instead of by offset."""
         from backwave_django.admin.jobs.changelist import JobChangeList  # noqa: PLC0415
 
         return JobChangeList
@@ -100,13 +100,14 @@ class JobAdmin(ActingAdmin):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Job], search_term: str
     ) -> tuple[QuerySet[Job], bool]:
-        """Leave the search to the list, which also reads the other conditions."""
+        """Return the rows unchanged, because ``JobChangeList`` applies the search itself."""
         return queryset, False
 
     def get_actions(self, request: HttpRequest, action_location: Any = None) -> dict[str, Any]:
         """Return the actions that the user may take on selected jobs, in Django's format.
 
-        Django 6.1 and later also ask for those of one job's page, which has buttons of its own.
+        Django 6.1 and later also ask for the actions of a job's page. That page has its own
+        buttons, so it gets none.
         """
         if getattr(action_location, "name", "CHANGE_LIST") != "CHANGE_LIST":
             return {}
@@ -116,7 +117,7 @@ class JobAdmin(ActingAdmin):
     def changelist_view(
         self, request: HttpRequest, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
-        """Show the list; a POST is an action on chosen jobs."""
+        """Show the list. A POST is a search, or an action on the selected jobs."""
         is_typed = "q" in request.POST
         if request.method == "POST" and not is_typed:
             return self._act_on_selection(request)
@@ -141,7 +142,6 @@ class JobAdmin(ActingAdmin):
         return HttpResponseRedirect(f"{request.path}?{query.urlencode()}")
 
     def _act_on_selection(self, request: HttpRequest) -> HttpResponse:
-        """Confirm or run the posted action, if it is known and allowed."""
         name = request.POST.get("action", "")
         action = next((each for each in _ON_MANY if each.name == name), None)
         if not self.has_view_permission(request) or (
@@ -166,7 +166,7 @@ class JobAdmin(ActingAdmin):
         return HttpResponseRedirect(request.get_full_path())
 
     def _read_selection(self, request: HttpRequest) -> JobSelection:
-        """Return the jobs that were selected. Raises ``UsageError`` for none and for too many."""
+        """Return the jobs with a ticked box. Raises ``UsageError`` for none and for too many."""
         ids = {as_id(text) for text in request.POST.getlist(ACTION_CHECKBOX_NAME)}
         rows = self.get_queryset(request).filter(pk__in=[each for each in ids if each is not None])
         jobs = list(rows[: bounds.MAX_BATCH + 1])
@@ -207,13 +207,13 @@ class JobAdmin(ActingAdmin):
         return JobSelection(jobs, kinds, back, hidden, selection=found, by=by, sees_queues=sees)
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> JobSelection | None:
-        """Return one job."""
+        """Return a selection of the one job with this ID, or ``None``."""
         job_id = as_id(key)
         jobs = [] if job_id is None else list(self.get_queryset(request).filter(pk=job_id))
         return JobSelection.of(jobs, sees_queues=has_perm(request, "view_queue")) if jobs else None
 
     def about(self, target: JobSelection, *, clock: datetime) -> About:
-        """Return how many jobs there are, and the first of them by name."""
+        """Return the number of selected jobs and the first few, for the confirmation page."""
         row = target.jobs[0] if target.total == 1 else None
         samples = [] if row is not None else target.samples()
         return About(row, list(target.facts()), samples, target.hidden, target.back)
@@ -221,7 +221,7 @@ class JobAdmin(ActingAdmin):
     def details(
         self, request: HttpRequest, target: JobSelection, *, clock: datetime
     ) -> dict[str, Any]:
-        """Return everything about a job that the user may see."""
+        """Return the context of a job's page, without the data that the user may not see."""
         found = monitor.read_job(
             target.jobs[0].pk,
             clock=clock,
@@ -237,7 +237,7 @@ class JobAdmin(ActingAdmin):
 
     @admin.display(description=gettext_lazy("job"))
     def short_id(self, job: Job) -> SafeString:
-        """Return both ends of the id: the beginning is the same for jobs of one minute."""
+        """Return both ends of the ID, because jobs of the same minute share its start."""
         text = str(job.pk)
         return format_html('<span class="bw-id" title="{}">{}…{}</span>', text, text[:8], text[-4:])
 
@@ -248,7 +248,7 @@ class JobAdmin(ActingAdmin):
 
     @admin.display(description=gettext_lazy("queue"))
     def queue_name(self, job: Job) -> SafeString:
-        """Return the queue in a box, which keeps a narrow column from breaking its name."""
+        """Return the queue's name in a ``<div>``, which keeps a narrow column from wrapping it."""
         return format_html("<div>{}</div>", job.queue)
 
     @admin.display(description=gettext_lazy("state"))
@@ -258,12 +258,12 @@ class JobAdmin(ActingAdmin):
 
     @admin.display(description=gettext_lazy("attempt"))
     def attempt(self, job: Job) -> str:
-        """Return which attempt the job is at."""
+        """Return the job's current attempt and its maximum."""
         return cells.attempt(job)
 
     @admin.display(description=gettext_lazy("due"))
     def due(self, job: Job) -> SafeString | str:
-        """Return when the job is due, while that matters."""
+        """Return when the job is due, if it is scheduled."""
         return cells.instant(job.due_at if job.state == JobState.SCHEDULED else None)
 
     @admin.display(description=gettext_lazy("ended"))
@@ -290,15 +290,13 @@ def _with_note(text: str, note: str) -> SafeString:
 
 
 def _retention_note() -> str:
-    """Return a note on how long succeeded jobs are kept."""
     retention = get_config().retention
     kept = retention.succeeded
     if kept is None:
         text = _("Succeeded jobs are never deleted.")
     else:
-        text = _("Succeeded jobs are deleted after %(span)s.") % {
-            "span": monitor.format_duration(kept)
-        }
+        span = monitor.format_duration(kept)
+        text = _("Succeeded jobs are deleted after %(span)s.") % {"span": span}
     if not retention.by_queue:
         return text
     queues = ", ".join(queue for queue, _ages in retention.by_queue)

@@ -64,7 +64,7 @@ _TYPED: Final = (
 
 
 class Tab(Struct, frozen=True):
-    """One state to show, with how many jobs are in it."""
+    """A tab above the list, for one state or timing, with its number of jobs."""
 
     label: str
     link: str
@@ -73,7 +73,7 @@ class Tab(Struct, frozen=True):
 
 
 class JobChangeList(KeysetChangeList):
-    """Jobs that meet some conditions, each state in the order of an index."""
+    """The list of jobs that meet the conditions in the URL. Each tab uses the order of an index."""
 
     own_params = (*KeysetChangeList.own_params, *selection.CONDITIONS)
     wanted: monitor.JobConditions
@@ -86,7 +86,7 @@ class JobChangeList(KeysetChangeList):
     def get_queryset(
         self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
     ) -> QuerySet[Job]:
-        """Return the jobs that the conditions name."""
+        """Return the jobs that meet the conditions in the URL; none if a condition is invalid."""
         rows: QuerySet[Job] = super().get_queryset(request, exclude_parameters)
         now = monitor.database_clock()
         self.finds_texts = sees_sensitive(request)
@@ -103,7 +103,7 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def state(self) -> JobState | None:
-        """The state that was asked for; none for all."""
+        """The state that the URL selects, or ``None`` for all states."""
         return self.wanted.state
 
     @cached_property
@@ -112,7 +112,7 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def _sortable(self) -> str:
-        """The column by which this tab can be sorted, because its index finds the jobs."""
+        """The only column that can sort this tab, because an index has that order."""
         if self.state is JobState.SCHEDULED:
             return "due"
         return "ended" if self.state in TERMINAL else "short_id"
@@ -125,11 +125,11 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def _is_by_due_time(self) -> bool:
-        """Whether all scheduled jobs get sorted. Indexes order them only within each priority."""
+        """Whether to sort all scheduled jobs by due time, which no index does across priorities."""
         return self.order.endswith("due") and not self._counts[JobState.SCHEDULED].more
 
     def segments(self) -> Sequence[Segment]:
-        """Return the order of the state's index in the chosen direction, or that of due times."""
+        """Return the order of the list: by due time, or by the index of the tab's state."""
         found = selection.segments_of(self.state)
         if self._is_by_due_time:
             # SQLite uses an index for each side of an OR only if the side names its first column.
@@ -168,7 +168,7 @@ class JobChangeList(KeysetChangeList):
                 job.preview = preview_of(payload)
 
     def read(self, **place: Cursor | None) -> Page:
-        """Scan a bounded number of jobs if no index finds those that match."""
+        """Return one page. If no index serves the conditions, scan a limited number of jobs."""
         searched = self.wanted.searched(by_name=bool(self.term.strip()))
         if searched is not None and (sieve := self.wanted.sieve()):
             return self._sift(sieve, searched, place)
@@ -185,7 +185,7 @@ class JobChangeList(KeysetChangeList):
         )
 
     def _sift(self, sieve: Sieve, searched: Q, place: Mapping[str, Cursor | None]) -> Page:
-        """Look for a text or a message within the time limit."""
+        """Return the page of jobs that a search for a text or a message finds in time."""
         page = search_page(
             sieve.candidates(self.queryset.filter(searched)),
             self.segments(),
@@ -204,7 +204,7 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def stopped_note(self) -> str:
-        """Return how far the search got, because the page may not have all jobs that match."""
+        """Return a note on how far an unfinished search got."""
         if not (self.page.stopped and self.wanted.sieve()):
             text = _("The search stopped after %(count)s jobs. More jobs may match.")
             return text % {"count": f"{selection.REACH:,}"}
@@ -238,12 +238,12 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def timing(self) -> str | None:
-        """Which of the scheduled jobs were asked for, if not all."""
+        """The timing that the URL selects: ``due``, ``delayed``, ``retrying`` or ``None``."""
         return self.wanted.texts.get(selection.TIMING)
 
     @property
     def choices(self) -> list[tuple[str, Promise, str, list[str]]]:
-        """The conditions with known names: parameter, label, chosen name and all names."""
+        """The drop-down filters, each as its parameter, label, chosen value and all values."""
         pumps = monitor.pump_views(clock=self.wanted.now, gone=False)
         known = (
             ("queue", gettext_lazy("Queue"), monitor.known_queues(pumps)),
@@ -257,7 +257,7 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def texts(self) -> list[tuple[str, Promise, str, str]]:
-        """The other conditions: parameter, label, example and text."""
+        """The filters with a text field, each as its parameter, label, example and value."""
         return [(*each, self.params.get(each[0], "")) for each in _TYPED]
 
     @property
@@ -272,7 +272,7 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def order_note(self) -> str:
-        """Return what the column headers do not say about the order."""
+        """Return a note on the order of the list, where the column headers do not show it."""
         if self.state is None:
             return _("To sort by due time or end, choose a state.")
         if self.state is JobState.SCHEDULED and not self._is_by_due_time:

@@ -34,7 +34,7 @@ Fact: TypeAlias = "tuple[str, object]"
 
 
 class Value(Struct, frozen=True):
-    """A payload or an output as the user may see it."""
+    """A job's payload or output for display. If it is ``hidden``, ``text`` is only its shape."""
 
     text: str
     size: int
@@ -42,7 +42,7 @@ class Value(Struct, frozen=True):
 
 
 class AttemptRow(Struct, frozen=True):
-    """One outcome. Fields that the user may not see are empty, and were not read."""
+    """One attempt on a job's page. Fields that the user may not see are empty and unread."""
 
     number: int
     what: str
@@ -57,7 +57,7 @@ class AttemptRow(Struct, frozen=True):
 
 
 class StepRow(Struct, frozen=True):
-    """A step. ``result`` is empty if the user may not see it."""
+    """One saved step on a job's page. ``result`` is empty if the user may not see it."""
 
     step: monitor.Step
     at: object
@@ -66,7 +66,7 @@ class StepRow(Struct, frozen=True):
 
 
 class RelativeRow(Struct, frozen=True):
-    """A parent or a child, with a link as long as it exists."""
+    """A parent or a child on a job's page. ``url`` is ``None`` if that job was deleted."""
 
     name: str
     url: str | None
@@ -104,7 +104,10 @@ class JobPage:
             "timeline": timeline(found, clock=clock),
             "attempts": [self._attempt(each, clock) for each in found.notable_attempts],
             "created": cells.instant(job.created_at, now=clock),
-            "relations": self._relations(),
+            "relations": [
+                (_("Waits for"), [*map(self._relative, found.parents)]),
+                (_("Waited for by"), [*map(self._relative, found.children)]),
+            ],
             "log": self._log(clock),
             "open": self._open,
             "buttons": self._admin.buttons(self._request, JobSelection.of([job]), job),
@@ -113,7 +116,8 @@ class JobPage:
 
     def _facts(self, job: Job, clock: datetime) -> Iterator[Fact]:
         yield _("ID"), format_html("<code>{}</code>", job.pk)
-        yield _("Queue"), self._queue_link(job.queue)
+        url = f"{self._admin.url('changelist')}?{urlencode({'queue': job.queue})}"
+        yield _("Queue"), format_html('<a href="{}">{}</a>', url, job.queue)
         yield _("Priority"), -job.priority
         yield _("Attempt"), cells.attempt(job)
         starts = ngettext("%(count)d time", "%(count)d times", job.run)
@@ -187,12 +191,6 @@ class JobPage:
             log=(outcome.log or "") if self._open else "",
         )
 
-    def _relations(self) -> list[tuple[str, list[RelativeRow]]]:
-        return [
-            (_("Waits for"), [self._relative(each) for each in self._found.parents]),
-            (_("Waited for by"), [self._relative(each) for each in self._found.children]),
-        ]
-
     def _relative(self, each: monitor.Relative) -> RelativeRow:
         if each.job is None:
             return RelativeRow(f"{each.id} ({_('deleted')})", None, "", not each.settled)
@@ -218,10 +216,6 @@ class JobPage:
             else Value(views.get(name, view)(text), redaction.size_of(text), hidden=not self._open)
             for name, text in (("payload", job.payload), ("output", job.output))
         }
-
-    def _queue_link(self, queue: str) -> object:
-        query = urlencode({"queue": queue})
-        return format_html('<a href="{}?{}">{}</a>', self._admin.url("changelist"), query, queue)
 
     def _subject_link(self, text: str, tags: dict[str, object]) -> object:
         if (tenants := load_tenants()) and tenants.KEY in tags and tenants.has_own_rows(text):

@@ -31,12 +31,12 @@ MAX_NAMED: Final = 5
 
 
 class JobSelection(Struct, frozen=True):
-    """Jobs to act on: ``kinds`` counts all of them, ``jobs`` are those to list.
+    """The jobs that an action applies to. ``kinds`` counts them, and ``jobs`` has the first ones.
 
-    For all jobs of a list, ``selection`` is set, and the conditions ``by`` describe it. Its jobs
-    are counted up to one more than a request acts on. ``back`` is the URL of the list that the jobs
-    were chosen from, and ``hidden`` holds the form fields that select them again.
-    ``sees_queues`` is true if the user may see who paused a queue, and why.
+    ``selection`` is set if the user chose all jobs that match the conditions ``by``. These are
+    counted up to ``MAX_AT_ONCE + 1``. ``back`` is the URL of the list that the jobs were chosen
+    from, and ``hidden`` holds the form fields that select them again. ``sees_queues`` is true if
+    the user may see who paused a queue, and why.
     """
 
     jobs: Sequence[Job]
@@ -58,7 +58,7 @@ class JobSelection(Struct, frozen=True):
 
     @property
     def total(self) -> int:
-        """How many jobs there are, counted up to one more than a request acts on."""
+        """The number of jobs, counted up to ``MAX_AT_ONCE + 1``."""
         return self.kinds.total()
 
     def among(self, states: frozenset[JobState]) -> int:
@@ -77,7 +77,7 @@ class JobSelection(Struct, frozen=True):
             yield job_id
 
     def facts(self) -> Iterator[object]:
-        """Yield how many jobs there are, and of which types; of one job its state."""
+        """Yield the number of jobs and their types, or the state of a single job."""
         if self.total == 1:
             yield cells.state_badge(self.jobs[0].state)
         elif self.total > MAX_AT_ONCE:
@@ -90,14 +90,14 @@ class JobSelection(Struct, frozen=True):
             yield ", ".join(f"{name}: {number:,}" for name, number in self._most("wire_name"))
 
     def samples(self) -> list[object]:
-        """Return the first jobs by name."""
+        """Return the ID, type and state of the first jobs, as HTML."""
         return [
             format_html("<code>{}</code> {} ({})", job.pk, job.wire_name, job.get_state_display())
             for job in self.jobs[:MAX_LISTED]
         ]
 
     def queues(self) -> list[str]:
-        """Return the queues that most of the jobs are in."""
+        """Return the queues that have the most of these jobs, up to ``MAX_NAMED``."""
         return [name for name, _number in self._most("queue")]
 
     def _most(self, column: str) -> list[tuple[str, int]]:

@@ -17,12 +17,11 @@ from backwave_django.jobs.payload.documents import read_json
 
 
 def _awaited(chosen: JobSelection, *kinds: WaitKind) -> list[str]:
-    """Return the names of the job's waits of these kinds."""
     return [wait.name for wait in monitor.waits_of(chosen.jobs[0]) if wait.kind in kinds]
 
 
 def _find(chosen: JobSelection, typed: str, *kinds: WaitKind) -> str:
-    """Return the name of the wait that a user means. Raises ``InvalidOption``."""
+    """Return the typed name if the job is in that wait now. Otherwise raise ``InvalidOption``."""
     names = _awaited(chosen, *kinds)
     for name in (typed, trim(typed)):
         if name in names:
@@ -35,7 +34,7 @@ def _find(chosen: JobSelection, typed: str, *kinds: WaitKind) -> str:
 
 
 class EventForm(ActionForm):
-    """The event that a job waits for, and its value."""
+    """The form that asks for the name and the value of the event to send."""
 
     name = forms.CharField(label=gettext_lazy("Event"), strip=False)
     value = forms.CharField(
@@ -50,12 +49,12 @@ class EventForm(ActionForm):
             self.fields["name"].widget = forms.Select(choices=[(name, name) for name in names])
 
     def values_of(self, target: JobSelection) -> dict[str, Any]:
-        """Return the name of the event."""
+        """Return the first event that the job is waiting for, as the initial name."""
         return {"name": next(iter(_awaited(target, WaitKind.EVENT)), "")}
 
 
 class EndWaitForm(ActionForm):
-    """The sleep, or the wait for an event, that ends."""
+    """The form that asks which sleep, or which wait for an event, to end."""
 
     name = forms.CharField(label=gettext_lazy("Wait"), strip=False)
 

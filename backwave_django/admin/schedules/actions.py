@@ -38,7 +38,7 @@ def _make_runner(
 
 
 def _save(view: monitor.ScheduleView | None, values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    """Create a schedule, or change the one that the form is about."""
+    """Create a schedule, or change the schedule of ``view``."""
     row = None if view is None else view.schedule
     every = values["every"].strip()
     spec = spec_for_user(

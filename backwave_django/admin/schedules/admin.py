@@ -41,7 +41,7 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
         return About(target.schedule, [row.badge, f"{row.rule or '-'} · {row.raw}", *owner])
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return the schedules, or some of them if they are many."""
+        """Return a row for each schedule. If there are too many, return only a part."""
         from backwave_django.admin.display.charts import day_chart  # noqa: PLC0415
         from backwave_django.admin.schedules.pages import row_of  # noqa: PLC0415
         from backwave_django.monitor.schedules import MAX_FURTHER  # noqa: PLC0415
@@ -62,7 +62,7 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
     def details(
         self, request: HttpRequest, target: monitor.ScheduleView, *, clock: datetime
     ) -> dict[str, Any]:
-        """Return a schedule with its next and its last runs."""
+        """Return the context of a schedule's page, with its next and its last runs."""
         from backwave_django.admin.schedules.pages import page_context  # noqa: PLC0415
 
         name = target.schedule.name

@@ -23,12 +23,12 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.payload.codec import decode_call
 from backwave_django.models import Schedule
 
-#: Options of a declaration by the field of the form, where the names differ.
+#: The form's field for each option that an error can name, where the two names differ.
 _FIELDS: Final = {"": "arguments", "job": "arguments", "wire name": "wire_name"}
 
 
 class ScheduleForm(ActionForm):
-    """A job type that users may schedule, its arguments, and when it runs."""
+    """The form of a schedule: its job type, its arguments, and when it runs."""
 
     name = forms.CharField(label=gettext_lazy("Name"), max_length=bounds.MAX_SCHEDULE_CHARS)
     wire_name = forms.ChoiceField(
@@ -105,7 +105,7 @@ class ScheduleForm(ActionForm):
                 del self.fields["arguments"]
 
     def values_of(self, target: monitor.ScheduleView | None) -> dict[str, Any]:
-        """Return the schedule's values in the form's notation."""
+        """Return the schedule's values as the initial values of the fields."""
         if target is None:
             return {"timezone": settings.TIME_ZONE}
         row = target.schedule
@@ -124,7 +124,7 @@ class ScheduleForm(ActionForm):
         }
 
     def field_of(self, error: UsageError) -> str:
-        """Return the field that an error is about. Unless it names one, it is the arguments."""
+        """Return the name of the field that an error is about. The default is ``arguments``."""
         if isinstance(error, UnknownJobType):
             return "wire_name"
         option = super().field_of(error)
@@ -154,7 +154,7 @@ def schedulable_types() -> list[str]:
 
 
 def arguments_of(row: Schedule) -> object:
-    """Return the stored arguments in the form's notation."""
+    """Return a schedule's positional arguments as a list, or its keyword arguments as a dict."""
     try:
         args, kwargs = decode_call(row.payload)
     except ValueError:

@@ -16,9 +16,9 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take ids or conditions."""
+        """Add the arguments that select jobs by ID or by conditions."""
         add_job_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Cancel, and print the results."""
+        """Cancel the selected jobs, and print the results."""
         act(self, "cancel", options)

@@ -19,7 +19,7 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take ids or conditions."""
+        """Add the arguments that select jobs, and the number that confirms the deletion."""
         add_job_arguments(parser)
         parser.add_argument(
             "--number",
@@ -34,7 +34,7 @@ class Command(DatabaseCommand):
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Delete, and print the results."""
+        """Delete the selected jobs, and print the results."""
         if options["job"] and options["include_waiting"]:
             raise CommandError("--include-waiting needs conditions: cancel single jobs by ID first")
         act(self, "delete", options)

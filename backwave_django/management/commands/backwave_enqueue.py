@@ -33,7 +33,7 @@ class Command(DatabaseCommand):
     help = "Enqueue one job and print its ID."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take a job type, its arguments, and options that replace those of the type."""
+        """Add the job type, its arguments, and the options that override those of the type."""
         parser.add_argument("wire_name", metavar="WIRE_NAME", help="The name of the job type.")
         parser.add_argument(
             "--args",
@@ -62,7 +62,7 @@ class Command(DatabaseCommand):
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Enqueue."""
+        """Enqueue the job, and print its ID."""
         positional, named = options["arguments"]
         names = ("queue", "priority", "unique", "delay")
         given = {name: options[name] for name in names if options[name] is not None}

@@ -21,7 +21,7 @@ class Command(DatabaseCommand):
     )
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Print a line for each type and error, those with the most jobs first."""
+        """Print a line for each job type and error. Failures with the most jobs come first."""
         clock = monitor.database_clock()
         rows = monitor.failure_groups(now=clock)
         if not rows:

@@ -25,7 +25,7 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take the source database, and whether to save and enable the schedules."""
+        """Add the source database, and the options that save and enable the schedules."""
         parser.add_argument(
             "--write", action="store_true", help="Save the schedules. They are paused."
         )

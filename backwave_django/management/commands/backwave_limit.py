@@ -51,7 +51,7 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take a queue or a key, and a number, a rate or both."""
+        """Add the queue or the limit key, the concurrency limit and the rate."""
         target = parser.add_mutually_exclusive_group(required=True)
         target.add_argument("--queue", metavar="NAME", help="Limit this queue.")
         target.add_argument(
@@ -83,7 +83,7 @@ class Command(DatabaseCommand):
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Set the given values. Running jobs continue."""
+        """Set the given limits or lift a hold, and print the result. Running jobs continue."""
         given = {"number": options["limit"], "rate": options["rate"]}
         change: CapChange = {  # type: ignore[assignment]  # argparse made them what they must be
             name: value for name, value in given.items() if value is not KEEP

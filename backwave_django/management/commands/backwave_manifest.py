@@ -25,7 +25,7 @@ class Command(TerminalCommand):
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take a file, and whether to accept breaking changes."""
+        """Add the manifest's path, and the option that accepts breaking changes."""
         parser.add_argument(
             "--file", default=FILE, metavar="PATH", help=f"The manifest. Default: {FILE}."
         )
@@ -39,7 +39,7 @@ class Command(TerminalCommand):
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Compare, print each difference, and write or refuse."""
+        """Print how the code differs from the manifest, and write it unless jobs would break."""
         path = Path(options["file"])
         if options["check"]:
             warn("backwave_manifest --check", "run backwave_preflight --manifest")

@@ -24,7 +24,7 @@ class Command(DatabaseCommand):
     help = "Pause a queue. Running jobs continue. New jobs are enqueued but do not start."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take a queue, and optionally the end of the pause."""
+        """Add the queue, and the optional end of the pause."""
         parser.add_argument("queue", metavar="QUEUE", help="The name of the queue.")
         end = parser.add_mutually_exclusive_group()
         end.add_argument(
@@ -44,7 +44,7 @@ class Command(DatabaseCommand):
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Pause."""
+        """Pause the queue, and print when the pause ends."""
         now = monitor.database_clock()
         queue = queue_from(self, options)
         until = options["until"] and assume_utc(self, "--until", options["until"])

@@ -27,7 +27,7 @@ class Command(DatabaseCommand):
     requires_system_checks: list[str] = []  # some query the database, which may be the old one
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take the manifest to compare with instead of a database."""
+        """Add the option that compares the code with a manifest instead of the database."""
         parser.add_argument(
             "--manifest",
             nargs="?",
@@ -37,7 +37,7 @@ class Command(DatabaseCommand):
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Check, print each problem, and exit with 1 if there is one."""
+        """Print each job or schedule that this code cannot run, and exit with 1 if there is one."""
         if options["manifest"] is not None:
             self._compare(Path(options["manifest"]))
             return

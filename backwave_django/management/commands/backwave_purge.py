@@ -17,7 +17,7 @@ class Command(DatabaseCommand):
     )
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Purge until nothing is left to purge."""
+        """Delete old rows in batches until none is left, and print their number."""
         count = 0
         with LongWork(self) as work:
             try:

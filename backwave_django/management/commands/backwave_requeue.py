@@ -17,7 +17,7 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take ids or conditions."""
+        """Add the arguments that select jobs, and the options that say where they start again."""
         add_job_arguments(parser)
         parser.add_argument(
             "--repeat-succeeded",
@@ -38,6 +38,6 @@ class Command(DatabaseCommand):
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Requeue, and print the results."""
+        """Requeue the selected jobs, and print the results."""
         names = ("from_beginning", "from_step", "repeat_succeeded")
         act(self, "requeue", options, **{name: options[name] for name in names})

@@ -18,12 +18,12 @@ class Command(DatabaseCommand):
     help = "Resume a paused queue. Pumps start its jobs again."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take a queue."""
+        """Add the queue, the actor and the reason."""
         parser.add_argument("queue", metavar="QUEUE", help="The name of the queue.")
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Resume."""
+        """Resume the queue, and print that."""
         now = monitor.database_clock()
         queue = queue_from(self, options, undo=True)
         operations.resume(queue, actor=actor_from(options), now=now)

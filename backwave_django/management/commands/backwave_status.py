@@ -35,7 +35,7 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take a format, and whether to report problems."""
+        """Add the output format, and the option that also sends alerts."""
         parser.add_argument(
             "--format",
             choices=["text", "json"],
@@ -64,7 +64,7 @@ class Command(DatabaseCommand):
             sys.exit(NEEDS_ATTENTION)
 
     def _write(self, clock: datetime, *, as_json: bool) -> bool:
-        """Print the status, and return whether work is being done."""
+        """Print the status, and return whether the health check passes."""
         if as_json:
             status = monitor.status(clock=clock)
             self.stdout.write(Verbatim(json.dumps(status, indent=2)))

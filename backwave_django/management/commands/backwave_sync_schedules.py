@@ -24,7 +24,7 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take an owner, a release, and whether to change nothing."""
+        """Add the schedules' owner, the release number, and the option for a dry run."""
         parser.add_argument("--owner", help='Default: BACKWAVE["SCHEDULE_OWNER"].')
         parser.add_argument(
             "--release",
@@ -37,7 +37,7 @@ class Command(DatabaseCommand):
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Sync, and print each schedule that was not as declared."""
+        """Sync the schedules, and print each one that differed from the code."""
         warn("backwave_sync_schedules", "run migrate")
         store, is_check = default_store(), options["check"]
         with store.executor.transaction():

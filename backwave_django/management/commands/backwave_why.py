@@ -15,7 +15,7 @@ class Command(DatabaseCommand):
     help = "Explain why a job is not running. The first reason is the decisive one."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take an id."""
+        """Add the job's ID."""
         parser.add_argument("job", type=job_id, metavar="JOB_ID", help="The ID of a job.")
 
     def handle(self, *args: Any, **options: Any) -> None:

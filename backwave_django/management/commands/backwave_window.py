@@ -22,7 +22,7 @@ class Command(DatabaseCommand):
     )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        """Take a queue, and a window or ``--clear``."""
+        """Add the queue, and either a window or ``--clear``."""
         parser.add_argument("queue", metavar="QUEUE", help="The name of the queue.")
         window = parser.add_mutually_exclusive_group(required=True)
         window.add_argument(
@@ -41,7 +41,7 @@ class Command(DatabaseCommand):
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Set the window."""
+        """Set or clear the queue's window, and print whether the queue is open."""
         now = monitor.database_clock()
         queue = queue_from(self, options, undo=options["clear"])
         window = None if options["clear"] else options["window"]

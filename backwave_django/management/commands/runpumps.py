@@ -99,7 +99,7 @@ class Command(BaseCommand):
     _is_warned = False
 
     def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> CommandParser:
-        """Return a parser that keeps the line breaks of the tables, and explains foreign flags."""
+        """Return a parser that keeps the help's line breaks, and explains other queues' flags."""
         kwargs.setdefault("epilog", EPILOG)
         kwargs.setdefault("formatter_class", argparse.RawDescriptionHelpFormatter)
         parser = super().create_parser(prog_name, subcommand, **kwargs)
@@ -178,7 +178,7 @@ class Command(BaseCommand):
         parser.add_argument(ATTEMPT_OPTION, type=int, nargs=2, help=argparse.SUPPRESS)
 
     def execute(self, *args: Any, **options: Any) -> Any:
-        """Note whether a parent has printed the warnings. After a reload, there may be others."""
+        """Run the command. A child skips the warnings that its parent printed, except on reload."""
         self._is_warned = options.get("child_of") is not None and not options["reload"]
         return super().execute(*args, **options)
 
@@ -213,7 +213,7 @@ class Command(BaseCommand):
         self._end(code)
 
     def _with_pool(self, plan: NodePlan, options: dict[str, Any]) -> NodePlan:
-        """Apply the pool that a Celery project has chosen, and settle the number of processes."""
+        """Return the plan for a Celery project's prefork pool, and set ``options["processes"]``."""
         pool = None if registry.source is None else registry.source.prefork()
         if pool is not None:
             plan = as_prefork(plan, pool)
@@ -275,7 +275,7 @@ class Command(BaseCommand):
         return self._node(plan, config)
 
     def _template(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> Template | None:
-        """Return what forks the processes of a prefork pool. Only on Linux is that safe."""
+        """Return the template that forks a prefork pool. Only on Linux is forking safe."""
         if plan.prefork is None or registry.source is None or not IS_LINUX:
             return None
         from backwave_django.pumps.own_process.forkserver import prepare_for_forks  # noqa: PLC0415
@@ -377,7 +377,7 @@ def _check_for_alerts(runner: object, config: Config, stack: ExitStack) -> None:
 
 
 def _serve_own_processes(descriptor: int, *, attempt: Sequence[int] | None) -> None:
-    """Run as the fork server of a pump, or as the interpreter that it started for an attempt."""
+    """Run as a pump's fork server, or as the new process for one ``attempt``."""
     # Windows lacks modules that these need.
     from backwave_django.pumps.own_process import child, forkserver  # noqa: PLC0415
 
@@ -390,7 +390,7 @@ def _serve_own_processes(descriptor: int, *, attempt: Sequence[int] | None) -> N
 
 
 def _log_to_stderr() -> None:
-    """Write the log to standard error where the project has no handler for it."""
+    """Send Backwave's log to standard error, unless the project has a handler for it."""
     log = logging.getLogger("backwave")
     if log.hasHandlers():
         return
@@ -439,7 +439,7 @@ def _check_database(config: Config) -> None:
 
 
 def _check_memory(plan: NodePlan, *, reloads: bool) -> None:
-    """Refuse a ``--max-memory`` that would have no effect, or that each new process is above."""
+    """Refuse a ``--max-memory`` that has no effect, or that a new process already exceeds."""
     if plan.max_memory is None:
         return
     if reloads or plan.stop.once:
@@ -470,7 +470,6 @@ def _connect(config: Config) -> BaseDatabaseWrapper:
 
 @contextmanager
 def _outage_as_command_error(config: Config) -> Iterator[None]:
-    """Turn a database error into a one-line ``CommandError``."""
     try:
         yield
     except DatabaseError as error:

@@ -40,22 +40,22 @@ from backwave_django.monitor.schedules import ScheduleStatus, ScheduleView, sche
 
 #: Stop counting expired leases at this number.
 MAX_LEASES = 1_000
-#: A type is failing while its last failure is no older than this. Before, it "failed".
+#: An alert says "is failing" if the last failure is this recent, and otherwise "failed".
 JUST_NOW = timedelta(minutes=10)
-#: Failures that have an alert each. The first page and the page of failures have the others.
+#: The maximum number of failures with an alert. The page Failures lists all of them.
 MAX_FAILURES = 5
-#: Queues without a pump that have an alert each. More of them have one together.
+#: Up to this number of queues without a pump get an alert each. More share one alert.
 MAX_QUEUES = 3
-#: Schedules with the same problem that have an alert each. The others have one together.
+#: Up to this number of schedules with the same problem get an alert each. The rest share one.
 MAX_SCHEDULES = 10
-#: How long a queue that has had pumps may wait for the next one, unless ``MAX_WAIT`` says.
+#: How long a queue that has had pumps may wait for the next one, without ``MAX_WAIT``.
 DEPLOY_GAP = timedelta(minutes=1)
 #: How long a queue may wait for a pump that is shutting down.
 LONG_SHUTDOWN = timedelta(minutes=5)
 
 
 class AlertInputs(NamedTuple):
-    """The data from which alerts are derived, for callers that show it too."""
+    """The queues, pumps, schedules and failures that alerts are derived from. Pages reuse them."""
 
     queues: Sequence[QueueView]
     pumps: Sequence[PumpView]
@@ -88,9 +88,9 @@ def alerts(*, clock: datetime, seen: AlertInputs | None = None) -> tuple[Alert, 
 
 
 def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
-    """Return the problems that people must hear of, by a text that stays while each lasts.
+    """Return the alerts that ``ALERTS`` reports, by a key that is stable while the problem lasts.
 
-    Unlike ``alerts``, this leaves no failure out, and sums no queues up.
+    Unlike ``alerts``, this returns an alert for every failure and for every single queue.
     """
     seen = read_alert_inputs(clock=clock)
     groups = {("pump", str(view.pump.pk)): view.pump.group for view in seen.pumps}
@@ -107,7 +107,7 @@ def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
 
 
 def _work_alerts(seen: AlertInputs, clock: datetime, *, sums_up: bool) -> list[Alert]:
-    """Return all problems but the failures of jobs. These decide whether work is being done."""
+    """Return all alerts except those about failed jobs. The health check depends on these."""
     queues = [seen.queues] if sums_up else [[view] for view in seen.queues]
     movement = Movement(seen.queues, seen.pumps, clock=clock)
     found = [
@@ -165,7 +165,7 @@ def _may_wait(queue: QueueView, pumps: Sequence[PumpView]) -> bool:
 
 
 def _is_between_pumps(queue: QueueView, pumps: Sequence[PumpView], movement: Movement) -> bool:
-    """Return whether a pump of the queue is shutting down, or just has, as in a deploy."""
+    """Return whether a pump of the queue is shutting down or has just stopped, as in a deploy."""
     return any(
         _is_in_deploy(view, queue.clock)
         or (view.pulse is PumpLiveness.DRAINING and _may_still_drain(queue, view, movement))
@@ -184,7 +184,7 @@ def _is_in_deploy(view: PumpView, clock: datetime) -> bool:
 
 
 def _may_still_drain(queue: QueueView, view: PumpView, movement: Movement) -> bool:
-    """Return whether a shutdown may be short. One that waits for a long job can take hours."""
+    """Return whether a pump's shutdown is still recent. Waiting for a long job can take hours."""
     since = queue.clock - LONG_SHUTDOWN
     if (queue.counts.oldest_due or queue.clock) > since:
         return True
@@ -193,7 +193,7 @@ def _may_still_drain(queue: QueueView, view: PumpView, movement: Movement) -> bo
 
 
 def _unserved_alerts(views: Sequence[QueueView], remedy: str, *, mild: bool) -> Iterator[Alert]:
-    """Yield an alert for each queue that one pump would serve, or one for all if they are many."""
+    """Yield an alert for each queue without a pump, or one alert for more than ``MAX_QUEUES``."""
     if len(views) > MAX_QUEUES:
         text = _(
             "Jobs are due in %(count)d queues, but no pump serves them. The first are %(queues)s."
@@ -272,7 +272,7 @@ def _failure_sentences(row: FailureRow, *, dead: int, clock: datetime) -> Iterat
 
 
 def _requeue(row: FailureRow, state: str) -> tuple[tuple[str, str], str]:
-    """Return the jobs of a failure in one state, as ``Alert.about`` and as a command."""
+    """Return the ``Alert.about`` and the requeue command for a failure's jobs in one state."""
     chosen = {"type": row.wire_name, "fingerprint": row.fingerprint, "state": state}
     options = (word for name, value in chosen.items() for word in (f"--{name}", value))
     return ("jobs", urlencode(chosen)), remedies.command("backwave_requeue", *options)
@@ -330,7 +330,7 @@ def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Al
 
 
 def _is_down(lost: PumpView, pumps: Sequence[PumpView]) -> bool:
-    """Return whether the group of a pump has halted. One that others have succeeded has not."""
+    """Return whether a lost pump's group has halted. A group that was only renamed has not."""
     group, queues = lost.pump.group, lost.pump.queues
     is_served = all(any(view.serves(queue) for view in pumps) for queue in queues)
     is_renamed = is_served and group not in get_config().groups

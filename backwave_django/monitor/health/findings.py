@@ -1,4 +1,4 @@
-"""The table of findings: the order, severity and audience of each code that an alert can have."""
+"""The order, severity and audience of each alert code, in one table."""
 
 from enum import Enum, auto
 from typing import Final, NamedTuple
@@ -7,7 +7,7 @@ from backwave_django.jobs.ports import Alert
 
 
 class Severity(Enum):
-    """What follows from a finding."""
+    """How an alert affects the health check and its colour in the admin."""
 
     #: Work is not being done. The health check fails, unless the alert is mild.
     FAILS = auto()
@@ -17,14 +17,14 @@ class Severity(Enum):
 
 
 class Finding(NamedTuple):
-    """How the alerts with one code are treated."""
+    """The rules for all alerts with one code: their severity, audience and reporting."""
 
     severity: Severity
     #: The models that a user must be allowed to view, because the alert names their rows.
     audience: tuple[str, ...] = ("job", "queue", "pump", "schedule", "limit")
     #: Whether ``ALERTS`` reports it although the health check passes.
     is_reported: bool = False
-    #: Whether a database that refuses writes has this effect.
+    #: Whether a read-only database can cause this alert. Then ``read_only`` replaces it.
     hides_read_only: bool = False
 
 

@@ -1,6 +1,6 @@
 """Metrics for monitoring systems: the pumps, their backlog, and how attempts ended.
 
-All numbers come from the database, so that any process answers for all pumps, also when none runs.
+All numbers come from the database, so that any process can report them, even without a pump.
 Their labels are names from code and settings: states, queues, groups and job types.
 """
 
@@ -73,10 +73,10 @@ def _health(found: Sequence[Alert]) -> Iterator[Metric]:
 
 
 def slots_wanted(queues: Sequence[QueueView], movement: Movement) -> dict[str, int]:
-    """Return for each group how many slots its queues could use now.
+    """Return for each worker group how many slots its queues could use now.
 
-    These are the running jobs and the due ones, as far as pauses, windows and limits let them run.
-    Groups that share a queue both want its slots.
+    This counts running jobs, and the due jobs that pauses, windows and limits would let start. A
+    queue that several groups serve counts for each of them.
     """
     waiting = [queue for queue in queues if queue.groups and queue.counts.due and _is_open(queue)]
     due = dict(movement.startable(waiting))

@@ -1,4 +1,4 @@
-"""Which of our migrations a database lacks."""
+"""The check for Backwave's migrations that a database has not applied."""
 
 from importlib import import_module
 from pkgutil import iter_modules

@@ -10,7 +10,7 @@ _ESCAPED: Final = str.maketrans({"\\": r"\\", '"': r"\""})
 
 
 class MetricSample(NamedTuple):
-    """One number. ``suffix`` is what the format adds to the name of a counter or histogram."""
+    """One value of a metric. ``suffix``, such as ``_total``, is appended to the metric's name."""
 
     labels: Mapping[str, str]
     value: float
@@ -40,7 +40,7 @@ def histogram(
 
 
 def written(metrics: Iterable[Metric]) -> str:
-    """Return metrics as one document."""
+    """Return the metrics as one OpenMetrics document."""
     return "\n".join([*_lines(metrics), "# EOF", ""])
 
 

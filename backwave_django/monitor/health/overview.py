@@ -22,14 +22,14 @@ from backwave_django.monitor.schedules import ScheduleView
 from backwave_django.monitor.stats.attempts import HOUR, History, Span, attempts_since, history
 from backwave_django.monitor.stats.counts import Capped, job_counts
 
-#: Rows of each list.
+#: The maximum number of rows in each list of the overview.
 MOST: Final = 5
-#: Operator actions that are looked through for marks.
+#: The number of recent operator actions that are searched for the chart's marks.
 MAX_ACTIONS: Final = 50
 
 
 class Mark(NamedTuple):
-    """Something that may explain a change in the numbers."""
+    """An event that the activity chart marks, such as a queue's pause or a pump's start."""
 
     at: datetime
     text: str
@@ -106,7 +106,7 @@ def _marks(
 
 
 def _longest_running(alias: str) -> list[Lease]:
-    """Return the jobs that have been running longest, each as its lease."""
+    """Return the leases of the jobs that have been running longest."""
     leases = list(Lease.objects.using(alias).defer("log").order_by("acquired_at")[:MOST])
     jobs = Job.objects.using(alias).only("wire_name", "queue").in_bulk([x.job_id for x in leases])
     for lease in leases:

@@ -1,4 +1,4 @@
-"""Whether this code can run the jobs and schedules that a database holds, before it is deployed."""
+"""The check, before a deploy, that this code can run the stored jobs and schedules."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -38,9 +38,10 @@ class Stranded(NamedTuple):
 
 
 def find_stranded() -> tuple[Counter[Stranded], int]:
-    """Return the problems that would strand jobs, with their counts, and how many jobs were read.
+    """Count the jobs and schedules that this code cannot run, and return how many jobs were read.
 
-    Only reads, in short steps, and needs no migration of this release.
+    The result is a counter by problem, and that number. This only reads, in short steps, and works
+    before the migrations of this release are applied.
     """
     found: Counter[Stranded] = Counter()
     read = 0
@@ -74,9 +75,9 @@ def _has_saved_schedules() -> bool:
 
 
 def limits_that_gain_a_rate() -> list[str]:
-    """Return the operators' limits without a rate to which ``migrate`` adds that of the code.
+    """Return the keys of operators' limits to which the declared rate applies after ``migrate``.
 
-    Before migration 0011, such a limit also removed the declared rate.
+    Before migration 0011, an operator's limit without a rate also removed the declared rate.
     """
     if Limit._meta.db_table not in connection().introspection.table_names():  # noqa: SLF001 - _meta is public.
         return []
@@ -107,7 +108,6 @@ def _iter_waiting() -> Iterator[list[Job]]:
 
 
 def _read_checkpoints(jobs: list[Job]) -> dict[UUID, list[Checkpoint]]:
-    """Return the positions and answers that ``jobs`` have saved."""
     saved: dict[UUID, list[Checkpoint]] = {}
     rows = Checkpoint.objects.using(get_config().database).filter(job__in=jobs)
     with _read_only():

@@ -32,11 +32,11 @@ from backwave_django.monitor.health.standstill import (
 from backwave_django.monitor.pumps import PumpView, dying_pumps
 from backwave_django.monitor.schedules import IN_A_ROW, ScheduleStatus, ScheduleView, rule_of
 
-#: Job types that an alert names.
+#: The maximum number of job types that an alert names.
 _MAX_NAMED: Final = 3
-#: The last outcomes that are looked through for those of dead processes.
+#: The number of recent outcomes that are searched for lost attempts.
 _MAX_OUTCOMES: Final = 20_000
-#: The released jobs that are looked through for their types.
+#: The maximum number of released jobs whose types are read.
 _MAX_RELEASED: Final = 1_000
 
 
@@ -46,7 +46,7 @@ def stall_alerts(
     pumps: Sequence[PumpView],
     clock: datetime,
 ) -> Iterator[Alert]:
-    """Yield the queues and schedules that are held up, and hung jobs that hold up nothing yet."""
+    """Yield alerts for stalled queues and schedules, and for hung jobs that block nothing yet."""
     groups = {view.pump.pk: view.pump.group for view in pumps}
     unnamed = set(movement.hung)
     for standstill in movement.standstills():
@@ -73,9 +73,10 @@ def stall_alerts(
 
 
 def unroutable_alerts(clock: datetime) -> Iterator[Alert]:
-    """Yield the queues whose jobs pumps keep releasing, although their grace is over.
+    """Yield an alert for each queue with jobs that pumps cannot run and keep releasing.
 
-    Such jobs are seldom due, and they are not quarantined while a pump knows their type.
+    Only jobs past their grace period count. No other alert finds them: they are seldom due, and are
+    not quarantined while some pump knows their type.
     """
     config = get_config()
     released = Job.objects.using(config.database).filter(
@@ -97,7 +98,7 @@ def unroutable_alerts(clock: datetime) -> Iterator[Alert]:
 
 
 def name_finishing(alert: Alert, movement: Movement, *, names_jobs: bool) -> Alert:
-    """Add to the alert of a queue which jobs keep its pumps from being replaced, if any do."""
+    """Return a queue's alert, with a note if its pumps only wait for their last jobs to end."""
     kind, queue = alert.about or ("", "")
     jobs = movement.finishing(queue) if kind == "queue" else []
     if not jobs:
@@ -194,7 +195,7 @@ def _skipped_text(view: ScheduleView, clock: datetime) -> str:
 def _skipped_alerts(
     view: ScheduleView, pumps: Sequence[PumpView], clock: datetime
 ) -> Iterator[Alert]:
-    """Yield why a schedule is skipped whose job does not hang, unless its next run will start."""
+    """Yield an alert with the reason for skipped runs, for a schedule without a hung job."""
     row, about = view.schedule, ("schedule", view.schedule.name)
     text = _skipped_text(view, clock)
     if row.last_skip_reason == SkipReason.OVERLAP:
@@ -211,7 +212,7 @@ def _skipped_alerts(
 
 
 def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
-    """Yield the groups whose processes die or halt again and again."""
+    """Yield an alert for each worker group whose pumps keep dying or halting."""
     dying = dying_pumps(pumps, clock=clock)
     lost = _lost_types({view.pump.pk: group for group, views in dying.items() for view in views})
     for group, views in dying.items():
@@ -240,7 +241,7 @@ def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
 
 
 def _lost_types(groups: Mapping[UUID, str]) -> Mapping[str, Counter[str]]:
-    """Count the jobs of each type that were lost with some pumps, by the pumps' ``groups``."""
+    """Count the attempts that dead pumps lost, by group and type. ``groups`` maps their IDs."""
     outcomes = Outcome.objects.using(get_config().database)
     newest = Subquery(outcomes.order_by("-pk").values("pk")[:1])
     lost = outcomes.filter(

@@ -1,8 +1,7 @@
-"""Which work should have happened by now and has not, and what holds it up.
+"""The detection of hung jobs, and of queues whose jobs have waited too long, with the cause.
 
-Only jobs that nothing holds back on purpose count: a pause, a window, a limit or a hold is no
-fault. A queue gets one finding at most. Most facts are read only once some job has waited or run
-for long.
+Jobs that a pause, a window, a limit or a hold keeps back do not count. A queue gets one finding at
+most. Most facts are read only once some job has waited or run for long.
 """
 
 from collections import Counter
@@ -33,13 +32,13 @@ from backwave_django.monitor.stats.counts import CAP
 from backwave_django.store import default_store
 from backwave_django.store.sql.statements import Statement
 
-#: How long work may stand still, unless a timeout, a job type's past or ``MAX_WAIT`` says more.
+#: How long work may stand still, unless a timeout, earlier run times or ``MAX_WAIT`` allow more.
 PATIENCE: Final = timedelta(hours=1)
 #: A job may take this many times as long as the longest successes of its type.
 _MARGIN: Final = 2
-#: Limit keys that are looked at in each queue: those that have waited longest.
+#: The maximum number of limit keys that are read in each queue, the longest waiting first.
 _MAX_KEYS: Final = 200
-#: More than any pumps run at the same time.
+#: The maximum number of running jobs that are read.
 _MAX_RUNNING: Final = 20_000
 
 
@@ -60,7 +59,7 @@ class Running(NamedTuple):
 
     @property
     def silent_since(self) -> datetime:
-        """When the job last gave a sign of progress, or else when it began."""
+        """When the job last showed progress, or when it began if it has shown none."""
         return max(filter(None, (self.acquired_at, self.active_at, self.saved_at)))
 
 
@@ -78,7 +77,7 @@ class Cause(Enum):
 
 
 class Standstill(NamedTuple):
-    """A queue whose jobs have ``waited`` too long, and the jobs that are in their way."""
+    """A queue whose jobs have ``waited`` too long. The running jobs ``holders`` block them."""
 
     queue: QueueView
     cause: Cause
@@ -87,7 +86,7 @@ class Standstill(NamedTuple):
 
 
 class _Lane(NamedTuple):
-    """The due jobs of one queue with one limit key, or with none."""
+    """A lane: the due jobs of one queue that have the same limit key, or no key."""
 
     queue: str
     limit_key: str | None
@@ -99,7 +98,7 @@ class _Lane(NamedTuple):
 
 @cache
 def _lanes_of(queues: int) -> Statement[_Lane]:
-    """Return a statement for so many queues. Each has its own limit, so that none hides another."""
+    """Return the statement that reads the lanes of ``queues`` queues, with a row limit for each."""
     # Each order is that of an index, which keeps the planner from scanning the table.
     parts = (
         "SELECT * FROM (SELECT queue, limit_key, min(wire_name) AS wire_name,"  # noqa: S608 - constants
@@ -118,7 +117,7 @@ def _lanes_of(queues: int) -> Statement[_Lane]:
 
 
 def max_wait_of(queue: str) -> timedelta | None:
-    """Return how long the settings let the jobs of a queue wait, if they say."""
+    """Return the ``MAX_WAIT`` setting of a queue, or ``None`` if it has none."""
     limits = get_config().max_wait
     return limits.get(queue, limits.get(ANY_QUEUE))
 
@@ -129,7 +128,7 @@ def by_type(jobs: Iterable[Running]) -> list[str]:
 
 
 class Movement:
-    """How work moves at ``clock``, the database's time. Each fact is read at most once."""
+    """An analysis of whether jobs make progress at ``clock``. It reads each fact at most once."""
 
     def __init__(
         self, queues: Sequence[QueueView], pumps: Sequence[PumpView], *, clock: datetime
@@ -160,13 +159,13 @@ class Movement:
         )
 
     def standstills(self) -> Iterator[Standstill]:
-        """Yield the queues that have pumps, and whose jobs wait too long."""
+        """Yield a ``Standstill`` for each queue that has pumps, but whose jobs wait too long."""
         for view, lanes in self._lanes([*filter(self._is_suspect, self._queues)]):
             if standstill := self._behind_hung(view, lanes) or self._behind_others(view, lanes):
                 yield standstill
 
     def startable(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
-        """Yield how many due jobs of each queue the concurrency limits of their keys let start."""
+        """Yield each queue's name with the number of due jobs that their keys' limits let start."""
         for view, lanes in self._lanes(views):
             unseen = max(view.counts.due.number - sum(lane.jobs for lane, _limit in lanes), 0)
             yield view.name, unseen + _fitting(lanes)
@@ -174,7 +173,7 @@ class Movement:
     def _lanes(
         self, views: Sequence[QueueView]
     ) -> Iterator[tuple[QueueView, Sequence[tuple[_Lane, Sequence[LimitView]]]]]:
-        """Yield each queue with its lanes, and each of those with the limits of its keys."""
+        """Yield each queue with its due jobs, grouped by limit key, and each group's limits."""
         if not views:
             return
         names = {f"queue{number}": view.name for number, view in enumerate(views)}
@@ -198,7 +197,7 @@ class Movement:
     def _behind_hung(
         self, view: QueueView, lanes: Sequence[tuple[_Lane, Sequence[LimitView]]]
     ) -> Standstill | None:
-        """Return the standstill of jobs that have waited too long for a hung job to end."""
+        """Return a ``Standstill`` if hung jobs fill the slots or the limit that due jobs need."""
         pumps = {each.pump.pk: self._usable_slots(each) for each in view.pumps}
         in_slots = [job for job in self.hung if job.pump_id in pumps]
         taken = Counter(job.pump_id for job in in_slots)
@@ -226,7 +225,7 @@ class Movement:
     def _behind_others(
         self, view: QueueView, lanes: Sequence[tuple[_Lane, Sequence[LimitView]]]
     ) -> Standstill | None:
-        """Return the standstill of jobs that have waited too long, although no limit holds them."""
+        """Return a ``Standstill`` if due jobs have waited too long, and no limit explains that."""
         pumps = {each.pump.pk: each.pump.pool_size for each in view.pumps}
         holders = [job for job in self.running if job.pump_id in pumps]
         is_full = len(holders) >= sum(pumps.values())
@@ -255,18 +254,18 @@ class Movement:
         return Standstill(view, Cause.UNCLAIMED, waited, holders) if has_asked else None
 
     def finishing(self, queue: str) -> Sequence[Running]:
-        """Return the jobs that pumps of a queue wait for, while they take no others."""
+        """Return the running jobs of the queue's pumps that take no new jobs before they exit."""
         pumps = {key for key, v in self._pumps.items() if v.is_finishing and queue in v.pump.queues}
         return [job for job in self.running if job.pump_id in pumps] if pumps else []
 
     def _usable_slots(self, view: PumpView) -> int:
-        """Return the slots of a pump, without the free ones that it will not fill any more."""
+        """Return a pump's number of slots, or only the busy ones if it takes no new jobs."""
         if view.is_finishing:
             return sum(job.pump_id == view.pump.pk for job in self.running)
         return view.pump.pool_size
 
     def _has_rivals(self, view: QueueView) -> bool:
-        """Return whether the pumps work on a queue before this one. Short jobs fill no slots."""
+        """Return whether the pumps are serving an earlier queue, even if their slots look free."""
         orders = [each.pump.queues for each in view.pumps]
         before = {name for order in orders for name in order[: order.index(view.name)]}
         return any(
@@ -299,7 +298,7 @@ class Movement:
         )
 
     def _has_moved(self, view: QueueView, *, within: timedelta) -> bool:
-        """Return whether a queue has run a job lately, or has not had pumps for that long."""
+        """Return whether a queue has run a job in the last ``within``, or its pumps are newer."""
         since = self._clock - within
         # One long job is no movement if it keeps the other slots of its pump idle.
         idle = {key for key, v in self._pumps.items() if self._usable_slots(v) < v.pump.pool_size}
@@ -320,7 +319,7 @@ class Movement:
         return timeout is None or self._clock - job.acquired_at > timeout + PERIOD
 
     def _time_limit(self, job: Running) -> timedelta | None:
-        """Return after how long something ends or interrupts a job, if anything does."""
+        """Return the timeout of a running job, or ``None`` if it has none."""
         if job.timeout_seconds is not None:
             return stored_duration(job.timeout_seconds)
         with suppress(Exception):  # Finding one of Django's tasks imports the project's code.
@@ -333,14 +332,14 @@ class Movement:
 
     @cached_property
     def _busy_keys(self) -> frozenset[str]:
-        """The limit keys of due jobs in queues that move."""
+        """The limit keys of the due jobs in queues that have run a job recently."""
         due = (view for view in self._queues if view.counts.due and view.pumps)
         moving = self._lanes([view for view in due if self._has_moved(view, within=PATIENCE)])
         return frozenset(each.key for _, lanes in moving for _, limits in lanes for each in limits)
 
     @cached_property
     def running(self) -> Sequence[Running]:
-        """The jobs that living pumps are running."""
+        """The running jobs with an unexpired lease, on pumps that have not ended."""
         alive = [key for key, view in self._pumps.items() if view.pulse not in ENDED]
         saves = Checkpoint.objects.filter(job_id=OuterRef("job_id")).order_by("-saved_at")
         leases = Lease.objects.using(self._alias).filter(
@@ -380,7 +379,7 @@ def _is_reached(limit: LimitView | None, running: int) -> bool:
 
 
 def _fitting(lanes: Iterable[tuple[_Lane, Sequence[LimitView]]]) -> int:
-    """Return for how many jobs of ``lanes`` holds and concurrency limits have room together."""
+    """Return how many of the due jobs could start together under the holds and limits."""
     taken: Counter[str] = Counter()
     total = 0
     for lane, limits in lanes:
@@ -397,10 +396,10 @@ def _is_slow(limit: LimitView) -> bool:
 
 
 def _may_start(*limits: LimitView | None, is_full: bool, is_unused: bool) -> bool:
-    """Return whether no limit explains why jobs wait.
+    """Return whether none of the limits can explain why due jobs are waiting.
 
-    Between two jobs, a limit has room for a moment. So it counts as long as slots are free,
-    unless no job has used it for longer than its rate can explain.
+    A limit in use has room for a moment between two jobs. So while the pumps have free slots, any
+    limit counts as the explanation, unless it has been unused for longer than its rate explains.
     """
     return all(
         (is_full or (is_unused and not _is_slow(limit)))

@@ -38,9 +38,9 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Checkpoint, Dependency, Job
 from backwave_django.monitor.formats import format_instant
 
-#: The rows that a page reads. A job may have a step for each row of a file.
+#: The maximum number of steps that a page reads. A job may have a step for each row of a file.
 MAX_ROWS: Final = 200
-#: The characters of a result that a page reads.
+#: The maximum number of characters of a result that a page reads.
 SHORT_RESULT: Final = 2_000
 #: The length of a job's ID in the list of a gather, with its quotes and its comma.
 _ID_CHARS: Final = 35
@@ -66,10 +66,11 @@ _WAITING_AS: Final = {
 
 
 class Step(NamedTuple):
-    """A remembered call or a wait. ``at`` is when the call ended, or when the wait began.
+    """One step of a job: a call of ``ctx.remember``, a sleep, a wait for an event or a gather.
 
-    ``status`` never has a value of the job. ``result`` is the start of an encoded answer or event,
-    which is sensitive. ``part`` is the first job of a gather.
+    ``at`` is when the call ended, or when the wait began. ``status`` has no sensitive data.
+    ``result`` is the start of the encoded result or event, and is sensitive. ``part`` is the first
+    job of a gather.
     """
 
     name: str
@@ -83,12 +84,12 @@ class Step(NamedTuple):
 
 
 class SavedSteps(NamedTuple):
-    """The last position of a job, and its last steps. ``is_cut`` means that it has more."""
+    """The last position and the last steps of a job. ``is_cut`` means that it has earlier steps."""
 
     position: Checkpoint | None = None
     steps: Sequence[Step] = ()
     is_cut: bool = False
-    #: Where a retry or a cancellation may not do what the author of the job meant.
+    #: Warnings that a retry repeats a step, or that a cancellation skips one.
     warnings: Sequence[str] = ()
 
 
@@ -104,7 +105,7 @@ def _saved() -> QuerySet[Checkpoint]:
 
 
 def saved_steps(job: Job, *, clock: datetime) -> SavedSteps:
-    """Return what the job has saved, in the order in which it did."""
+    """Return a job's saved position and its steps, oldest first."""
     saved = _saved().filter(job_id=job.pk)
     position = saved.filter(_IS_POSITION).order_by("saved_at").last()
     # The sum keeps the database from walking over the checkpoints of all jobs by their IDs.
@@ -121,7 +122,7 @@ def saved_steps(job: Job, *, clock: datetime) -> SavedSteps:
 
 
 def _warn_of_repeats(rows: Mapping[str, _Row]) -> list[str]:
-    """Return a warning for each failed call that a retry makes after a later call."""
+    """Return a warning for each failed step that a retry repeats although a later step is saved."""
     later, found = "", {}
     for row in reversed(list(rows.values())):
         name = row.name.split(" ", 2)[-1]
@@ -135,7 +136,7 @@ def _warn_of_repeats(rows: Mapping[str, _Row]) -> list[str]:
 
 
 def held_back(job_ids: Iterable[UUID]) -> dict[UUID, list[str]]:
-    """Return the calls, as in ``finally``, that each job will not make if it is cancelled."""
+    """Return for each job the steps, as in a ``finally`` block, that a cancellation would skip."""
     # While a job is running, its last wait is all that is known of it.
     is_last = Q(run=F("job__run")) | Q(job__state=JobState.LEASED, run=F("job__run") - 1)
     rows = _saved().filter(is_last, job_id__in=job_ids, name=HELD_BACK)
@@ -143,7 +144,7 @@ def held_back(job_ids: Iterable[UUID]) -> dict[UUID, list[str]]:
 
 
 def held_back_text(names: Sequence[str]) -> str:
-    """Return the warning that a cancelled job does not make these calls."""
+    """Return the warning that a cancelled job does not take the steps ``names``."""
     text = ngettext(
         "Step “%(names)s” will not run, because a cancelled job takes no more steps.",
         "Steps “%(names)s” will not run, because a cancelled job takes no more steps.",
@@ -200,7 +201,7 @@ def _wait_step(
 
 
 def waits_of(job: Job) -> Sequence[Wait]:
-    """Return the waits of a job that is waiting, as its last run has saved them."""
+    """Return the sleeps, events and gathers that a job is waiting for now."""
     if not hasattr(job, "waits"):
         read_waits([job])
     waits: Sequence[Wait] = vars(job)["waits"]
@@ -227,7 +228,7 @@ def read_waits(jobs: Sequence[Job]) -> None:
 
 
 def label_waits(jobs: Sequence[Job], *, clock: datetime) -> dict[UUID, str]:
-    """Return what each job that sleeps, waits for an event, gathers or is in line is doing."""
+    """Return a label such as "sleeping" or "in line" for each job that is in a wait, by its ID."""
     read_waits([job for job in jobs if not hasattr(job, "waits")])
     labels = {}
     for job in jobs:
@@ -241,7 +242,7 @@ def label_waits(jobs: Sequence[Job], *, clock: datetime) -> dict[UUID, str]:
 
 
 def workflows_of(steps: Iterable[Step]) -> dict[UUID, UUID | None]:
-    """Return the workflow of each gather among ``steps``, by its first job."""
+    """Return the workflow of each gather among ``steps``, by the ID of the gather's first job."""
     jobs = Job.objects.using(get_config().database)
     parts = [step.part for step in steps if step.part is not None]
     return dict(jobs.filter(pk__in=parts).values_list("pk", "workflow"))
@@ -254,5 +255,5 @@ def saved_at(job_id: UUID) -> datetime | None:
 
 
 def have_saved(job_ids: Iterable[UUID]) -> bool:
-    """Return whether any of the jobs has saved something."""
+    """Return whether any of the jobs has saved a position, a step or a wait."""
     return _saved().exclude(_IS_INPUT).filter(job_id__in=job_ids).exists()

@@ -1,4 +1,4 @@
-"""What pages and commands show of one job, and of the few jobs about one subject."""
+"""The data that pages and commands show of one job, and of the jobs about one business object."""
 
 from __future__ import annotations
 
@@ -43,9 +43,9 @@ from backwave_django.store.tenant_jobs import foreign_jobs
 MAX_OUTCOMES = 100
 MAX_ACTIONS = 50
 MAX_EDGES = 50
-#: Jobs about one subject that are shown. The list of jobs has all of them.
+#: The maximum number of jobs that are shown about one subject. The list of jobs has all of them.
 MAX_ABOUT = 10
-#: Characters of a payload that a list reads.
+#: The longest payload that the list of jobs reads, in characters.
 SHORT_PAYLOAD = 4_000
 #: Columns that only some users may see.
 SENSITIVE_OUTCOME = ("message", "traceback", "log")
@@ -76,7 +76,7 @@ class Relative(NamedTuple):
 
 
 class JobDetail(NamedTuple):
-    """One job. ``attempts`` and ``actions`` are newest first and may be cut."""
+    """The data of a job's page. ``attempts`` and ``actions`` are the latest ones, newest first."""
 
     job: Job
     reasons: tuple[Reason, ...]
@@ -92,12 +92,12 @@ class JobDetail(NamedTuple):
 
     @property
     def headline(self) -> str:
-        """The one reason to read first."""
+        """The most important reason for the job's state."""
         return headline(self.reasons)
 
     @property
     def notable_attempts(self) -> tuple[AttemptDetail, ...]:
-        """The attempts, without those that only ended at a wait: the steps tell of these."""
+        """The attempts, except those that ended in a wait, because the steps show these."""
         if not any(step.is_wait for step in self.saved.steps):
             return self.attempts
         return tuple(each for each in self.attempts if each.outcome.kind != OutcomeKind.SNOOZED)
@@ -193,14 +193,14 @@ def _relatives(job_id: UUID, *, here: str, there: str) -> tuple[Relative, ...]:
 
 
 class JobAbout(NamedTuple):
-    """A job with the one reason to read first; there is none for a job that succeeded."""
+    """A job with the most important reason for its state. That is empty if the job succeeded."""
 
     job: Job
     reason: str
 
 
 def jobs_about(text: str, *, clock: datetime, pauses: bool = True) -> Sequence[JobAbout]:
-    """Return the jobs about a subject that have not ended, then those that ended last."""
+    """Return the latest jobs whose ``about`` is ``text``. Unfinished jobs come first."""
     jobs = of_tenant(Job.objects.using(get_config().database))
     jobs = jobs.filter(about=text).defer(*SENSITIVE_JOB)
     if (tenants := load_tenants()) and not tenants.private_schema() and tenants.has_own_rows(text):

@@ -47,16 +47,17 @@ from backwave_django.store.backends import database_of
 from backwave_django.store.claim.reservations import read_reservations
 from backwave_django.store.tenant_jobs import foreign_jobs
 
-#: Parents that are named before the rest is summed up.
+#: The maximum number of parents that the reasons name.
 MAX_PARENTS = 20
 #: The maximum number of running jobs that the reason for a full limit names.
 MAX_HOLDERS = 5
 
 
 class ClaimContext:
-    """A cache that reads each fact when it is first needed, once for all ``jobs``.
+    """A cache of the queues, limits and pumps that decide whether ``jobs`` can start.
 
-    Reasons say who paused a queue, and why, only if ``pauses``.
+    Each is read once, when it is first needed. Reasons say who paused a queue, and why, only if
+    ``pauses`` is true.
     """
 
     def __init__(self, jobs: Sequence[Job], *, clock: datetime, pauses: bool = True) -> None:
@@ -78,7 +79,7 @@ class ClaimContext:
 
     @cached_property
     def reservations(self) -> Mapping[str, Reservation]:
-        """The places that are reserved under the jobs' keys."""
+        """The reservations of free places under the jobs' limit keys, by key."""
         keys = [key for key, view in self.limits.items() if view.may_be_reserved]
         return read_reservations(default_store(), keys, now=self._clock)
 
@@ -95,19 +96,19 @@ class ClaimContext:
 
 
 def _holders(key: str) -> list[UUID]:
-    """Return jobs that run under a limit: one more than are named, if there are so many."""
+    """Return up to ``MAX_HOLDERS + 1`` jobs that are running under the limit of ``key``."""
     queue, leases = queue_of(key), Lease.objects.using(get_config().database)
     held = leases.filter(has_key(key)) if queue is None else leases.filter(queue=queue)
     return list(held.order_by("job_id").values_list("job_id", flat=True)[: MAX_HOLDERS + 1])
 
 
 def why(job: Job, *, clock: datetime, around: ClaimContext | None = None) -> tuple[Reason, ...]:
-    """Return the reasons, the decisive one first. ``clock`` is the database's time."""
+    """Return the reasons for a job's state, the decisive one first. ``clock`` is database time."""
     return (*iter_reasons(job, clock, around), *_explain_position(job, clock))
 
 
 def headline(reasons: Iterable[Reason]) -> str:
-    """Return the one reason to read first. Reasons after it are not evaluated."""
+    """Return the text of the first blocking reason, or of the first reason if none blocks."""
     first = ""
     for reason in reasons:
         if reason.blocks:
@@ -117,7 +118,7 @@ def headline(reasons: Iterable[Reason]) -> str:
 
 
 def iter_reasons(job: Job, clock: datetime, around: ClaimContext | None = None) -> Iterator[Reason]:
-    """Yield the reasons that decide the job's next step. Each one is read lazily."""
+    """Yield the reasons for a job's state. Each is read from the database only when needed."""
     state = JobState(job.state)
     if state in TERMINAL:
         yield from _explain_ended(job)
@@ -140,7 +141,7 @@ def iter_reasons(job: Job, clock: datetime, around: ClaimContext | None = None) 
 
 
 def _explain_position(job: Job, clock: datetime) -> Iterator[Reason]:
-    """Yield where the next attempt begins, if that is not the beginning."""
+    """Yield a note if the next attempt continues from a saved position."""
     at = saved_at(job.pk) if job.run and job.state != JobState.SUCCEEDED else None
     if at is None:
         return
@@ -212,7 +213,6 @@ def _cancelled_by_parents(job: Job) -> Iterator[Reason]:
 
 
 def _failed_parents(job: Job) -> Iterator[Reason]:
-    """Yield the parents because of which a job was cancelled."""
     using = get_config().database
     edges = Dependency.objects.using(using).filter(child_id=job.pk, mode=EdgeMode.ON_SUCCESS.value)
     not_failed = Job.objects.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE)
@@ -239,7 +239,7 @@ def _failed_parents(job: Job) -> Iterator[Reason]:
 
 
 def _explain_suspect(job: Job, clock: datetime) -> Iterator[Reason]:
-    """Yield what happened to the processes that ran the job. None of this blocks it."""
+    """Yield notes on lost or crashed processes that ran the job. They do not block it."""
     loss = _last_loss(job) if job.lost else None
     if loss is not None:
         text = _(
@@ -326,7 +326,7 @@ def _queue_reasons(name: str, clock: datetime, around: ClaimContext) -> Iterator
 
 
 def paused_text(queue: Queue, *, clock: datetime, details: bool = True) -> str:
-    """Return that the queue is paused, and until when. ``details`` adds by whom, when and why."""
+    """Return sentences on a pause and its end. ``details`` adds who paused it, when and why."""
     sentences = [_("Queue %(queue)s is paused.") % {"queue": queue.name}]
     if details and queue.paused_at is not None:
         words = {"who": queue.paused_by, "when": format_instant(queue.paused_at, now=clock)}
@@ -385,7 +385,7 @@ def _pump_reasons(job: Job, pumps: Sequence[PumpView]) -> Iterator[Reason]:
 
 
 def _is_found_by_name(wire_name: str) -> bool:
-    """Return whether pumps can run a type that they do not list: a task that they import."""
+    """Return whether a job type is a task that pumps import on demand, and so do not list."""
     try:
         return registry.resolve(wire_name) is not None
     except Exception:  # whatever its module raises, the page of its job still opens
@@ -393,7 +393,6 @@ def _is_found_by_name(wire_name: str) -> bool:
 
 
 def _unknown_type_advice(wire_name: str) -> str:
-    """Return what to do about a job type that no pump knows."""
     known = registry.declared(wire_name)
     if known is None or is_found(known.module):
         return remedies.unknown_type_remedy(wire_name)
@@ -405,7 +404,7 @@ def _unknown_type_advice(wire_name: str) -> str:
 
 
 def _explain_unblocked(job: Job, around: ClaimContext) -> Reason:
-    """Return why an unblocked job has not started: all slots are busy, or it is next."""
+    """Return why an unblocked job has not started: all slots are busy, or it awaits its turn."""
     serving = [view.pump for view in around.pumps if view.serves(job.queue)]
     slots = sum(pump.pool_size for pump in serving)
     running = sum(around.running.get(pump.pk, 0) for pump in serving)
@@ -432,7 +431,7 @@ def _must_be_alone(pump: Pump) -> bool:
 
 
 def _turns(job: Job, clock: datetime) -> Iterator[Reason]:
-    """Yield that other jobs may start first although they became due later."""
+    """Yield a note if the job has a share, because jobs of other shares may then overtake it."""
     if job.share and job.due_at <= clock:
         text = _("Share %(share)s takes turns with the other jobs in queue %(queue)s.")
         yield Reason("share", text % {"share": job.share, "queue": job.queue}, blocks=False)
@@ -469,7 +468,7 @@ def _explain_awaiting(job: Job) -> Iterator[Reason]:
 
 
 def _explain_line(job: Job, *, before: UUID) -> Iterator[Reason]:
-    """Yield the job before this one, then the first in line, which blocks all others."""
+    """Yield the previous job with the same unique key, and the first one, which blocks the rest."""
     text = _("The job is in line for the unique key %(key)s, behind job %(job)s.")
     yield Reason("line", text % {"key": job.unique_key, "job": before})
     in_line = Dependency.objects.filter(child_id=OuterRef("pk"), kind="line", settled=False)

@@ -1,4 +1,4 @@
-"""Jobs as handles and job functions read them: the record, the history and the ancestors."""
+"""Queries for job handles and job functions: the record, history and ancestors of a job."""
 
 import json
 from collections.abc import Sequence
@@ -80,7 +80,7 @@ def progress_of(job: Job, *, lease: Lease | None) -> JobProgress | None:
 
 
 def record_of(job: Job, *, lease: Lease | None = None) -> JobRecord:
-    """Return a row as a record. The ``lease`` knows the progress of a running job."""
+    """Return a job's row as a ``JobRecord``. A running job's progress comes from ``lease``."""
     return JobRecord(
         id=job.pk,
         wire_name=job.wire_name,
@@ -113,20 +113,20 @@ _MOST: Final = 2
 
 
 class DatabaseAncestors:
-    """Reads edges and jobs on Django's connection of the calling thread."""
+    """A reader of a job's parents and ancestors, on the calling thread's Django connection."""
 
     def parents(self, job_id: UUID) -> tuple[JobRecord, ...]:
-        """Return the jobs that this one waited for, in the order in which it named them."""
+        """Return the parents of a job, in the order in which its ``after=`` named them."""
         edges = Dependency.objects.using(get_config().database).filter(child_id=job_id, kind=None)
         return self.records(list(edges.order_by("id").values_list("parent_id", flat=True)))
 
     def records(self, job_ids: Sequence[UUID]) -> tuple[JobRecord, ...]:
-        """Return those of the jobs that exist, in the same order."""
+        """Return the records of the jobs that still exist, in the order of ``job_ids``."""
         found = _jobs().in_bulk(job_ids)
         return tuple(record_of(found[each]) for each in job_ids if each in found)
 
     def ancestor(self, job_id: UUID, wanted: UUID) -> JobRecord | None:
-        """Return the job ``wanted``, if this one waited for it, directly or through others."""
+        """Return the job ``wanted`` if it is an ancestor of ``job_id``; otherwise ``None``."""
         job = _ancestors(job_id).filter(pk=wanted).first()
         return None if job is None else record_of(job)
 

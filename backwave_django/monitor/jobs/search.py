@@ -1,7 +1,7 @@
-"""The conditions that SQL cannot decide: a text in the arguments or the error, and a message.
+"""The search for words in a job's arguments or error, and for an error message by its code.
 
-The database finds the jobs that may match, and Python decides with the secrets masked. A job with a
-masked argument is read whatever the text is, so that the time of a search reveals no secret either.
+The database finds the jobs that may match, and Python decides with the secrets masked. Every job
+with a masked argument is read in every search, so that the time of a search reveals no secret.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ _LOOSE: Final = {
 
 
 class Sieve:
-    """A filter for jobs that have all words of ``text`` or match ``named``, and have ``message``.
+    """A filter that finds jobs by a search text, by an error message, or by both.
 
-    ``message`` is a code from ``code_of``. Raises ``InvalidOption`` for a text or a code that no
-    job can have.
+    A job passes if it has all words of ``text`` or matches ``named``. ``message`` is a code from
+    ``code_of``. Raises ``InvalidOption`` for a text or a code that no job can have.
     """
 
     def __init__(self, *, text: str, message: str, named: Q | None) -> None:
@@ -99,7 +99,7 @@ class Sieve:
         return jobs.filter(is_long | Q(start__regex=_MASKED) | has_words | (self._named or Q()))
 
     def accepts(self, job: Any) -> bool:
-        """Return whether one of the candidates matches."""
+        """Return whether a job from ``candidates`` really matches."""
         if self._message and code_of(fold(job.said)) != self._message:
             return False
         if not self._text or job.is_named:
@@ -124,7 +124,7 @@ def _forms(text: str) -> set[str]:
 
 
 def _in_any_case(word: str) -> str:
-    """Return a pattern for every database. Some know the cases only of ASCII letters."""
+    """Return a case-insensitive pattern for a word, even on databases that fold only ASCII."""
 
     def cases(char: str) -> str:
         return re.escape(char) if char.isascii() else f"({char}|{char.lower()}|{char.upper()})"
@@ -172,7 +172,7 @@ def _pattern(text: str) -> str:
 
 
 def _id_start(text: str) -> str:
-    """Return the pattern of a UUID or hash that starts with ``text``. It may match nothing."""
+    """Return the pattern of a UUID or hash that starts with ``text``, or one that never matches."""
     return _LONG_ID + text if re.fullmatch(r"(?i)[0-9a-f]{8}[0-9a-f-]*", text) else "(?!)"
 
 

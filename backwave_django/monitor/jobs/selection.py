@@ -62,9 +62,9 @@ _CLAIM_KEYED: Final = ("queue", "limit_key", "priority", "due_at", "id")
 #: The columns that pagination needs, and those that users see.
 _READ: Final = (*_CLAIM_KEYED, "terminal_at", "wire_name", "state")
 _PID_DIGITS: Final = 10
-#: Jobs that one page of a list looks through for conditions that no index serves.
+#: The maximum number of jobs that one page scans for conditions that no index serves.
 REACH: Final = 20_000
-#: A list looks for a text or a message for so many seconds, in statements over so many jobs.
+#: How long a list searches for a text or a message, and how many jobs each statement reads.
 SEARCH_SECONDS: Final = 1.8
 SEARCH_STEP: Final = 5_000
 #: How far the clock that made an ID may be ahead of the database's.
@@ -74,7 +74,7 @@ _INDEXED: Final = frozenset({"about", "workflow", "schedule", "fingerprint"})
 
 
 def segments_of(state: JobState | None) -> Sequence[Segment]:
-    """Return the order of jobs in a state, or of all: one that an index has.
+    """Return the order in which an index lists the jobs of a state, or all jobs for ``None``.
 
     The conditions repeat those of the partial indexes exactly, because SQLite requires that.
     """
@@ -107,7 +107,7 @@ def _error(text: str) -> Q:
 
 
 def _pump(text: str) -> Q:
-    """Match jobs with an attempt on this host, or in this process of it: ``web-1:310``."""
+    """Match jobs with an attempt on a host (``web-1``), or in one process (``web-1:310``)."""
     host, _colon, pid = text.rpartition(":")
     is_process = host and pid.isdecimal() and len(pid) <= _PID_DIGITS
     named = Q(hostname=host, pid=int(pid)) if is_process else Q(hostname=text)
@@ -266,20 +266,20 @@ class JobConditions:
         self.sieve()
 
     def sieve(self) -> Sieve | None:
-        """Return the conditions that ``narrow_to`` leaves out, if there are any."""
+        """Return the filter for ``search`` and ``message``, or ``None`` if neither is given."""
         text, message = self.texts.get(SEARCH, ""), self.texts.get(MESSAGE, "")
         return Sieve(text=text, message=message, named=self.named) if text or message else None
 
     @property
     def state(self) -> JobState | None:
-        """The state that was asked for, if one was."""
+        """The state that the conditions select, or ``None`` for all states."""
         text = self.texts.get(STATE)
         if text:
             return state_of(text)
         return JobState.SCHEDULED if TIMING in self.texts else None
 
     def narrow_to(self, state: JobState | None) -> Q:
-        """Return the conditions that SQL decides, on jobs in a state or in any. See ``sieve``."""
+        """Return the SQL conditions, for ``state`` or any state. ``sieve`` applies the rest."""
         condition = Q() if state is None else Q(state=state.value)
         for name, read in _READERS.items():
             if text := self.texts.get(name):
@@ -295,9 +295,10 @@ class JobConditions:
         return condition
 
     def searched(self, *, by_name: bool = False) -> Q | None:
-        """Return the jobs that a list has to look through; ``None`` if an index finds the matches.
+        """Return the condition for the jobs that a list must scan, or ``None`` if it needs no scan.
 
-        ``by_name`` is true if the list is also narrowed to some job types.
+        A list needs no scan if an index finds its matches. ``by_name`` is true if a search term
+        also narrows the list to some job types.
         """
         state = self.state
         if _INDEXED & {*self.texts} or state in {JobState.LEASED, JobState.AWAITING}:
@@ -322,7 +323,7 @@ class JobConditions:
 
 
 def ended_by(job_ids: Sequence[UUID], at: datetime) -> Iterator[UUID]:
-    """Yield those of the jobs that had ended at an instant and have not been requeued since."""
+    """Yield the jobs among ``job_ids`` that had ended by ``at``, and were not requeued since."""
     jobs = Job.objects.using(get_config().database).filter(terminal_at__lte=at)
     for start in range(0, len(job_ids), bounds.MAX_BATCH):
         batch = job_ids[start : start + bounds.MAX_BATCH]
@@ -343,10 +344,11 @@ class Kind(NamedTuple):
 
 
 class Selection:
-    """The jobs of a filter that are in one of some states, as of its instant.
+    """The jobs that meet the conditions ``wanted`` and are in one of ``states``.
 
-    ``jobs`` are those that the user may see, by default all of the tenant. Jobs that were enqueued
-    or ended after the filter's instant are left out, so the selection does not grow meanwhile.
+    ``jobs`` limits them to the rows that the user may see, by default those of the current tenant.
+    Jobs that were enqueued or ended after ``wanted.now`` are left out, so that the selection does
+    not grow during an action.
     """
 
     def __init__(
@@ -371,10 +373,11 @@ class Selection:
     def survey(
         self, *, count: int, samples: int, is_timed: bool = False, messages: bool = False
     ) -> tuple[Counter[Kind], list[Job]]:
-        """Return how many jobs of each kind there are, up to ``count``, and ``samples`` jobs.
+        """Return the counts of up to ``count`` jobs by ``Kind``, and the first ``samples`` jobs.
 
-        This takes a constant number of statements, except in a search for a text. A search that
-        ``is_timed`` and is too slow raises ``StatementTimeout``. ``messages`` reads messages.
+        This takes a constant number of statements, except in a search for a text. With
+        ``is_timed``, a slow search raises ``StatementTimeout``. Kinds have their error message only
+        with ``messages``.
         """
         kinds: Counter[Kind] = Counter()
         jobs: list[Job] = []
@@ -402,9 +405,9 @@ class Selection:
         return kinds, jobs
 
     def ids(self) -> Iterator[UUID]:
-        """Yield the jobs, read in bounded steps as they are asked for; parents come first.
+        """Yield the IDs of the jobs, parents first. They are read lazily, in batches.
 
-        The jobs of a step may be changed before the next step is read.
+        The caller may change the jobs of one batch before the next batch is read.
         """
         for part in self._parts:
             steps = [self._sifted(*part)] if self._sieve else walk(*part, size=bounds.MAX_BATCH)
@@ -414,7 +417,7 @@ class Selection:
     def _sifted(
         self, rows: QuerySet[Job], segment: Segment, *, until: float = inf, **flags: Q
     ) -> Iterator[Job]:
-        """Yield the jobs that the sieve accepts. Raises ``StatementTimeout`` after ``until``."""
+        """Yield the jobs that match the search. Raises ``StatementTimeout`` after ``until``."""
         assert self._sieve is not None
         candidates = self._sieve.candidates(rows).annotate(**flags)
         how: Any = {"among": rows, "reach": SEARCH_STEP, "size": bounds.MAX_BATCH}

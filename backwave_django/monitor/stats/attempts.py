@@ -36,9 +36,9 @@ def attempts_since(at: datetime) -> Mapping[str, int]:
 
 
 class Runs:
-    """The attempts that ended in a period that began ``at``.
+    """The counts and durations of the attempts that ended in the period that began ``at``.
 
-    ``waits`` and ``runs`` have a count for each step of ``core.lifecycle.attempt_counts``.
+    ``waits`` and ``runs`` are histograms, with the buckets of ``core.lifecycle.attempt_counts``.
     """
 
     def __init__(self, at: datetime) -> None:
@@ -50,7 +50,7 @@ class Runs:
         self._run_seconds: defaultdict[int, float] = defaultdict(float)
 
     def add(self, part: _Part) -> None:
-        """Count more attempts."""
+        """Add the attempts of one row of the query to the totals."""
         self.number += part.number
         self.succeeded += part.succeeded
         self.failed += part.failed
@@ -60,11 +60,11 @@ class Runs:
         self._run_seconds[part.run_step] += part.ran
 
     def waited(self, share: float) -> timedelta | None:
-        """Return how long this share of them waited at most, from when their jobs were due."""
+        """Return a percentile of the time from due to start. ``share`` is 0.5 for the median."""
         return _length(percentile(self.waits, share, self._wait_seconds))
 
     def ran(self, share: float) -> timedelta | None:
-        """Return how long this share of them ran at most."""
+        """Return a percentile of the run time. ``share`` is 0.5 for the median."""
         return _length(percentile(self.runs, share, self._run_seconds))
 
 
@@ -73,7 +73,7 @@ def _length(seconds: float | None) -> timedelta | None:
 
 
 class Span(NamedTuple):
-    """A time up to now, divided into periods. ``key`` names it in URLs."""
+    """A time range that ends now, as ``steps`` periods of ``step``. ``key`` names it in URLs."""
 
     key: str
     label: object
@@ -88,7 +88,7 @@ SPANS: Final = {span.key: span for span in (HOUR, DAY, WEEK)}
 
 
 class History(NamedTuple):
-    """The attempts of a span: in all, and in each period by the user's clock, newest first."""
+    """The attempts of a time span, in total and by period, newest first. Periods use local time."""
 
     span: Span
     total: Runs
@@ -103,7 +103,7 @@ class History(NamedTuple):
 
 
 class _Part(NamedTuple):
-    """Attempts of one period, or of all if ``age`` is -1. A step of -1 was not read."""
+    """The sums of one period, or of the whole span if ``age`` is -1. A step of -1 was not read."""
 
     name: str
     age: int
@@ -157,9 +157,9 @@ def history(span: Span, *, clock: datetime, queue: str = "", wire_name: str = ""
 def histories(
     span: Span, *, clock: datetime, by: Literal["queue", "wire_name"]
 ) -> Mapping[str, History]:
-    """Return the attempts of each queue or job type. Only their totals have waits and durations.
+    """Return the history of each queue or job type. Only the totals have waits and durations.
 
-    Any other name has an empty history.
+    The mapping returns an empty history for any other name.
     """
     return _read(_BY[by], span, clock, {"queue": "", "type": ""})
 
@@ -196,9 +196,9 @@ class TypeView(NamedTuple):
 
 
 def type_views(*, clock: datetime, span: Span = DAY) -> Sequence[TypeView]:
-    """Return the job types that ran in a span or that this process knows.
+    """Return the job types that ran in ``span`` or that this process knows.
 
-    Those with the most failures come first, then those that ran most often.
+    Types with the most failures come first, then the types that ran most often.
     """
     found = histories(span, clock=clock, by="wire_name")
     names = sorted({*found, *(each.wire_name for each in registry.all())})

@@ -57,9 +57,9 @@ def _count(rows: str) -> str:
     return f"(SELECT count(*) FROM ({rows} LIMIT {CAP + 1}) AS counted)"  # noqa: S608 - constants
 
 
-# A partial index serves a condition only if the statement repeats the index's own: hence the two
-# halves, with and without a limit key. Jobs that await are found by their open edges, which are
-# as few as they are: nothing indexes their state.
+# A statement can use a partial index only if it repeats the index's condition. So scheduled jobs
+# are counted in two halves, with and without a limit key. Jobs that wait for parents are found by
+# their open edges, because no index has their state.
 _HALVES: Final = ("limit_key IS NULL", "limit_key IS NOT NULL")
 _SCHEDULED: Final = "SELECT due_at FROM {job} WHERE state = 'scheduled' AND "
 _LIVE: Final = {
@@ -79,7 +79,7 @@ _STATES: Final = Statement(
 
 
 def _of_queue(than: str) -> tuple[str, str]:
-    """Return the scheduled jobs of a queue that are due before or after now, half by half."""
+    """Return SQL for a queue's jobs due before or after now: without, and with a limit key."""
     first, second = (
         f"{_SCHEDULED}{half} AND queue = s.value AND due_at {than} %(now)s" for half in _HALVES
     )
@@ -137,7 +137,7 @@ def timing_counts(*, now: datetime) -> dict[str, Capped]:
 
 
 class TypeCount(NamedTuple):
-    """Jobs of one type in one state."""
+    """The number of jobs of one type in one state."""
 
     state: str
     wire_name: str
@@ -161,7 +161,7 @@ _TYPES: Final = Statement(
 
 
 def type_counts() -> list[TypeCount]:
-    """Return waiting, running and dead-lettered jobs by type. Add up rows of the same kind."""
+    """Count scheduled, running and dead-lettered jobs by type. A type and state may come twice."""
     return default_store().executor.fetch(_TYPES, {})
 
 
@@ -172,7 +172,7 @@ def job_counts() -> dict[JobState, Capped]:
 
 
 def lane_counts(queues: Sequence[str], *, now: datetime) -> Mapping[str, LaneCounts]:
-    """Return the unfinished jobs of each of ``queues``, in one statement."""
+    """Return the counts of due, later and running jobs in each of ``queues``, in one statement."""
     if not queues:
         return {}
     lanes = default_store().executor.fetch(_LANES, {"queues": list(queues), "now": now})

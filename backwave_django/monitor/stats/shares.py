@@ -10,14 +10,14 @@ from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import SkipScan, for_each
 
-#: Places of a queue that are looked at: its shares, each at each limit key and priority.
+#: The maximum number of places that are read in a queue. A place is a share, key and priority.
 _MAX_PLACES: Final = 200
-#: Shares that are shown, of all queues.
+#: The maximum number of shares that are shown, for all queues together.
 _MAX_SHOWN: Final = 50
 
 
 class WaitingShare(NamedTuple):
-    """A share of one queue. ``due_at`` is that of the job which has been due for longest."""
+    """A share that has due jobs in one queue. ``due_at`` is the due time of its oldest job."""
 
     queue: str
     share: str
@@ -99,9 +99,9 @@ GROUP BY f.queue, f.share ORDER BY min(f.due_at), f.queue, f.share LIMIT %(most)
 
 
 def waiting_shares(queues: Sequence[str], *, now: datetime) -> Sequence[WaitingShare]:
-    """Return the shares of ``queues`` with due jobs, those that have waited longest first.
+    """Return the shares of ``queues`` that have due jobs, the longest waiting first.
 
-    In a queue with hundreds of shares, only the first of them are looked at.
+    In a queue with hundreds of shares, only the first ones by name are read.
     """
     parameters = {"queues": list(queues), "now": now, "places": _MAX_PLACES, "most": _MAX_SHOWN}
     return default_store().executor.fetch(_WAITING, parameters) if queues else []
