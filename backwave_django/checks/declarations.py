@@ -43,8 +43,11 @@ def check_slips() -> Messages:
     """Warn about declarations that are valid, but probably do not do what they seem to."""
     for each in registry.all():
         for text, hint in _slips(each):
-            message = f"Job type {each.wire_name!r} may not do what you mean: it {text}"
-            yield checks.Warning(message, hint=hint, id="backwave.W077")
+            yield checks.Warning(
+                f"Job type {each.wire_name!r} may not do what you mean: it {text}",
+                hint=hint,
+                id="backwave.W077",
+            )
 
 
 def _slips(job_type: AnyJobType) -> Iterator[tuple[str, str]]:
