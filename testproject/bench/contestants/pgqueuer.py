@@ -99,7 +99,8 @@ async def _serve(slots: int) -> None:
     async with queuer() as pgq:
         for name in ASYNC_BODIES:
             pgq.entrypoint(name)(_run)
-        await pgq.run(max_concurrent_tasks=slots)
+        # pgqueuer needs room for two batches, and its default batch is 10.
+        await pgq.run(max_concurrent_tasks=slots, batch_size=max(1, min(10, slots // 2)))
 
 
 def main() -> None:

@@ -79,7 +79,9 @@ class Command(BaseCommand):
         parser.add_argument("--repeat", type=int, default=9, help="rounds (default: 9)")
         parser.add_argument("--jobs", type=int, default=2_000, help="jobs a round (default: 2000)")
         parser.add_argument("--slots", type=int, default=20, help="POOL_SIZE (default: 20)")
-        parser.add_argument("--pumps", type=int, default=1, help="PUMPS of ours (default: 1)")
+        parser.add_argument(
+            "--pumps", type=int, default=1, help="PUMPS; peers get as many slots (default: 1)"
+        )
         parser.add_argument(
             "--processes", type=int, default=1, help="worker processes (default: 1)"
         )
@@ -120,13 +122,16 @@ class Command(BaseCommand):
     ) -> list[list[dict[str, Any]]]:
         """Return the lines of each contestant. Its process stays up for all rounds."""
         command = [sys.executable, "-m", "testproject.bench.one", workload]
-        for option in ("jobs", "slots", "processes", "rows"):
+        for option in ("jobs", "processes", "rows"):
             command += [f"--{option}", str(options[option])]
         if options["explain"]:
             command.append("--explain")
         lines: dict[str, list[dict[str, Any]]] = {name: [] for name in environments}
         with ExitStack() as stack:
-            processes = {name: _start(stack, command, each) for name, each in environments.items()}
+            processes = {
+                name: _start(stack, [*command, "--slots", each["BENCH_SLOTS"]], each)
+                for name, each in environments.items()
+            }
             for repeat in range(-1 if workload in _WARMED else 0, options["repeat"]):
                 for name, process in processes.items():
                     line = _round(process, name, workload, plans_to=options["explain"])
@@ -194,11 +199,13 @@ def _environments(
     found: dict[str, dict[str, str]] = {}
     for name in contestants:
         slug = name.replace("-", "_")
+        # A peer has no pumps, so it gets as many slots as all of ours have together.
+        slots = options["slots"] * (1 if name.endswith("backwave") else options["pumps"])
         found[name] = {
             **os.environ,
             "BENCH_CONTESTANT": name,
             "BENCH_LEDGER": str(Path(ledgers) / f"{slug}.ledger"),
-            "BENCH_SLOTS": str(options["slots"]),
+            "BENCH_SLOTS": str(slots),
             "BENCH_PUMPS": str(options["pumps"]),
             "BENCH_CONNECTIONS": options["connections"].replace("pool", "fresh"),
             "BENCH_CONN_MAX_AGE": str(options["conn_max_age"]),
