@@ -166,16 +166,14 @@ class _Announcement:
 
     def __init__(self, session: Session, hints: list[Hint]) -> None:
         self._session = session
-        self.hints = hints
+        self.hints = Counter(hints)
 
     def __call__(self) -> None:
-        hints = self.hints
-        if len(hints) > 1:
-            # Other processes get only the first hint of a queue, so each counts all of its jobs.
-            jobs = Counter(hint.queue for hint in hints)
-            hints = [
-                one._replace(jobs=max(one.jobs, jobs[one.queue])) for one in dict.fromkeys(hints)
-            ]
+        # Other processes get only the first hint of a queue, so each counts all of its jobs.
+        jobs: Counter[str | None] = Counter()
+        for hint, count in self.hints.items():
+            jobs[hint.queue] += count
+        hints = [one._replace(jobs=max(one.jobs, jobs[one.queue])) for one in self.hints]
         _broadcast(self._session, hints)
 
 
@@ -183,7 +181,7 @@ def _send_on_commit(session: Session, hints: list[Hint]) -> None:
     """Send ``hints`` at the commit, each once, however many jobs the transaction enqueues."""
     waiting = session.executor.last_commit_callback()
     if isinstance(waiting, _Announcement):
-        waiting.hints += hints
+        waiting.hints.update(hints)
     else:
         session.executor.on_commit(_Announcement(session, hints))
 

@@ -12,6 +12,7 @@ from uuid import UUID
 from django.db import connections
 from django.db.utils import Error as DatabaseError
 
+from backwave_django.conf import get_config
 from backwave_django.core.durations import stored_duration
 from backwave_django.core.errors import StoreError
 from backwave_django.core.lifecycle.leases import DIED
@@ -22,6 +23,7 @@ from backwave_django.pumps.identity import is_gone, this_process
 from backwave_django.store.opening import default_store
 from backwave_django.store.upkeep.due import find_due_sweeps
 from backwave_django.store.upkeep.hosts import (
+    HostPump,
     has_expired_leases,
     held_by,
     pumps_of_host,
@@ -33,18 +35,19 @@ logger = SafeLogger("backwave.pump")
 
 def dead_pumps(*, using: str, gone: Callable[[int], bool] = is_gone) -> tuple[UUID, ...]:
     """Return this host's pumps that never stopped, and for whose pid ``gone`` returns true."""
-    here = this_process()
-    found = pumps_of_host(using=using, boot_id=here.boot_id, pid_namespace=here.pid_namespace)
-    return tuple(pump.id for pump in found if gone(pump.pid))
+    return tuple(pump.id for pump in _pumps_here(using) if gone(pump.pid))
 
 
 def dead_processes(*, using: str) -> set[int]:
     """Return the pids of this host's dead pumps, or none if the database does not answer."""
-    here = this_process()
     with suppress(DatabaseError):
-        found = pumps_of_host(using=using, boot_id=here.boot_id, pid_namespace=here.pid_namespace)
-        return {pump.pid for pump in found if is_gone(pump.pid)}
+        return {pump.pid for pump in _pumps_here(using) if is_gone(pump.pid)}
     return set()
+
+
+def _pumps_here(using: str) -> tuple[HostPump, ...]:
+    here = this_process()
+    return pumps_of_host(using=using, boot_id=here.boot_id, pid_namespace=here.pid_namespace)
 
 
 def has_lost_jobs(*, using: str, dead: Collection[UUID]) -> bool:
@@ -81,8 +84,10 @@ def recover_jobs(pid: int, *, using: str) -> None:
 def _was_ordered(pumps: Collection[UUID], *, using: str, now: datetime) -> bool:
     """Return whether these pumps had jobs, and all of them were cancelled or had timed out."""
     timeouts, jobs = registry.timeouts(), held_by(pumps, using=using)
-    for wire_name, own_seconds, began_at, is_cancelled in jobs:
-        timeout = timeouts.get(wire_name) if own_seconds is None else stored_duration(own_seconds)
+    of_groups = {name: group.timeout for name, group in get_config().groups.items()}
+    for wire_name, own_seconds, began_at, is_cancelled, group in jobs:
+        declared = timeouts.get(wire_name, of_groups.get(group))
+        timeout = declared if own_seconds is None else stored_duration(own_seconds)
         if not is_cancelled and (timeout is None or now - began_at < timeout):
             return False
     return bool(jobs)

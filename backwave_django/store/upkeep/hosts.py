@@ -5,6 +5,8 @@ from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from django.db.models import OuterRef, Subquery
+
 from backwave_django.models import Lease, Pump
 
 
@@ -34,11 +36,12 @@ def has_expired_leases(*, using: str, besides: Collection[UUID], now: datetime) 
     return leases.exclude(pump_id__in=besides).exists()
 
 
-def held_by(pumps: Collection[UUID], *, using: str) -> list[tuple[str, Any, datetime, bool]]:
-    """Return the wire name, own timeout, start and stop request of each job that ``pumps`` run."""
+def held_by(pumps: Collection[UUID], *, using: str) -> list[tuple[Any, ...]]:
+    """Return the wire name, own timeout, start, stop request and group of each job of ``pumps``."""
+    group = Subquery(Pump.objects.filter(id=OuterRef("pump_id")).values("group"))
     leases = Lease.objects.using(using).filter(pump_id__in=pumps)
     columns = ("job__wire_name", "job__own_timeout_seconds", "acquired_at", "cancel_requested")
-    return list(leases.values_list(*columns))
+    return list(leases.values_list(*columns, group))
 
 
 def renew_leases_of(pumps: Collection[UUID], *, until: datetime, using: str, now: datetime) -> bool:
