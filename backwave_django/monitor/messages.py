@@ -56,8 +56,11 @@ _NOUN: Final = re.compile(
         | said | says | got | gave | sent | returns | reply | with | was | is | an? | rc
         | server | upstream | gateway | proxy ) \b) [^\W\d]+ (?:\ |=) $"""
 )
-#: The text after a status code, as in "503 Service Unavailable" or "550 5.1.1".
-_STATUS_TEXT: Final = re.compile(r" (?:[A-Z][a-z]|[45]\.\d\.|error|response|status)")
+#: The text after a status code, as in "503 Service Unavailable", "550 5.1.1" or "Stripe 503".
+#: In doubt a number is a status, because one requeue would otherwise cover two causes.
+_STATUS_TEXT: Final = re.compile(
+    r" (?:[A-Z][a-z]|[45]\.\d\.|error|response|status|from|on |for |-|\()|(?<!=\d{3})(?:[:,]|\.?$)"
+)
 
 #: The lines of a traceback with its exceptions, their messages and their notes.
 _RAISED: Final = re.compile(
