@@ -115,10 +115,10 @@ def test_page_reads_as_much_for_many_jobs_as_for_a_few(supporter, order):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_jobs_of_an_order_are_found_by_an_index_among_all_others(order):
+def test_jobs_of_an_order_are_found_by_an_index_among_all_others(order, request):
     Job.objects.bulk_create(JobFactory.build_batch(1_000, state="succeeded"))
     about(order)
-    analyze()
+    analyze(request)
     with CaptureQueriesContext(connection) as captured:
         assert len(monitor.jobs_about(f"shop.order:{order.pk}", clock=timezone.now())) == 1
     explain = "EXPLAIN QUERY PLAN" if connection.vendor == "sqlite" else "EXPLAIN"

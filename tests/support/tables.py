@@ -24,7 +24,15 @@ def without_jobs_table():
     )
 
 
-def analyze():
-    """Give the planner statistics. On MySQL, this commits."""
+def analyze(request):
+    """Give the planner statistics, which SQLite forgets after the test. On MySQL, this commits."""
+    if connection.vendor == "sqlite":
+        request.addfinalizer(_forget_statistics)
     with connection.cursor() as cursor:
         cursor.execute("ANALYZE TABLE backwave_job" if connection.vendor == "mysql" else "ANALYZE")
+
+
+def _forget_statistics():
+    with connection.cursor() as cursor:
+        cursor.execute("DELETE FROM sqlite_stat1")
+        cursor.execute("ANALYZE sqlite_master")  # The connection reads the statistics again.

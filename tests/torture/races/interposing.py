@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import Any, cast
 
 from backwave_django.core.store_settings import StoreSettings
-from backwave_django.store.sql.executor import Executor, Query, Row
+from backwave_django.store.sql.executor import Executor, Query
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.store import DatabaseStore
 
@@ -60,7 +60,7 @@ class Interposed:
         if self._after:
             act()
 
-    def fetch(self, statement: Statement[Any], parameters: Mapping[str, object]) -> list[Row]:
+    def fetch(self, statement: Statement[Any], parameters: Mapping[str, object]) -> list[Any]:
         with self._at(statement):
             return self._inner.fetch(statement, parameters)
 
