@@ -89,7 +89,15 @@ def state_label(state: str) -> str:
 
 def cause_label(cause: str | None) -> str:
     """Return the label of a cause, or the stored value if this release does not know it."""
-    return str(CAUSE_LABELS.get(cause, cause)) if cause else ""
+    return str(CAUSE_LABELS.get(_current_name(cause), cause or ""))
+
+
+def _current_name(cause: str | None) -> str:
+    """Return today's name of a stored cause, because earlier releases stored other names."""
+    try:
+        return Cause(cause or "")
+    except ValueError:
+        return ""
 
 
 def describe_ending(job: Job, last: Outcome | None) -> str:
@@ -104,9 +112,10 @@ def describe_ending(job: Job, last: Outcome | None) -> str:
         "crashed": job.crashed,
         "lost": job.lost,
     }
-    if job.cause in _ENDINGS:
-        text = str(_ENDINGS[job.cause])
-    elif job.cause in {Cause.FAILED, Cause.TIMED_OUT}:
+    cause = _current_name(job.cause)
+    if cause in _ENDINGS:
+        text = str(_ENDINGS[cause])
+    elif cause in {Cause.FAILED, Cause.TIMED_OUT}:
         text = ngettext(
             "The job is %(state)s after %(spent)d attempt: %(cause)s.",
             "The job is %(state)s after %(spent)d attempts: %(cause)s.",
@@ -115,7 +124,7 @@ def describe_ending(job: Job, last: Outcome | None) -> str:
     else:
         text = _("The job is %(state)s: %(cause)s.")
     sentence = text % words
-    if words["error"] and job.cause != Cause.CRASHED:
+    if words["error"] and cause != Cause.CRASHED:
         sentence = f"{sentence} {_('The last attempt raised %(error)s.') % words}"
     return sentence
 
