@@ -26,6 +26,8 @@ if TYPE_CHECKING or django.VERSION >= (6, 0):
         TaskResult,
         TaskResultStatus,
     )
+    from django.tasks.exceptions import TaskResultDoesNotExist
+    from django.tasks.signals import task_enqueued, task_finished, task_started
     from django.utils.json import normalize_json
 else:
     try:
@@ -38,6 +40,8 @@ else:
             TaskResult,
             TaskResultStatus,
         )
+        from django_tasks.exceptions import TaskResultDoesNotExist
+        from django_tasks.signals import task_enqueued, task_finished, task_started
         from django_tasks.utils import normalize_json
     except ModuleNotFoundError as error:
         raise ImportError(
@@ -54,10 +58,14 @@ __all__ = [
     "TaskContext",
     "TaskError",
     "TaskResult",
+    "TaskResultDoesNotExist",
     "TaskResultStatus",
     "framework_of_backend",
     "framework_of_task",
     "normalize_json",
+    "task_enqueued",
+    "task_finished",
+    "task_started",
 ]
 
 _BACKPORT: Final = "django_tasks"
