@@ -56,11 +56,9 @@ _NOUN: Final = re.compile(
         | said | says | got | gave | sent | returns | reply | with | was | is | an? | rc
         | server | upstream | gateway | proxy ) \b) [^\W\d]+ (?:\ |=) $"""
 )
-#: The text after a status code, as in "503 Service Unavailable", "550 5.1.1" or "Stripe 503".
-#: In doubt a number is a status, because one requeue would otherwise cover two causes.
-_STATUS_TEXT: Final = re.compile(
-    r" (?:[A-Z][a-z]|[45]\.\d\.|error|response|status|from|on |for |-|\()|(?<!=\d{3})(?:[:,]|\.?$)"
-)
+#: What else an ID needs: a verb after it, or "=" before it. In doubt a number is a status, because
+#: one requeue would otherwise cover two causes.
+_AFTER_ID: Final = re.compile(r" (?:is|was|has|had|does|did|could|cannot)\b|(?<==\d{3})")
 
 #: The lines of a traceback with its exceptions, their messages and their notes.
 _RAISED: Final = re.compile(
@@ -76,9 +74,7 @@ def raised_in(traceback: str | None) -> list[str]:
 def _fold_part(part: re.Match[str]) -> str:
     """Return a code or a name as it is, and "…" for a value that differs from job to job."""
     text, (start, end) = part.string, part.span()
-    is_id = (
-        part["status"] and _NOUN.search(text[:start][-40:]) and not _STATUS_TEXT.match(text, end)
-    )
+    is_id = part["status"] and _NOUN.search(text[:start][-40:]) and _AFTER_ID.match(text, end)
     return part["code"] if part["code"] and not is_id else f"{part['noun'] or ''}…"
 
 

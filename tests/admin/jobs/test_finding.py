@@ -55,6 +55,7 @@ def outage():
         ("the provider said {}", (404, 429, 503), 3),
         ("Shipment {} is lost", (404, 503, 77, 15034), 1),
         ("Stripe {}", (401, 503), 2),
+        ("Stripe {} while charging", (401, 503), 2),
         ("Mailgun {}: rejected", (401, 503), 2),
         ("Mailgun {} on send", (401, 503), 2),
         ("no parcel={}", (404, 503, 77), 1),
