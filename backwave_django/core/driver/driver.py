@@ -81,6 +81,11 @@ class Driver:
         return not (self._claiming.open or self.draining)
 
     @property
+    def resting(self) -> bool:
+        """Whether the pump leaves new jobs to other pumps at first; see ``pacing.Resting``."""
+        return bool(self._pacing.resting)
+
+    @property
     def unrecorded(self) -> tuple[UUID, ...]:
         """The IDs of the jobs whose outcomes the store has not confirmed yet."""
         return tuple(outcome.job_id for outcome in self._held.outcomes())

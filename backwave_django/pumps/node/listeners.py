@@ -34,6 +34,9 @@ WATCH_SECONDS: Final = 0.05
 SILENCE_SECONDS: Final = 60.0
 #: How long a notification from this process to itself may take. It usually takes 1 ms.
 PROBE_SECONDS: Final = 5.0
+#: How long a process whose pumps all rest leaves a notification unread. Each listener wakes for
+#: each job, and would otherwise take the machine's cores from the pump that claims the job.
+REST_SECONDS: Final = 0.01
 #: After a network outage, TCP retries slowly, which delays new notifications. So a listener
 #: reconnects early.
 _FAST_KEEPALIVES: Final = {
@@ -46,8 +49,16 @@ _FAST_KEEPALIVES: Final = {
 class PostgresListener:
     """One LISTEN connection: never in a transaction, never pooled, never shared with jobs."""
 
-    def __init__(self, *, using: str, direct: str | None = None, url: str | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        using: str,
+        direct: str | None = None,
+        url: str | None = None,
+        is_resting: Callable[[], bool] = lambda: False,
+    ) -> None:
         self._url = url
+        self._is_resting = is_resting
         self._using = using
         #: The alias to listen on: the same database, without a pooler in between.
         self._direct = direct or using
@@ -102,6 +113,8 @@ class PostgresListener:
             while not self._closed.is_set():
                 if not selector.select(SILENCE_SECONDS if self._is_checked else PROBE_SECONDS):
                     self._on_silence(connection)
+                if self._is_resting():
+                    self._closed.wait(REST_SECONDS)
                 for payload in self._receive(connection, encoding):
                     self._is_checked = True
                     if not is_probe(payload):

@@ -29,7 +29,7 @@ _JOIN_SECONDS: Final = 2.0
 @contextmanager
 def forwarding_hints(config: Config, pumps: Sequence[Pump]) -> Iterator[None]:
     """Put wake-up notifications into the inboxes of the right ``pumps`` while the block runs."""
-    tell, listener = partial(_forward, pumps), _listener(config)
+    tell, listener = partial(_forward, pumps), _listener(config, pumps)
     with ExitStack() as stack:
         if listener is not None:
             thread = Thread(
@@ -65,7 +65,7 @@ def _listen(listener: FileWatch | PostgresListener, tell: Callable[[Hint], None]
         connections.close_all()
 
 
-def _listener(config: Config) -> FileWatch | PostgresListener | None:
+def _listener(config: Config, pumps: Sequence[Pump]) -> FileWatch | PostgresListener | None:
     database = database_of(config.database)
     if database.notify is None:
         return FileWatch.of(using=config.database) if database.has_one_writer else None
@@ -75,4 +75,5 @@ def _listener(config: Config) -> FileWatch | PostgresListener | None:
         using=config.database,
         direct=config.direct_database,
         url=None if config.direct_database else config.direct_url,
+        is_resting=lambda: all(pump.driver is not None and pump.driver.resting for pump in pumps),
     )

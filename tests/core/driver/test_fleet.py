@@ -74,6 +74,8 @@ def test_forty_pumps_poll_no_more_for_a_job_than_one():
     forty.stream(8)
     assert forty.stream(20) < one.stream(20) + 1
     assert set(forty.waits) == {0}
+    assert [each for each in forty.drivers if not each.resting] == [forty.winners[-1]]
+    assert not one.drivers[0].resting
 
 
 @pytest.mark.parametrize("size", [2, 8, 40])

@@ -3,9 +3,11 @@
 import threading
 
 import pytest
+from django.db import connection
 from django.db.backends.signals import connection_created
 
 from backwave_django.pumps.node import listeners
+from backwave_django.store.hints import CHANNEL, Hint, encode
 from tests.pumps.pump.test_pump import note
 from tests.pumps.running import RunningNode
 from tests.support.factories import JobFactory
@@ -31,6 +33,23 @@ def test_pump_polls_once_its_process_listens(monkeypatch):
         job = JobFactory.create(wire_name=note.wire_name, payload='{"args":[2],"kwargs":{}}')
         enqueued.set()
         until(lambda: job.refresh_from_db() or job.state == "succeeded", seconds=20)
+
+
+@pytest.mark.vendor("postgresql")
+def test_listener_of_resting_pumps_loses_no_notification():
+    listener, heard = listeners.PostgresListener(using="default", is_resting=lambda: True), []
+    sent = [*(Hint(f"queue-{number}") for number in range(50)), Hint(None, cancel=True)]
+    thread = threading.Thread(target=listener.run, args=(heard.append,))
+    thread.start()
+    try:
+        until(lambda: heard)
+        with connection.cursor() as cursor:
+            for hint in sent:
+                cursor.execute("SELECT pg_notify(%s, %s)", [CHANNEL, encode(hint)])
+        until(lambda: heard[1:] == sent)
+    finally:
+        listener.close()
+        thread.join()
 
 
 @pytest.mark.vendor("postgresql")
