@@ -1,7 +1,8 @@
 """The version of a build, which rises with each commit so that ``pip install -U`` takes new code.
 
-A version is the last numbered release, the time of the commit in UTC, and the commit:
-``0.1.0.post20261226122650+g341cac7``. Tags play no part, because forks and mirrors lack them.
+The commit with the title "Release 1.2.3" has the version ``1.2.3``. A later commit adds its time in
+UTC and its hash: ``1.2.3.post20270105093000+g341cac7``. Tags play no part, because forks and
+mirrors lack them.
 A source distribution carries its version, so the build backend does not ask this file again.
 """
 
@@ -13,7 +14,7 @@ from pathlib import Path
 
 RELEASE = "0.1.0"
 #: ``git archive`` fills this in, as ``.gitattributes`` tells it to.
-ARCHIVED = "$Format:%ct %H$"
+ARCHIVED = "$Format:%ct %H %f$"
 ROOT = Path(__file__).resolve().parent
 
 
@@ -24,6 +25,8 @@ def version() -> str:
     commits = _history() or ([] if ARCHIVED.startswith("$") else [ARCHIVED])
     if not commits:
         return f"{RELEASE}+copy.{_digest()}"
+    if commits[0].split()[2:] == [f"Release-{RELEASE}"]:
+        return RELEASE
     # A rebase gives several commits the same second, and a wrong clock an earlier one. So each
     # commit counts as at least one second later than the one before it.
     seconds = max(int(commit.split()[0]) + later for later, commit in enumerate(commits))
@@ -32,10 +35,10 @@ def version() -> str:
 
 
 def _history() -> list[str]:
-    """Return the time and the hash of each commit, newest first. Empty outside our repository."""
+    """Return the time, hash and title of each commit, newest first. Empty outside a checkout."""
     if not (ROOT / ".git").exists():
         return []
-    command = ["git", "log", "--first-parent", "--no-show-signature", "--format=%ct %H"]
+    command = ["git", "log", "--first-parent", "--no-show-signature", "--format=%ct %H %f"]
     command.append("--encoding=UTF-8")
     try:
         log = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)  # noqa: S603  # a fixed command

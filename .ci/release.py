@@ -1,6 +1,6 @@
-"""Release the package: ``.venv/bin/python .ci/release.py 0.2.0``.
+"""Release the package: ``.venv/bin/python .ci/release.py 1.1.0``.
 
-The command sets the version, dates the first section of the changelog, builds the package,
+The command sets the version, dates the changelog's section "Unreleased", builds the package,
 checks it, records data for the upgrade tests of later releases, commits and tags. It publishes
 nothing: the last lines that it prints do. If anything fails, the tree stays as it was. Without a
 version, the command only builds and checks.
@@ -15,18 +15,15 @@ import shutil
 import subprocess
 import sys
 import time
-import tomllib
 import zipfile
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 from packaging.metadata import Metadata
 from packaging.version import InvalidVersion, Version
 
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = "backwave_django"
-PYPROJECT = ROOT / "pyproject.toml"
 VERSIONING = ROOT / "hatch_version.py"
 CHANGELOG = ROOT / "docs" / "changelog.md"
 RELEASED = ROOT / "tests" / "released"
@@ -42,7 +39,7 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("version", nargs="?", help="such as 0.2.0")
+    parser.add_argument("version", nargs="?", help="such as 1.1.0")
     version = parser.parse_args(arguments).version
     try:
         if version is None:
@@ -61,18 +58,13 @@ def release(text: str) -> None:
     tag = f"v{version}"
     if _git("status", "--porcelain"):
         raise ReleaseError("the tree has changes; commit or remove them first")
-    if "urls" not in _project():
-        raise ReleaseError(
-            "pyproject.toml has no [project.urls]; add the addresses of the repository, the "
-            "documentation and the changelog"
-        )
     if _git("tag", "--list", tag):
         raise ReleaseError(f"the tag {tag} exists already; choose a later version")
     changelog = dated(CHANGELOG.read_text(), version, time.strftime("%Y-%m-%d", time.gmtime()))
     versioning = re.sub(
         r'^RELEASE = ".*"$', f'RELEASE = "{version}"', VERSIONING.read_text(), count=1, flags=re.M
     )
-    # Package indexes refuse a version that names a commit.
+    # The package is built before the commit whose title would give it this version.
     os.environ["BACKWAVE_NUMBERED_RELEASE"] = "yes"
     try:
         CHANGELOG.write_text(changelog)
@@ -92,11 +84,11 @@ def release(text: str) -> None:
 
 
 def dated(changelog: str, version: Version, today: str) -> str:
-    """Return ``changelog`` with its section "After ..." turned into that of ``version``."""
-    section = re.search(r"^(## After \S+\n)(.*?)(?=^## |\Z)", changelog, flags=re.M | re.S)
+    """Return ``changelog`` with its section "Unreleased" turned into that of ``version``."""
+    section = re.search(r"^(## Unreleased\n)(.*?)(?=^## |\Z)", changelog, flags=re.M | re.S)
     if section is None or not section[2].strip():
         raise ReleaseError(
-            f'{CHANGELOG.relative_to(ROOT)} says nothing under "## After ..."; '
+            f'{CHANGELOG.relative_to(ROOT)} says nothing under "## Unreleased"; '
             "list there what users will notice"
         )
     return changelog.replace(section[1], f"## {version} ({today})\n", 1)
@@ -112,6 +104,7 @@ def build() -> list[Path]:
     _run(*pip_wheel, "--wheel-dir", str(DIST), str(archive))
     (wheel,) = DIST.glob("*.whl")
     _check(wheel)
+    _run(sys.executable, "-m", "twine", "check", "--strict", str(archive), str(wheel))
     return [archive, wheel]
 
 
@@ -138,7 +131,7 @@ def _next_version(text: str) -> Version:
     try:
         version = Version(text)
     except InvalidVersion:
-        raise ReleaseError(f"{text!r} is not a version; use a form such as 0.2.0") from None
+        raise ReleaseError(f"{text!r} is not a version; use a form such as 1.1.0") from None
     if version <= _version():
         raise ReleaseError(f"{version} does not come after the present version, {_version()}")
     return version
@@ -146,11 +139,6 @@ def _next_version(text: str) -> Version:
 
 def _version() -> Version:
     return Version(runpy.run_path(str(VERSIONING))["version"]())
-
-
-def _project() -> dict[str, Any]:
-    project: dict[str, Any] = tomllib.loads(PYPROJECT.read_text())["project"]
-    return project
 
 
 def _changed() -> tuple[str, ...]:

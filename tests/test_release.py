@@ -16,8 +16,7 @@ pytestmark = pytest.mark.ci
 
 ROOT = Path(__file__).resolve().parent.parent
 RELEASED = ("README.md", "LICENSE", ".ci/release.py", "hatch_version.py", ".gitattributes")
-URLS = '[project.urls]\nRepository = "https://example.org/backwave"\n'
-CHANGELOG = "# Changelog\n\n## After 0.0.1\n\n- Added: a thing.\n\n## 0.0.1 (2025-01-01)\n"
+CHANGELOG = "# Changelog\n\n## Unreleased\n\n- Added: a thing.\n\n## 0.0.1 (2025-01-01)\n"
 NOBODY = {
     "GIT_AUTHOR_NAME": "A",
     "GIT_AUTHOR_EMAIL": "a@example.org",
@@ -71,9 +70,7 @@ def project(tmp_path: Path, need_program: Callable[[str], str]) -> Project:
     for name in RELEASED:
         (tmp_path / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
-    pyproject = (ROOT / "pyproject.toml").read_text()
-    without_urls = re.sub(r"^\[project\.urls\]\n(.+\n)*", "", pyproject, flags=re.MULTILINE)
-    (tmp_path / "pyproject.toml").write_text(f"{without_urls}\n{URLS}")
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
     (tmp_path / ".gitignore").write_text("dist/\n__pycache__/\n")
     (tmp_path / "docs").mkdir()
     (tmp_path / "docs/changelog.md").write_text(CHANGELOG)
@@ -121,14 +118,7 @@ def test_version_is_released_once(project):
 def test_changelog_has_to_say_something(project):
     project.commit("docs/changelog.md", CHANGELOG.replace("- Added: a thing.\n", ""))
     answer = project.release("7.1.0")
-    assert (answer.returncode, 'says nothing under "## After ..."' in answer.stdout) == (1, True)
-
-
-def test_package_has_to_say_where_its_project_is(project):
-    text = (project.root / "pyproject.toml").read_text()
-    project.commit("pyproject.toml", text.replace(URLS, ""))
-    answer = project.release("7.1.0")
-    assert (answer.returncode, "has no [project.urls]" in answer.stdout) == (1, True)
+    assert (answer.returncode, 'says nothing under "## Unreleased"' in answer.stdout) == (1, True)
 
 
 def test_changes_that_are_not_committed_are_not_released(project):
@@ -189,6 +179,21 @@ def test_commit_has_one_version_in_archives_shallow_clones_and_wheels(project, t
     assert [version_of(folder / "archive"), version_of(folder / "clone")] == [version] * 2
     assert project.release().returncode == 0
     assert (project.root / f"dist/backwave_django-{version}-py3-none-any.whl").exists()
+
+
+def test_release_has_its_plain_number_without_a_tag(project, tmp_path_factory):
+    text = (project.root / "hatch_version.py").read_text()
+    project.commit("hatch_version.py", re.sub(r'(?m)^RELEASE = ".*"', 'RELEASE = "7.1.0"', text))
+    project.git("commit", "--quiet", "--amend", "--message", "Release 7.1.0")
+    folder = tmp_path_factory.mktemp("elsewhere")
+    project.git("archive", "--output", str(folder / "main.zip"), "HEAD")
+    shutil.unpack_archive(folder / "main.zip", folder / "archive")
+    assert {version_of(project.root), version_of(folder / "archive")} == {Version("7.1.0")}
+    later = ("commit", "--quiet", "--allow-empty", "--message", 'Say "hi" to C:\\new')
+    project.git(*later, GIT_COMMITTER_DATE="2090-01-02T03:04:05Z")
+    project.git("archive", "--output", str(folder / "later.zip"), "HEAD")
+    shutil.unpack_archive(folder / "later.zip", folder / "later")
+    assert version_of(folder / "later") == version_of(project.root) > Version("7.1.0")
 
 
 def test_copies_that_know_no_commit_differ_by_their_code(project):
