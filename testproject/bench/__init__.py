@@ -1,1 +1,63 @@
-"""Measure the job system, and its peers, as a user runs them."""
+"""The benchmark runs real workers, and checks that every job ran once.
+
+    pip install -e '.[bench]' -c .ci/lock.txt
+    python testproject/manage.py bench --postgres --workload noop --peer procrastinate
+
+Backwave and each peer take turns in short rounds, each with its own database and the same logging.
+The command prints a JSON line for each round, then medians and quartiles. The ratio is Backwave's
+figure divided by the peer's. The database is SQLite, or a private server with durable commits. With
+a mysql:// URL in DATABASE_URL, the benchmark uses temporary databases on that server.
+
+Workloads:
+  noop, sleep, orm   the rate of jobs that do nothing, wait, or read and update a row
+  mail, mixed        jobs that read twice, wait 50 ms and write; nine orm jobs to one of these
+  own_process        the CPU time of an orm job that has a process of its own
+  enqueue-*          the rate of enqueues: a transaction each, 1,000 in one, or in bulk
+  latency            the time from enqueue to the job's start, on an idle worker
+  web                what an enqueue adds to a request, while a worker runs
+  start              the time from a new process to its first job
+  setup              the instructions added to django.setup(); CPU time without valgrind
+  idle               the statements, CPU and memory of an idle worker
+  recovery           the time from a SIGKILL until the killed jobs have run again
+  all                all of the above
+  orm-1-limit, orm-3-limits
+                     the rate of orm jobs under limits that never bind
+  fleet              the statements for each job with 1, 8 and 40 processes; needs --postgres
+  compute            the rate of jobs that keep a core busy with Python code
+  shares             what shares cost, and when each tenant's last job starts
+  wake               a durable function that wakes after --jobs steps, and after 10
+  ordered, gather    one ordered key, or one fan-out, compared with a tenth of the jobs
+  await              the rate and memory of async jobs that wait 5 s
+  flat               all of the following: rates on large tables, relative to empty ones
+  flat-backlog       1,000,000 due jobs in five priorities and three queues
+  flat-future        1,000,000 jobs that are due next year
+  flat-sleeping      1,000,000 jobs in ctx.snooze
+  flat-finished      4,000,000 finished jobs (SQLite: 230,000)
+  flat-history       1,000,000 finished jobs, and 200,000 due jobs
+  flat-snapshot      a transaction that stays open for 20 times --jobs (PostgreSQL)
+  flat-stale         statistics from empty tables, without autovacuum (PostgreSQL)
+
+Peers:
+  procrastinate, pgqueuer, awa, oban
+                     also have the workload await; oban needs Python 3.12
+  django-tasks-db, django-ox
+                     need Python 3.12
+  dramatiq           needs Redis at REDIS_URL (redis://127.0.0.1:6379/9)
+  celery             tasks with stored results, on a private redis-server
+  celery-on-backwave, celery-prefork-on-backwave
+                     the same tasks on backwave://, on threads or with a process for each core
+  limit              the slower of the job functions in a plain loop, and claims and reports alone;
+                     for own_process, a bare fork with the same queries
+
+Environment variables:
+  BACKWAVE_LOG=INFO, BENCH_TRACES=1
+                     turn on logging, and tracing
+  BENCH_AWAIT_SECONDS
+                     how long the jobs of await wait
+  BENCH_FLEET=1,8,40 the numbers of processes of fleet
+  BENCH_STATEMENTS   a file for the commonest statements of each measurement of fleet
+  BENCH_MAX_TASKS    Celery's worker_max_tasks_per_child
+
+To compare the CPU time of an idle pump with 100,000 saved schedules and with none, run
+python -m testproject.bench.idle_schedules --postgres
+"""

@@ -7,20 +7,19 @@ import os
 import subprocess
 import sys
 import tempfile
+from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, cast
+from typing import IO, Any, cast
 
-from django.core.management.base import BaseCommand, CommandError
+from django.core.management.base import BaseCommand, CommandError, CommandParser
 
+from testproject import bench
 from testproject.bench.contestants.catalogue import PEERS
 from testproject.bench.one import ASYNC, DRAINS, FLAT, FLEET, OURS, WORKLOADS
 from testproject.bench.report import HEADLINE, medians, ratio, table
 from testproject.devmysql import add_options, chosen_mysql
 from testproject.devpostgres import PrivatePostgres
-
-if TYPE_CHECKING:
-    from argparse import ArgumentParser
 
 ROOT = Path(__file__).resolve().parents[4]
 #: The first round of these does not count: it starts the workers, or compiles modules.
@@ -37,10 +36,12 @@ SERVER_SETTINGS = {
 class Command(BaseCommand):
     """Measures; asserts nothing."""
 
-    help = (
-        "Measure the job system end to end, alone or beside a peer that is installed "
-        "(pip install 'backwave-django[bench]'). One JSON line per round, then a table of medians."
-    )
+    help = bench.__doc__ or ""
+
+    def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> CommandParser:
+        """Return a parser whose help keeps the lines of its description."""
+        kwargs["formatter_class"] = RawDescriptionHelpFormatter
+        return super().create_parser(prog_name, subcommand, **kwargs)
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Declare the options."""
