@@ -170,7 +170,7 @@ def checks() -> str:
                 if number.startswith("backwave.") and "…" not in number and node.args:
                     found[number] = [_text(node.args[0]), _text(values.get("hint"))]
     # These texts are not literals in the call.
-    found["backwave.I001"][0] = "A setting has a [deprecated form](../how-to/operate/upgrade.md)."
+    found["backwave.I001"][0] = "A setting has a [deprecated form](versions.md#deprecated-forms)."
     found["backwave.E035"][1] = declarations.ONE_PUMP
     paste = 'In BACKWAVE["GROUPS"]["…"], set "QUEUES": ….'
     for number, user in (("backwave.W001", "…"), ("backwave.W044", "Celery")):

@@ -1,4 +1,4 @@
 """Deprecated settings, names and arguments. Each is translated here, with a warning.
 
-``docs/how-to/operate/upgrade.md`` lists them. Start with ``deprecation``.
+``docs/reference/versions.md`` lists them. Start with ``deprecation``.
 """

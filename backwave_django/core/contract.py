@@ -1,7 +1,7 @@
 """The storage contract: what every store does, clause by clause.
 
 ``tests/conformance`` checks each store against these docstrings, and the memory store is the
-reference. ``docs/glossary.md`` explains the words. These rules apply to all methods:
+reference. The package ``store`` explains the words. These rules apply to all methods:
 
 - Every method is atomic: it applies whole, or raises and leaves no trace. A raised
   ``StoreUnavailable`` may also mean that only the answer was lost.

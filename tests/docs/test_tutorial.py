@@ -1,4 +1,4 @@
-"""The tutorial, followed to the letter: in an empty directory, from the built wheel."""
+"""The tutorial, followed to the letter: in an empty directory, from a built package."""
 
 import os
 import re
@@ -57,16 +57,27 @@ def run(command: str, *, place: Path, environ: Mapping[str, str]) -> str:
     return done.stdout + done.stderr
 
 
-def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path) -> None:
-    wheels = tmp_path / "wheels"
-    build = [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", str(wheels), str(ROOT)]
-    subprocess.run(build, check=True, timeout=300)
-    (wheel,) = wheels.glob("*.whl")
+def build(target, folder):
+    """Return what ``pip install`` takes: a wheel, a source archive, or the URL of a repository."""
+    if target == "git":
+        if not (ROOT / ".git").exists():
+            pytest.skip("this copy of the project is not a git repository")
+        return f"git+file://localhost{ROOT}"
+    command = [sys.executable, "-m", "hatchling", "build", "--target", target, "-d", str(folder)]
+    subprocess.run(command, cwd=ROOT, check=True, timeout=300)
+    (built,) = folder.iterdir()
+    return str(built)
+
+
+@pytest.mark.parametrize(
+    "target", ["wheel", *(pytest.param(each, marks=pytest.mark.long) for each in ("sdist", "git"))]
+)
+def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path, target: str) -> None:
     place = tmp_path / "project"
     place.mkdir()
     unwanted = {"DATABASE_URL", "DJANGO_SETTINGS_MODULE", "PYTHONPATH", "VIRTUAL_ENV"}
     environ = {key: value for key, value in os.environ.items() if key not in unwanted}
-    environ["BACKWAVE_CHECKOUT"] = str(wheel)
+    environ["BACKWAVE_CHECKOUT"] = build(target, tmp_path / "dist")
     said = []
     for kind, block in FENCE.findall(PAGE.read_text()):
         if kind == "python":
@@ -86,7 +97,11 @@ def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path) -> None:
 
 
 def test_steps_of_the_readme_give_no_warning_and_keep_info_lines(tmp_path: Path) -> None:
-    settings, tasks = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.S)[:2]
+    use, settings, tasks = re.findall(
+        r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.S
+    )
+    tasks += use.partition("with transaction")[0]
+    assert use in (ROOT / "docs" / "index.md").read_text()
     apps = '*INSTALLED_APPS, "orders"'
     if django.VERSION < (6, 0):
         apps, tasks = f'{apps}, "django_tasks"', tasks.replace("django.tasks", "django_tasks")

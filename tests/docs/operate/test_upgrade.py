@@ -2,6 +2,7 @@ import backwave_django as backwave
 from tests.docs.pages import Guide, assert_shows, manage
 
 GUIDE = Guide("operate/upgrade.md")
+EARLY = Guide("operate/upgrade-from-before-1.md")
 
 
 def test_commands_of_an_upgrade(project, settings, transactional_db):
@@ -12,4 +13,4 @@ def test_commands_of_an_upgrade(project, settings, transactional_db):
     for command in (GUIDE.command("py check"), GUIDE.command("backwave_preflight")):
         assert_shows(command.shown, manage(command))
     assert "No migrations to apply" in manage(GUIDE.command("py migrate"))
-    assert "[X] 0007" in manage(GUIDE.command("showmigrations"))
+    assert "[X] 0007" in manage(EARLY.command("showmigrations"))
