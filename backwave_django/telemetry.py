@@ -56,7 +56,7 @@ def _tracer_of(provider: TracerProvider) -> Tracer:
 def send(
     jobs: Sequence[NewJob], insert: Callable[[Sequence[NewJob]], tuple[Enqueued, ...]]
 ) -> tuple[Enqueued, ...]:
-    """Return ``insert(jobs)``, called inside a span. The jobs store it as their trace context."""
+    """Call ``insert(jobs)`` in a span and return its result. Each job stores the span's context."""
     tracer = get_tracer()
     if tracer is None:
         return insert(jobs)

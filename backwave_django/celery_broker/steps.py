@@ -94,10 +94,10 @@ class Step:
             _count_members_once(request.task.backend)
 
     def without_open_transaction(self, call: Callable[[], object]) -> object:
-        """Call the task. If it leaves autocommit off, close its connection, as a worker does.
+        """Call the task. If it leaves autocommit off, close its connection, as Celery does.
 
-        Otherwise, nothing would commit the result and the next steps. Raises if this undoes a
-        message.
+        Otherwise, nothing would commit the result and the next steps. Raises
+        ``TransactionManagementError`` if closing rolls back a task that this task has sent.
         """
         if is_autocommit_off() or len(jobs_connection().atomic_blocks) > self._blocks:
             try:  # A hook has begun a transaction, so another one ends it.

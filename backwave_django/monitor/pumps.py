@@ -218,7 +218,7 @@ def _health(group: Sequence[PumpView]) -> GroupHealth:
 
 
 def _unreplaced(group: Sequence[PumpView]) -> list[PumpView]:
-    """Return the halted or lost pumps that are not replaced. Each later start replaces one."""
+    """Return the halted or lost pumps of a group for which no new pump has started since."""
     starts = sorted(view.pump.started_at for view in group)
     halted = [view for view in group if _has_failed(view)]
     missed = []

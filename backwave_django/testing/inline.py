@@ -195,7 +195,10 @@ class InlineAttempts:
         return (*told, ended)
 
     def _run_hooks(self, job: LeasedJob) -> list[Exception]:
-        """Run the ``on_commit`` callbacks of an attempt with the values that its job carries."""
+        """Run an attempt's ``on_commit`` callbacks, and return the exceptions that they raised.
+
+        The job's ``CARRY`` values, such as its tenant, apply while the callbacks run.
+        """
         with ExitStack() as stack:
             if OBSERVING in job.tags:
                 stack.callback(causes.reset, causes.set(causes_in(job.wire_name, job.tags)))

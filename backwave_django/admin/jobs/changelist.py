@@ -73,7 +73,7 @@ class Tab(Struct, frozen=True):
 
 
 class JobChangeList(KeysetChangeList):
-    """The list of jobs that meet the conditions in the URL. Each tab uses the order of an index."""
+    """The admin's list of jobs, filtered by the URL and ordered along a database index."""
 
     own_params = (*KeysetChangeList.own_params, *selection.CONDITIONS)
     wanted: monitor.JobConditions

@@ -29,7 +29,10 @@ class JobRetention(Section):
 
     @classmethod
     def standing_for(cls, value: object) -> Self | None:
-        """Read ``None`` as a retention that keeps everything."""
+        """Return the retention that a setting's ``value`` means, or ``None`` if it is invalid.
+
+        The value ``None`` means a retention that keeps everything.
+        """
         if value is not None:
             return super().standing_for(value)
         return cls(**{each.attribute: None for each in settings_of(cls)})

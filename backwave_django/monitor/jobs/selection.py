@@ -242,9 +242,9 @@ def _dashed(text: str) -> str:
 class JobConditions:
     """Conditions on jobs, as users type them. ``since`` and ``until`` count back from ``now``.
 
-    A time without an offset is in ``zone``. Afterwards, ``texts`` has the clean forms, which select
-    the same jobs in any zone. Raises ``InvalidOption`` for a condition that is empty, unknown or
-    cannot be read.
+    A time without an offset is in ``zone``. The constructor normalizes ``texts`` and adds such
+    offsets, so that ``texts`` selects the same jobs in any zone. Raises ``InvalidOption`` for a
+    condition that is empty, unknown or cannot be read.
     """
 
     texts: Mapping[str, str]

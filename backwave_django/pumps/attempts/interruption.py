@@ -143,9 +143,9 @@ class Interruption:
 
 
 def interrupt_system_calls() -> None:
-    """Let an interruption also end blocking calls of the main thread, which must call this.
+    """Let a timeout stop a job that blocks the main thread in a system call, such as a sleep.
 
-    A signal makes the thread run its handler, and the pending exception is raised there.
+    Call this on the main thread. A signal then wakes that thread, which raises the job's exception.
     """
     signal.signal(signal.SIGURG, lambda *_: None)
     _woken_by_signal.add(threading.get_ident())

@@ -382,10 +382,10 @@ class _Loop:
         self._workers.note_renewed(renewed, until=until)
 
     def _on_answer(self, event: e.Event) -> None:
-        """Pass a response to the driver. After a fault, skip the pending store commands.
+        """Pass the result of a database call to the pump's ``Driver``.
 
-        The driver then renews its leases first. A pending sweep must not run, because it could end
-        leases that other pumps were unable to renew during the outage.
+        If the call has failed, drop the pending calls, so that the pump renews its leases first. A
+        pending sweep could end leases that other pumps were unable to renew during the outage.
         """
         if isinstance(event, e.StoreFaulted):
             skipped = [one for one in self._pending if isinstance(one, c.StoreCommand)]

@@ -367,7 +367,7 @@ def most_of(rooms: Mapping[str, Room], lane: Lane, wanted: int) -> int:
 
 
 def fill(rooms: Mapping[str, Room], lane: Lane, count: int) -> None:
-    """Subtract ``count`` starting jobs from the free places of each key of ``lane``."""
+    """Record in ``rooms`` that ``count`` jobs start under each limit key of ``lane``."""
     for key in _keys(lane):
         if key in rooms:
             rooms[key].free -= count

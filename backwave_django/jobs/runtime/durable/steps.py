@@ -54,7 +54,10 @@ class Steps:
         self.checkpoints.check_no_wait_is_skipped()
 
     def after_error(self, error: BaseException) -> None:
-        """Handle the ``error`` of the function. Raises instead if a step had ended the attempt."""
+        """Forget the step exceptions that a retry must not replay, after the job raised ``error``.
+
+        If a step had already ended the attempt, this may raise that step's exception instead.
+        """
         ending = self.checkpoints.ending
         if self.calls.held_back:
             is_cancelled = self._signals.cancel_reason is CancelReason.OPERATOR
