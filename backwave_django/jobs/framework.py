@@ -73,7 +73,7 @@ _FIRST: Final = Task.__module__.removesuffix(".base")
 
 
 class Framework:
-    """The modules of Django's built-in task framework, or those of the backport."""
+    """The modules of one task framework: either ``django.tasks`` or its backport."""
 
     def __init__(self, package: str) -> None:
         self.base = import_module(f"{package}.base")
@@ -86,12 +86,12 @@ _framework: Final = cache(Framework)
 
 
 def framework_of_task(task: Task[..., Any]) -> Framework:
-    """Return the framework whose ``@task`` has made ``task``."""
+    """Return the task framework (``django.tasks`` or its backport) that declared ``task``."""
     return _framework(_FIRST if issubclass(type(task), Task) else _BACKPORT)
 
 
 def framework_of_backend(backend: BaseTaskBackend) -> Framework:
-    """Return the framework that created ``backend``. Each creates its own from ``TASKS``."""
+    """Return the task framework (``django.tasks`` or its backport) that created ``backend``."""
     handler = getattr(sys.modules.get(_BACKPORT), "task_backends", None)
     is_of_backport = handler is not None and backend in handler.all(initialized_only=True)
     return _framework(_BACKPORT if is_of_backport else _FIRST)

@@ -64,11 +64,11 @@ _MAX_POLL_SECONDS: Final = 0.5
 
 
 class _NoOutput:
-    """A type for the overloads of ``Output``: only ``JobHandle[Any]`` matches a handle of it."""
+    """A dummy output type, which gives ``JobHandle[Any]`` its own overload in ``Output``."""
 
 
 class Output:
-    """A descriptor for a handle's output. For an async job, its type is the awaited type."""
+    """The descriptor of ``JobHandle.output``. It types an async job's output as already awaited."""
 
     @overload
     def __get__(self, handle: None, owner: type[Any]) -> Output: ...
@@ -79,7 +79,7 @@ class Output:
     @overload
     def __get__(self, handle: JobHandle[R_co], owner: type[Any]) -> R_co | None: ...
     def __get__(self, handle: JobHandle[Any] | None, owner: type[Any]) -> Any:
-        """Return what the function returned or reported, as last read."""
+        """Return the value that the job function returned or set, as last read, or ``None``."""
         if handle is None:
             return self
         text = handle.record.output
@@ -249,7 +249,7 @@ class JobHandle(Generic[R_co]):
         return self._act("run_now", actor_of(actor, reason))
 
     def delete(self, *, actor: str, reason: str = "") -> ActionAnswer:
-        """Delete a job that has ended, with its attempts. ``actor`` is as for ``cancel``."""
+        """Delete an ended job with its attempts. ``actor`` is your name for the operator log."""
         return self._act("delete", actor_of(actor, reason))
 
     def _act(self, action: str, actor: Actor, **options: Any) -> ActionAnswer:
@@ -333,7 +333,7 @@ class JobHandle(Generic[R_co]):
         return self
 
     def _set_enqueued(self, answer: Enqueued) -> Self:
-        """Keep the store's answer to an enqueue, and return this handle."""
+        """Copy the result of an enqueue into this handle, and return the handle."""
         self.id, self.created, self._state, self._created_at = answer
         return self
 

@@ -87,7 +87,7 @@ def read_id(value: object, *, option: str) -> UUID:
 
 
 def task_id_of(publisher: UUID) -> str:
-    """Return the Celery task ID that the ``beat_schedule`` job ``publisher`` gives its task."""
+    """Return the ID of the Celery task that the scheduled job ``publisher`` publishes."""
     return str(uuid5(publisher, "task"))
 
 

@@ -67,7 +67,7 @@ class ObserverRegistry:
         self._matching: dict[tuple[str, JobState], tuple[DeclaredObserver, ...]] = {}
 
     def add(self, declared: DeclaredObserver) -> None:
-        """Register a declaration. A module that is loaded again replaces its earlier ones."""
+        """Register an observer. If its module was reloaded, it replaces its earlier version."""
         with self._lock:
             kept = [
                 old for old in self._declared if not is_reloaded(declared.job_type, old.job_type)
@@ -84,7 +84,8 @@ class ObserverRegistry:
     def jobs(self, ended: Ended) -> tuple[NewJob, ...]:
         """Return a new job for each observer of the job that has ``ended``.
 
-        Jobs of observers are not observed, and no observer observes a job that it led to.
+        The jobs of observers are not observed. An observer also ignores the jobs that it has
+        enqueued, directly or indirectly.
         """
         observers = self._observers_of(ended.wire_name, ended.state)
         if not observers:
@@ -108,7 +109,7 @@ class ObserverRegistry:
         return found
 
     def _match(self, wire_name: str, state: JobState) -> tuple[DeclaredObserver, ...]:
-        """Return the observers of ``state`` whose patterns match this name or its job type's."""
+        """Return the observers that want to know when a job of this type ends in ``state``."""
         known = registry.find(wire_name)
         names = {wire_name} if known is None else {wire_name, known.wire_name}
         declared = self._declared
@@ -142,12 +143,12 @@ def on_outcome(
 ) -> Declare:
     """Run a job each time that another job ends in one of ``states``.
 
-    ``jobs`` takes names, in which ``*`` matches anything, job types and tasks. The function gets
-    one argument, an ``OutcomeEvent``.
+    ``jobs`` selects the jobs to observe: pass job types, tasks, or wire names with ``*`` as a
+    wildcard. The function gets one argument, an ``OutcomeEvent``.
 
     The job is enqueued exactly once for each outcome, in the transaction that records it. Jobs that
-    observe others are not observed themselves, and no observer observes a job that it led to. Put
-    this decorator above ``@backwave.job`` or ``@task``.
+    observe others are not observed themselves, and no observer observes a job that it has enqueued,
+    even indirectly. Put this decorator above ``@backwave.job`` or ``@task``.
 
     Raises ``InvalidOption`` or ``InvalidDeclaration``.
 
@@ -223,7 +224,7 @@ def _check(job_type: JobType[..., Any]) -> None:
 
 
 def _has_caused(observer: JobType[..., Any], tags: dict[str, object]) -> bool:
-    """Return whether ``observer`` led to the job with ``tags``, so observing it could loop."""
+    """Return whether ``observer`` enqueued the job with these ``tags``, even indirectly."""
     causes = f" {tags.get(CAUSED_BY, '')} "
     return any(f" {name} " in causes for name in (observer.wire_name, *observer.aliases))
 

@@ -1,4 +1,4 @@
-"""The operators' actions from code: find jobs, pause and limit queues, and read the status."""
+"""Operator actions for Python code: find jobs, pause and limit queues, and read the status."""
 
 import json
 from datetime import datetime, timedelta
@@ -95,7 +95,7 @@ class QueueHandle:
     def pause(
         self, *, until: datetime | Duration | None = None, actor: str, reason: str = ""
     ) -> None:
-        """Start no jobs until a time, for a duration, or until ``resume``.
+        """Pause the queue until a time, for a duration, or until ``resume`` is called.
 
         If the queue is already paused for longer, that pause stays.
         """

@@ -26,10 +26,10 @@ from backwave_django.jobs.payload.codec import UNNAMED, decode_call
 
 
 class Intake(Protocol):
-    """Inserts new jobs and schedules, and tells the time."""
+    """The part of the store that inserts jobs and schedules, and reads the database's clock."""
 
     def clock(self) -> datetime:
-        """Return the database's time, or that of an open harness."""
+        """Return the database's time, or the virtual time while a test ``Harness`` is open."""
 
     def enqueue(self, jobs: Sequence[NewJob]) -> tuple[Enqueued, ...]:
         """Insert ``jobs``, in the caller's transaction on the jobs' database."""
@@ -165,7 +165,7 @@ class Ancestors(Protocol):
         """Return the jobs with these IDs, in the same order, without any that were deleted."""
 
     def ancestor(self, job_id: UUID, wanted: UUID) -> JobRecord | None:
-        """Return the job ``wanted``, if ``job_id`` waited for it, even indirectly."""
+        """Return the job ``wanted`` if ``job_id`` waited for it, even indirectly, or ``None``."""
 
     def ancestors_of(self, job_id: UUID, wire_names: Sequence[str]) -> tuple[JobRecord, ...]:
         """Return up to two ancestors with these wire names, to tell whether one is unique."""
@@ -224,9 +224,10 @@ class _Operations(Protocol):
 
 
 class Ports(Struct, frozen=True, kw_only=True):
-    """The implementations of these interfaces that a process uses.
+    """The store, operations and monitor, through which the package ``jobs`` reaches the database.
 
-    Only a harness sets ``advance``. It runs jobs over virtual time, until a condition is true.
+    Only a test ``Harness`` sets ``advance``. That function runs jobs over virtual time, until a
+    condition is true.
     """
 
     store: Callable[[], Intake]
@@ -236,7 +237,7 @@ class Ports(Struct, frozen=True, kw_only=True):
 
     @property
     def intake(self) -> Intake:
-        """The store on Django's connection of the calling thread."""
+        """The store that inserts jobs, using the calling thread's Django connection."""
         return self.store()
 
     @property

@@ -254,7 +254,7 @@ def delete_schedule(name: str, /) -> bool:
 
 
 def follow_job_type(row: ScheduleRow) -> ScheduleRow:
-    """Update a saved schedule to its job type's queue and priority, and drop removed limits."""
+    """Return a ``save_schedule`` row updated to its job type's queue, priority and limits."""
     spec = row.spec
     if not row.shape or (job_type := registry.declared(spec.wire_name)) is None:
         return row
@@ -288,7 +288,7 @@ def _warn_of_old_keys(job_type: JobType[..., Any], follows: str) -> None:
 
 
 def _stored_as(name: str) -> tuple[str, str]:
-    """Return the name and the owner with which the current tenant's schedule is stored."""
+    """Return the name and owner to store for a ``save_schedule`` call in the current tenant."""
     schema = private_schema()
     prefix = "" if schema is None else f"{schema}/"
     stored_name = prefix + check_key("name", name, cap=MAX_SCHEDULE_CHARS - len(prefix))
@@ -313,7 +313,7 @@ def describe_schedule(
     catch_up: CatchUp | str,
     no_overlap: bool = False,
 ) -> DeclaredSchedule:
-    """Validate the arguments of ``add_schedule``, and return them. Raises ``InvalidOption``."""
+    """Validate ``add_schedule``'s arguments into a declaration. Raises ``InvalidOption``."""
     checked = _validate_schedule(name, catch_up)
     call = job if isinstance(job, Signature) else _without_arguments(job)
     call.check_schedulable()
@@ -386,7 +386,7 @@ def spec_of(
     catch_up: str = CatchUp.SKIP,
     no_overlap: bool = False,
 ) -> ScheduleSpec:
-    """Return the schedule of a call. Raises ``WrongArguments`` and ``InvalidOption``."""
+    """Return a schedule that runs ``call``. Raises ``WrongArguments`` and ``InvalidOption``."""
     rule = _rule(cron, every, timezone)
     checked = _validate_schedule(name, catch_up)
     return call.schedule_spec(checked[0], rule=rule, catch_up=checked[1], no_overlap=no_overlap)

@@ -40,11 +40,11 @@ class _Carrier:
     guard: Callable[[Insert, Sequence[NewJob]], tuple[Enqueued, ...]] | None = None
 
     def guarded(self, insert: Insert) -> Insert:
-        """Return ``insert``, wrapped so that it refuses the unique key of another tenant's job."""
+        """Return ``insert``, wrapped to refuse a unique key that another tenant's job holds."""
         return insert if self.guard is None else partial(self.guard, insert)
 
     def tenant(self) -> str | None:
-        """Return the schema of the current tenant of django-tenants, unless it is public."""
+        """Return the current tenant's schema, or ``None`` if it is public or there is none."""
         return None if self.read_tenant is None else self.read_tenant()
 
 
@@ -52,7 +52,7 @@ carrier: Final = _Carrier()
 
 
 def causes_in(wire_name: str, tags: str) -> str:
-    """Return the names of the observers that led to a job, including itself if it is one."""
+    """Return the observers that enqueued a job, even indirectly, and its own name if it is one."""
     stored = object_in(json.loads(tags))
     return f"{stored.get(CAUSED_BY, '')} {wire_name if OBSERVES in stored else ''}".strip()
 

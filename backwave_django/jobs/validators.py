@@ -96,7 +96,7 @@ def _validate_name(what: str, name: object, *, cap: int, example: str) -> str:
 
 
 def is_found(module: str) -> bool:
-    """Return whether ``module`` is in an app's ``jobs`` or ``tasks``, which Backwave imports."""
+    """Return whether Backwave imports ``module`` at startup, as an app's ``jobs`` or ``tasks``."""
     app = apps.get_containing_app_config(module)
     if app is None:
         return False
@@ -134,7 +134,7 @@ def is_task(thing: object) -> TypeIs[Task[..., Any]]:
 
 
 def task_names(task: Task[..., Any]) -> tuple[str, ...]:
-    """Return the wire name of a task, which is its dotted path unless declared, and its aliases."""
+    """Return a task's wire name (by default its dotted path), followed by its aliases."""
     declared = getattr(task.func, DECLARATION, None)
     aliases = () if declared is None else declared.aliases
     given = None if declared is None else declared.wire_name

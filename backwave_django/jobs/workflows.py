@@ -54,14 +54,14 @@ _PART_HINT: Final = "pass calls, chains and groups: chain(fetch.s(1), parse.s())
 
 
 class Callee(Protocol[P, R_co]):
-    """A job type, or one with options."""
+    """A job type, with or without ``options()``, as ``Workflow.add`` takes it."""
 
     def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R_co]:
-        """Return a call to enqueue later."""
+        """Return this job with its arguments, to enqueue later."""
 
 
 class _ThreadValues:
-    """The carried values at the start of an ``async with``, as ``aenqueue`` would read them.
+    """The ``CARRY`` values and tenant of the sync thread when ``async with workflow()`` began.
 
     Steps are added on the event loop, which does not see the thread's values, such as the tenant.
     """
@@ -72,7 +72,7 @@ class _ThreadValues:
         self._on_loop, self._values, self._tenant = on_loop, read(), carrier.tenant()
 
     def put_into(self, jobs: Iterable[NewJob]) -> list[NewJob]:
-        """Return ``jobs`` with these values as tags, except values that the block has changed."""
+        """Add the thread's ``CARRY`` tags to ``jobs``, except tags that the block has changed."""
         if carrier.tenant() != self._tenant:
             raise UsageError(
                 "the tenant changed inside `async with backwave.workflow(...)`: use a plain `with` "
@@ -293,7 +293,7 @@ class Graph:
         return after
 
     def _placing(self, after: Handles) -> Generator[tuple[Part, Handles], Handles, Handles]:
-        """Yield each part with its parents, receive its last steps, and return the graph's."""
+        """Yield (part, parents), receive the part's last jobs, return the graph's last jobs."""
         if not self._side_by_side:
             for part in self._parts:
                 after = yield part, after
@@ -318,7 +318,7 @@ class Graph:
         return await sync_to_async(self.enqueue)(name=name)
 
     def _name(self) -> str:
-        """Return the first call's wire name, and how many calls follow."""
+        """Return a default workflow name: the first call's wire name, and how many follow."""
         first, *others = self.calls() or (None,)
         if first is None:
             return "nothing"

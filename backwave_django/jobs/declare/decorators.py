@@ -14,7 +14,7 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 class Runnable(Protocol[P, R_co]):
-    """An instance of a job class."""
+    """An instance of a job class: any object with a ``run`` method."""
 
     def run(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
         """Run the job function."""

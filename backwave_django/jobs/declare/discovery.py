@@ -13,7 +13,7 @@ logger = SafeLogger("backwave")
 
 
 def import_job_modules(*, besides: AppConfig) -> None:
-    """Import the job modules of all apps except ``besides``. Errors of the imports propagate."""
+    """Import the job modules of each app except the app ``besides``. Import errors propagate."""
     for app in apps.get_app_configs():
         if app is not besides:
             _import_jobs(app)

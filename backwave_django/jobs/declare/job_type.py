@@ -70,13 +70,13 @@ class Listener(Protocol):
     """
 
     def began(self, ctx: JobContext, *, at: datetime) -> None:
-        """Handle the start of an attempt, just before the function runs."""
+        """Receive the news that an attempt starts, just before the job function runs."""
 
     def succeeded(self, ctx: JobContext, value: object, *, at: datetime) -> None:
-        """Handle the function's return ``value``."""
+        """Receive the ``value`` that the job function has returned."""
 
     def failed(self, ctx: JobContext, failure: Failure, *, at: datetime) -> None:
-        """Handle a final failure. This is called while the exception is being handled."""
+        """Receive a failure that will not be retried. The exception is still being handled."""
 
 
 class TimeoutMode(StrEnum):
@@ -173,7 +173,7 @@ class JobType(Generic[P, R]):
         self.__doc__ = code.__doc__
 
     def apply_settings(self, declaration: Declaration, set_by: Mapping[str, str]) -> None:
-        """Use the options of ``declaration``. ``set_by`` has the ``JOB_OPTIONS`` key of each."""
+        """Adopt these options. ``set_by`` maps an option to the ``JOB_OPTIONS`` key that set it."""
         self._declared = declaration
         self.set_by = set_by
         self.queue = declaration.queue
@@ -243,7 +243,7 @@ class JobType(Generic[P, R]):
         )
 
     def names_group(self, kind: type[BaseException]) -> bool:
-        """Return whether ``kind`` is an exception group in ``retry_on`` or ``give_up_on``."""
+        """Return whether ``retry_on`` or ``give_up_on`` lists a matching exception group class."""
         named = (*(self._declared.retry_on or ()), *self._declared.give_up_on)
         return any(
             issubclass(each, BaseExceptionGroup) and issubclass(kind, each) for each in named
@@ -275,7 +275,7 @@ class JobType(Generic[P, R]):
         return BoundOptions(self, NO_OPTIONS.with_(given, self.unique))
 
     def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R]:
-        """Return a call to enqueue later, in a workflow or by a schedule."""
+        """Return this job with its arguments, to enqueue later, in a workflow or by a schedule."""
         return self._plain.s(*args, **kwargs)
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
@@ -321,7 +321,7 @@ class JobType(Generic[P, R]):
         return self._upcaster_into(self._position_upcasters, from_version)
 
     def position_from(self, position: Any, version: int) -> Any:
-        """Return ``position``, saved by ``version``, converted to the current version."""
+        """Convert a checkpoint's ``position`` from ``version`` to the job type's version."""
         for step in range(version, self.version):
             upcaster = self._position_upcasters.get(step)
             position = position if upcaster is None else upcaster(position)
@@ -392,7 +392,7 @@ class JobType(Generic[P, R]):
         return self.timeout
 
     def decode(self, payload: str, version: int) -> Call:
-        """Return the arguments that were stored under ``version``, as the caller passed them.
+        """Return the arguments in a ``payload`` of this ``version``, as the caller passed them.
 
         Raises ``UndecodablePayload`` for an invalid payload, and ``WrongArguments`` if the upcast
         arguments do not match the job function's signature.
@@ -428,10 +428,10 @@ class JobType(Generic[P, R]):
             ) from error
 
     def invoke(self, call: Call, ctx: JobContext, guard: Guard | None = None) -> object:
-        """Run the job function on this thread, and pass on its result or exception.
+        """Run the job function on this thread. Return its result, or let its exception propagate.
 
-        The container of ``ctx`` stays open, except that of an async job function. ``guard`` wraps
-        only the author's code, not the code that fills its parameters or closes its services.
+        The services of ``ctx`` stay open afterwards, unless the function is async. ``guard`` wraps
+        only the job's own code, not the code that fills its parameters or closes its services.
         """
         return self._function.run(call.args, call.kwargs, ctx, guard)
 

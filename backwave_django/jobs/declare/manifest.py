@@ -25,7 +25,10 @@ _STARS: Final[dict[object, str]] = {
 
 
 class Change(NamedTuple):
-    """One difference from the committed manifest. ``breaks`` is true if waiting jobs would fail."""
+    """One difference between the job types in the code and the committed manifest file.
+
+    ``breaks`` is true if the difference would make waiting jobs fail.
+    """
 
     wire_name: str
     text: str
@@ -45,7 +48,7 @@ def render(manifest: Mapping[str, Entry]) -> str:
 
 
 def parse(text: str | bytes) -> dict[str, Entry]:
-    """Return the manifest in the text of its file. Raises ``ConfigurationError`` if invalid."""
+    """Parse the text of a manifest file. Raises ``ConfigurationError`` if it is invalid."""
     again = "Create it again with `backwave_manifest`."
     try:
         found = read_json(text, option="manifest")
@@ -72,7 +75,7 @@ def _field(key: str, value: object, place: str) -> object:
 
 
 def changes(committed: Mapping[str, Entry], now: Mapping[str, Entry]) -> tuple[Change, ...]:
-    """Return how ``now`` differs from the ``committed`` manifest, by wire name."""
+    """Return how the current manifest, ``now``, differs from ``committed``, sorted by wire name."""
     aliases = {alias: name for name, entry in now.items() for alias in entry["aliases"]}
     found: list[Change] = []
     for name, before in committed.items():
@@ -121,7 +124,7 @@ def _differences(name: str, before: Entry, after: Entry) -> Iterator[Change]:
 
 
 def _alias_changes(name: str, before: Entry, after: Entry, *, names: Set[str]) -> Iterator[Change]:
-    """Yield the changes of aliases. Removing one breaks the jobs that wait under it."""
+    """Yield the added and removed aliases. A removal breaks the jobs stored under that alias."""
     for alias in sorted({*before.get("aliases", ())} - names):
         text = f"alias {alias} removed: waiting jobs need it"
         yield Change(name, text, breaks=True)
@@ -132,7 +135,7 @@ def _alias_changes(name: str, before: Entry, after: Entry, *, names: Set[str]) -
 def _parameter_changes(
     name: str, before: Entry, after: Entry, *, has_new_version: bool
 ) -> Iterator[Change]:
-    """Yield the changes of parameters. After a version bump, upcasters handle old payloads."""
+    """Yield the added, removed and changed parameters. None breaks jobs if the version rose."""
     old, new = _by_name(before.get("parameters", ())), _by_name(after["parameters"])
     takes_any = any(text.startswith("**") for text in new.values())
     for parameter in old.keys() - new.keys():

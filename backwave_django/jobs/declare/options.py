@@ -35,7 +35,7 @@ Check: TypeAlias = Callable[[Any, str], object]
 
 
 class TaskOptions(TypedDict, total=False):
-    """The options of ``job_options``: those of ``@backwave.job`` that ``@task`` does not have."""
+    """The options of ``@job_options``: all of ``@backwave.job`` except queue and priority."""
 
     retry: Retry | None
     retry_on: Exceptions | None
@@ -115,7 +115,7 @@ def _secret(names: object, _name: str) -> tuple[str, ...]:
 
 
 def _imported(value: object, name: str) -> object:
-    """Import a dotted path, or a list of them. Settings cannot import models' exceptions."""
+    """Import a dotted path or a list of paths, as settings cannot import from apps themselves."""
     if isinstance(value, list | tuple):
         return [_imported(each, name) for each in value]
     try:

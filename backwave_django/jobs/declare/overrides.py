@@ -55,7 +55,6 @@ def _read(key: str, entry: Mapping[str, object]) -> dict[str, Any]:
 
 
 def _merge(declared: Declaration, given: Mapping[str, Any]) -> Declaration:
-    """Return ``declared`` with the ``given`` options, and adjust options that depend on them."""
     merged = replace(declared, **given)
     if merged.at_most_once and merged.retry_on is None:
         merged = replace(merged, retry_on=())

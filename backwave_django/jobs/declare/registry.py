@@ -1,4 +1,4 @@
-"""The registry of job types: lookup by wire name, declared limits, and routing of calls."""
+"""The registry, which finds job types by wire name and lists their declared options."""
 
 import difflib
 import inspect
@@ -41,7 +41,7 @@ MAIL_TYPE: Final = "backwave.send_mail"
 
 
 class Prefork(Struct, frozen=True, kw_only=True):
-    """Celery's prefork pool: its size, and after how many jobs or bytes a process is replaced."""
+    """Celery's pool size, and the jobs or bytes after which a pool process is replaced."""
 
     processes: int
     max_jobs: int | None
@@ -87,13 +87,13 @@ class Registry:
             self.source.load()
 
     def running(self, *, is_main: bool, runs_tasks: bool = True) -> AbstractContextManager[Notice]:
-        """Return a context manager for the time in which this process runs jobs, to tell Celery."""
+        """Return a context manager that tells Celery when this process starts and stops work."""
         if self.source is None:
             return nullcontext(bool)
         return self.source.running(is_main=is_main, runs_tasks=runs_tasks)
 
     def override(self, overrides: Callable[[AnyJobType], None] | None) -> None:
-        """Apply ``overrides`` to all present and future job types. ``None`` undoes that."""
+        """Call ``overrides`` on each job type, now and later. ``None`` restores their options."""
         with self._lock:
             self._overrides = overrides
             job_types = [found for _, found in self._iter_by_name()]
@@ -136,7 +136,7 @@ class Registry:
         return self.declared(wire_name) or self.resolve(wire_name)
 
     def resolve(self, wire_name: str) -> AnyJobType | None:
-        """Return a built-in job type by name, or import a task or the mail job, or ``None``."""
+        """Return the built-in, task or mail job type of this name, or ``None``. May import it."""
         found = (find(wire_name) for find in self.finders.values() if find is not None)
         return self.built_in.get(wire_name) or next(filter(None, found), None)
 
@@ -211,7 +211,7 @@ class Registry:
         return {limit.key: limit.cap for limit in limits if not limit.is_by_job_type}
 
     def limits_by_job_type(self) -> Mapping[str, Cap]:
-        """Return the limits of the old form, whose keys have no pattern, by wire name and alias."""
+        """Return the limits of the deprecated form (a key function), by wire name and alias."""
         limits = [(name, each) for name, found in self._iter_by_name() for each in found.limits]
         return {name: each.cap for name, each in limits if each.is_by_job_type}
 
@@ -272,7 +272,7 @@ registry: Final = Registry()
 
 
 def declared_limits() -> Declared:
-    """Return the limits and windows that apply unless an operator has set others."""
+    """Return the limits and queue windows from code and settings. Operators can override them."""
     config = get_config()
     of_queues = {queue_key(queue): cap for queue, cap in config.limits.items()}
     return Declared(

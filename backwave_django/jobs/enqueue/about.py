@@ -39,7 +39,7 @@ def about_text(subject: object) -> str:
 
 
 def read_about(text: str) -> str:
-    """Normalize an ``about`` that a person typed: ``Shop.Order: 42`` gives ``shop.order:42``."""
+    """Normalize typed text for a search by ``about``: ``Shop.Order: 42`` to ``shop.order:42``."""
     label, _colon, key = map(trim, text.partition(":"))
     app, _dot, name = label.partition(".")
     labels = (config.label for config in apps.get_app_configs())

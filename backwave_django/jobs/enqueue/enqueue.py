@@ -50,7 +50,7 @@ _UNSERVED: Final = (
 
 
 class _Target(Protocol):
-    """The members of ``JobType`` that an enqueue needs. That class imports this module."""
+    """The part of ``JobType`` that an enqueue needs, as a protocol to avoid an import cycle."""
 
     @property
     def wire_name(self) -> str: ...
@@ -123,7 +123,7 @@ class BoundOptions(Generic[P, R]):
     )
 
     def s(self, *args: P.args, **kwargs: P.kwargs) -> Signature[R]:
-        """Return a call to enqueue later, in a workflow or by a schedule."""
+        """Return this job with its arguments, to enqueue later, in a workflow or by a schedule."""
         # The caller may reuse a list. The enqueue refuses values that cannot be copied.
         with suppress(Exception):
             args, kwargs = deepcopy((args, kwargs))
@@ -134,7 +134,7 @@ class BoundOptions(Generic[P, R]):
         return parameter in self._target.parameters.signature.parameters
 
     def one_off_option(self) -> str | None:
-        """Return the name of an option that is set and that a schedule cannot use, or ``None``."""
+        """Return the name of a given option that schedules do not support, or ``None``."""
         return "unique" if self._target.unique else self._options.one_off()
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
@@ -321,7 +321,7 @@ def _unique_key(target: _Target, args: tuple[Any, ...], kwargs: Mapping[str, Any
 
 
 def _tags(target: _Target, options: Options, *, carries: bool) -> str:
-    """Return a job's tags as JSON. ``carries`` adds the values of ``CARRY`` and ``causes``."""
+    """Return a job's tags as JSON. ``carries`` adds the ``CARRY`` values and the causing jobs."""
     carried = carrier.read() if carrier.read is not None and carries else {}
     if carries and causes.get():
         carried[CAUSED_BY] = causes.get()

@@ -63,7 +63,7 @@ class Limit:
 
     @property
     def numbers(self) -> str:
-        """The number and the rate, in words."""
+        """The concurrency limit and the rate limit, as text for a message."""
         return " and ".join(str(each) for each in self.cap if each is not None)
 
     def covers(self, key: str) -> bool:
@@ -71,7 +71,7 @@ class Limit:
         return key == self.key if self.by is None else key.startswith(self.key[:-1])
 
     def key_of(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> str | None:
-        """Return the key for one call. Raises ``InvalidOption`` if ``by`` returns a bad value."""
+        """Return the limit key of a call, or ``None``. Raises ``InvalidOption`` for a bad key."""
         if self.by is None:
             return self.key
         hint = "return a text, a whole number, a UUID or None from by="
@@ -82,7 +82,7 @@ class Limit:
 
 
 def check_limits(value: object, name: str) -> Limit | tuple[Limit, ...] | None:
-    """Return the validated option ``limit``: none, one or a tuple. Raises ``InvalidOption``."""
+    """Validate the option ``limit``. Return ``None``, one ``Limit``, or a tuple of several."""
     if value is None or isinstance(value, Limit):
         return value
     if not isinstance(value, list | tuple) or not all(isinstance(each, Limit) for each in value):
@@ -103,7 +103,7 @@ def check_limits(value: object, name: str) -> Limit | tuple[Limit, ...] | None:
 
 
 def _conflict(inner: Limit, outer: Limit) -> str | None:
-    """Return why ``inner`` cannot be in one list with ``outer``, or ``None`` if it can."""
+    """Return why one job type cannot have both limits, or ``None`` if it can."""
     if inner.key == outer.key:
         return "is listed twice: give each limit a key of its own"
     pairs = zip(inner.cap, outer.cap, strict=True)
@@ -133,7 +133,7 @@ def stored_key(keys: Iterable[tuple[Limit, str | None]]) -> str | None:
 
 
 def keys_by_limit(limits: Sequence[Limit], stored: str | None) -> dict[str, str]:
-    """Map the key or pattern of each limit to the job's key for it, if the job has one."""
+    """Map each limit's key or pattern to the matching key among a job's ``stored`` limit keys."""
     found: dict[str, str] = {}
     # A key belongs to the limit that describes it best, and has not got a key yet.
     closest = sorted(limits, key=lambda limit: (limit.by is not None, -len(limit.key)))

@@ -112,12 +112,12 @@ class Options(Struct, frozen=True, kw_only=True):
         return self.if_duplicate or default
 
     def parents(self) -> tuple[tuple[UUID, EdgeMode], ...]:
-        """Return the jobs to wait for, by the current IDs of their handles, which can change."""
+        """Return the ID and mode of each parent. IDs are read now, as a handle's ID can change."""
         ids = (self.handles[each].id if each in self.handles else each for each in self.after)
         return tuple((parent, self.after_mode) for parent in dict.fromkeys(ids))
 
     def one_off(self) -> str | None:
-        """Return the name of an option that is set and that a schedule cannot use, or ``None``."""
+        """Return the name of a given option that schedules do not support, or ``None``."""
         given = {
             "delay": self.due,
             "deadline": self.deadline,

@@ -31,7 +31,7 @@ def check_share(share: object, parameters: Parameters) -> None:
 def share_of(
     share: Share, parameters: Parameters, args: tuple[Any, ...], kwargs: Mapping[str, Any]
 ) -> str:
-    """Return the name of the share for a call, or ``""``. Raises ``InvalidOption``."""
+    """Return the share of a job with these arguments, or ``""``. Raises ``InvalidOption``."""
     if isinstance(share, str):
         value = parameters.values(args, kwargs).get(share)
     else:

@@ -19,7 +19,7 @@ from backwave_django.jobs.tags import carrier
 
 
 class _Caller(Protocol):
-    """The members of ``BoundOptions`` that a call needs. That class imports this module."""
+    """The part of ``BoundOptions`` that ``Signature`` needs, declared to avoid an import cycle."""
 
     @property
     def label(self) -> str: ...
@@ -80,7 +80,7 @@ class Signature(Generic[R_co]):
         return self.caller.new_job(self.args, self.kwargs)
 
     def _check_tenant(self) -> None:
-        """Raise ``InvalidOption`` if this call was made in another tenant than the current one."""
+        """Raise ``InvalidOption`` if this signature was created under a different tenant."""
         if self._tenant is None or (here := carrier.tenant()) == self._tenant:
             return
         if here is None and runs_event_loop():  # The connections of an event loop have no tenant.

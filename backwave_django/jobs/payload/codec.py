@@ -74,7 +74,7 @@ def encode(value: object, *, where: str, limit: int = MAX_OUTPUT_BYTES) -> str:
 
 
 def encode_exact(value: object, write_odd: tags.WriteOdd, *, where: str, limit: int) -> str:
-    """Like ``encode``, but pass choices and unsupported values to ``write_odd``, or refuse them."""
+    """Like ``encode``, but let ``write_odd`` encode Django's choices and unsupported types."""
     token = tags.write_odd.set(write_odd)
     try:
         return encode(value, where=where, limit=limit)
@@ -161,14 +161,14 @@ def decode_call(text: object) -> tuple[tuple[object, ...], dict[str, object]]:
 
 
 def call_as_given(text: object) -> tuple[list[object], dict[str, object]]:
-    """Like ``decode_call``, but keep positional the arguments that were passed by position."""
+    """Return a payload's args and kwargs, split as the caller originally passed them."""
     args, kwargs, positional = decode_positions(text)
     names = list(kwargs)[: max(0, positional - len(args))]
     return [*args, *(kwargs.pop(name) for name in names)], kwargs
 
 
 def decode_positions(text: object) -> tuple[tuple[object, ...], dict[str, object], int]:
-    """Like ``decode_call``, with the number of arguments that were passed by position."""
+    """Return a payload's args and kwargs, and how many arguments the caller passed by position."""
     found = decode(text)
     if isinstance(found, dict) and found.keys() - BESIDE_CALL == _CALL:
         args, kwargs, positional = found["args"], found["kwargs"], found.get(_POSITIONAL, 0)

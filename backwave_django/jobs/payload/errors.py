@@ -51,7 +51,7 @@ class ValueRefused(Exception):
         self.steps: list[str] = []
 
     def error(self, where: str) -> UnserializableValue:
-        """Return the public error, with the path from the root ``where`` to the value."""
+        """Return this error as ``UnserializableValue``, whose path starts with ``where``."""
         return UnserializableValue(_path(where, self.steps[::-1]), self.problem, self.hint)
 
 
@@ -64,7 +64,7 @@ class Overflow(Exception):
 
 
 def refusal_of(kind: type) -> ValueRefused:
-    """Return the refusal for a value of the unsupported type ``kind``."""
+    """Return the error for a value of the unsupported type ``kind``, with a hint."""
     hint = next((hint for fits, hint in _HINTS if fits(kind)), None) or _plain_type_hint(kind)
     return ValueRefused(f"a value of type {kind.__name__} cannot be stored", hint)
 
@@ -95,7 +95,7 @@ def _is(*types: type) -> Callable[[type], bool]:
 
 
 def _has(*names: str) -> Callable[[type], bool]:
-    """Return a test for classes with these attributes, so that the classes need no import."""
+    """Return a function that tests whether a class has all these attributes."""
     return lambda kind: all(hasattr(kind, name) for name in names)
 
 

@@ -54,7 +54,10 @@ def encode_exception(error: Exception) -> str:
 
 
 def decode_exception(text: str) -> tuple[Exception, list[str]]:
-    """Return a stored exception and the names of its lost values. Raises ``UndecodablePayload``."""
+    """Rebuild a saved exception. Return it with the names of the values that were not restored.
+
+    Raises ``UndecodablePayload``.
+    """
     lost: list[str] = []
     try:
         return _build(decode(text), lost), lost
@@ -115,7 +118,7 @@ def _describe(error: BaseException, budget: Iterator[int], depth: int = 0) -> di
 
 
 def _pack(value: Any, owner: BaseException, budget: Iterator[int], depth: int) -> list[Any]:
-    """Return the kind and content of a value in an exception. Raises ``ValueError`` if unknown."""
+    """Encode an exception's argument or attribute as ``[kind, content]``, or raise ValueError."""
     if depth > _MOST_DEPTH or next(budget, None) is None:
         raise ValueError
     kind, content = type(value).__name__, value
@@ -199,7 +202,7 @@ def _build(found: Any, lost: list[str]) -> Exception:
 
 
 def _fill(error: Exception, args: list[Any], found: Any, lost: list[str]) -> None:
-    """Set the saved arguments and attributes on ``error``. Add the names that fail to ``lost``."""
+    """Restore the saved args and attributes of ``error``. Append any that fail to ``lost``."""
     lost += found.get("lost", ())
     for place, packed in found.get("packed", ()):
         values = args if isinstance(place, int) else found["attributes"]

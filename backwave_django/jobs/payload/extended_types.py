@@ -52,7 +52,7 @@ SECRET_TAG: Final = '"$secret"'  # noqa: S105 - not a password
 
 
 class Secret(str):
-    """An encrypted value. Its text is ``MASK``, so that no page or log can show more."""
+    """An encrypted value. As a string it is only asterisks, so no page or log can reveal it."""
 
     __slots__ = ("token",)
     token: str
@@ -70,14 +70,14 @@ class NotedInt(int):
     note: dict[str, Any]
 
     def __new__(cls, number: int, note: dict[str, Any]) -> Self:
-        """Return ``number`` with ``note``, which is plain JSON."""
+        """Create the integer ``number`` with the extra data ``note``, which must be plain JSON."""
         made = super().__new__(cls, number)
         made.note = note
         return made
 
 
 def write_noted_int(value: NotedInt, _depth: int, _room: int) -> str:
-    """Return the JSON of an integer with its note."""
+    """Return the JSON of an integer together with its extra data (``value.note``)."""
     return noted("int", f'"{value:#x}"', note=value.note)
 
 
@@ -94,7 +94,7 @@ def tagged(tag: str, json_text: str) -> str:
 
 
 def noted(tag: str, json_text: str, *, note: dict[str, Any]) -> str:
-    """Like ``tagged``, but also store ``note``, unless it is empty."""
+    """Return ``json_text`` wrapped in a ``$tag`` object, with ``note`` as optional extra data."""
     if not note:
         return tagged(tag, json_text)
     return f'{{"${tag}":{json.dumps(note, separators=(",", ":"))},"${tag}":{json_text}}}'
@@ -177,7 +177,7 @@ def finite_float(text: str) -> float:
 
 
 def restore(pairs: list[tuple[str, Any]]) -> object:
-    """Return the value of a parsed JSON object: a tagged value, or otherwise a dict.
+    """Convert a parsed JSON object: ``{"$uuid": ...}`` and the like to values, others to dicts.
 
     Raises ``UndecodablePayload`` for an unknown tag and for one whose content does not fit.
     """
@@ -225,7 +225,7 @@ def _as_noted(value: _Clock, note: dict[str, Any]) -> _Clock:
 
 
 def _in_zone(value: datetime, note: dict[str, Any]) -> datetime:
-    """Return the same instant in the noted zone, even if the zone's rules have changed since."""
+    """Return the same instant in the time zone ``note["zone"]``, even if its rules have changed."""
     with suppress(KeyError, OSError):  # There is no zone, or this machine does not know it.
         zoned = value.replace(tzinfo=ZoneInfo(note["zone"]))
         return zoned if zoned.utcoffset() == value.utcoffset() else value.astimezone(zoned.tzinfo)

@@ -1,4 +1,4 @@
-"""Finds the ancestors of a running job: the jobs that it waited for, directly or through others."""
+"""Finds the ancestors of a running job: the jobs that it waited for, even indirectly."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ _HINT = "only a job that it waits for has surely ended: name it with after=..."
 
 
 class OfType(Protocol[R_co]):
-    """A job type, as ``ctx.output_of`` takes it. Type checkers get the output type from it."""
+    """A job type as the argument of ``ctx.output_of``. It tells type checkers the output type."""
 
     @property
     def wire_name(self) -> str:
-        """The name that its jobs are stored under."""
+        """The name that jobs of this type are stored under."""
 
     @property
     def aliases(self) -> tuple[str, ...]:
-        """Names that jobs may still be stored under."""
+        """Earlier names of the job type, under which jobs may still be stored."""
 
     def __call__(self, *args: Any, **kwargs: Any) -> R_co:
         """Run the job function."""

@@ -55,14 +55,14 @@ Site: TypeAlias = tuple[int, ...]
 
 
 class CallCancelled(Exception):
-    """Saved for an async call that its job function cancelled. It holds the elapsed seconds."""
+    """Saved as the result of a cancelled ``ctx.aremember`` call. Holds the seconds elapsed."""
 
 
 class Call(Struct, frozen=True):
     """One call of ``ctx.remember``. ``saved`` is its answer or exception from an earlier attempt.
 
-    ``place`` is the number of exceptions that calls had raised when this one began. ``site`` is
-    its place in the code.
+    ``place`` counts the exceptions that remembered calls had raised before this call began.
+    ``site`` identifies the line of code that makes the call.
     """
 
     name: str
@@ -118,7 +118,7 @@ class Calls:
         return Call(name, saved, len(self._raised), site)
 
     def replay(self, call: Call) -> Any:
-        """Return the saved answer, or raise the saved exception."""
+        """Return the saved answer of a ``ctx.remember`` call, or raise its saved exception."""
         assert call.saved is not None, "only a saved call is replayed"
         if call.saved.name == call.name:
             return decode_saved(call.saved.value)
@@ -144,7 +144,7 @@ class Calls:
 
     @contextmanager
     def calling(self, call: Call) -> Iterator[None]:
-        """Wrap a call that really runs: obey a stop request first, and note its exception."""
+        """Wrap the real run of a remembered call: check for a stop first, record any exception."""
         try:
             self._checkpoints.check_continues()
             self._checkpoints.end_if_asked()
@@ -165,11 +165,11 @@ class Calls:
             running_call.reset(token)
 
     def cancelled(self, call: Call, *, began_at: float) -> None:
-        """Note that the job function has cancelled a call, which a replay must not make."""
+        """Record that the job cancelled a remembered call, so that a replay does not make it."""
         self._mark(call, CallCancelled(perf_counter() - began_at))
 
     def keep(self, name: str, answer: object) -> None:
-        """Store the answer of a call, so that no later attempt makes the call."""
+        """Save the answer of a ``ctx.remember`` call, so that later attempts skip the call."""
         if iscoroutine(answer):
             answer.close()
             raise self._checkpoints.refuse(
@@ -194,7 +194,7 @@ class Calls:
                 warn_of_dropped_answer(name)
 
     def note_held_back(self, *, is_cancelled: bool) -> None:
-        """Save the names of the calls that did not run because of a cancellation or a wait."""
+        """Save the names of remembered calls that a cancellation or a wait kept from running."""
         checkpoints, names = self._checkpoints, list(dict.fromkeys(self.held_back))[:_MOST_NAMED]
         if is_cancelled:
             text = "it was cancelled, so step %s will not run: %s"
@@ -208,7 +208,7 @@ class Calls:
                 )
 
     def reach_wait(self) -> None:
-        """Note that the job has reached a wait, so the exceptions until now count as handled."""
+        """Mark all exceptions of remembered calls so far as handled, as the job reached a wait."""
         self._before_wait = len(self._raised)
 
     @property
@@ -217,7 +217,10 @@ class Calls:
         return bool(self._raised)
 
     def forget_exceptions(self, error: BaseException) -> None:
-        """Erase saved exceptions that are unhandled or caused ``error``, so their calls repeat."""
+        """Erase saved exceptions of remembered calls, so that a retry makes those calls again.
+
+        This applies to exceptions that caused ``error``, or that the job has not handled.
+        """
         fatal = {key for key in _marks_of(error) if key in self._raised}
         if not fatal and error.__context__ is not None:  # It was raised without ``from``.
             fatal = self._checkpoints.unfollowed.intersection(_marks_of(error.__context__))
@@ -234,7 +237,7 @@ class Calls:
         self._warn_of_retry(rows, kept=undecided - keys)
 
     def _unhandled(self, keys: set[str]) -> set[str]:
-        """Return the ``keys`` of exceptions that no attempt has handled."""
+        """Return the ``keys`` of saved exceptions that the job has only collected, not handled."""
         saved = self._checkpoints.saved.rows
         # A replay may fail before it reaches the step with which an earlier attempt went on.
         unreached = [
@@ -252,7 +255,10 @@ class Calls:
         }
 
     def _passed_over(self) -> set[str]:
-        """Return the keys of exceptions after which a loop continued, unless a call follows it."""
+        """Return the keys of saved exceptions after which a loop went on to its next iteration.
+
+        Exceptions are left out if the job has made a remembered call after that loop.
+        """
         sites = self._sites
         latest = {site: number for number, site in enumerate(sites)}
         since = sites.index(sites[-1]) if sites else 0
@@ -265,7 +271,7 @@ class Calls:
         }
 
     def _warn_of_retry(self, forgotten: Sequence[SavedValue], *, kept: set[str]) -> None:
-        """Warn if a retry repeats a call before a saved one, or skips a call that has failed."""
+        """Warn if a retry will repeat a step whose successor is saved, or skip a failed step."""
         rows = self._checkpoints.store.read() if forgotten or kept else ()
         answers = {row.name: row.id for row in rows if _is_answer(row)}
         last = max(answers, key=answers.__getitem__, default="")
@@ -301,7 +307,7 @@ class Calls:
 
 
 def warn_of_dropped_answer(name: str) -> None:
-    """Log that a call may have had its effect, although its answer is not saved."""
+    """Warn that the remembered call ``name`` may run again, as its answer was not saved."""
     warn("step %r outlasted its attempt, so its answer was dropped; it may run again", name)
 
 

@@ -53,7 +53,7 @@ class Signals:
         self._shielded: tuple[asyncio.Task[Any], ...] = ()
 
     def stop(self, max_wait: timedelta) -> None:
-        """Signal that the pump is shutting down, and waits for the job up to ``max_wait``."""
+        """Tell the job that the pump is shutting down and will wait for it up to ``max_wait``."""
         self._ends_at = time.perf_counter() + max_wait.total_seconds()
         self.stopping = True
         self._wake()
@@ -74,7 +74,7 @@ class Signals:
             self.interrupt(reason)
 
     def wait(self, seconds: float) -> str:
-        """Wait for ``seconds`` and return ``""``, or return early with the reason to stop."""
+        """Sleep for ``seconds`` and return ``""``. If the job must stop, return why at once."""
         until = time.perf_counter() + seconds
         with _making_conditions:
             changed = self._changed = self._changed or threading.Condition()
@@ -107,7 +107,8 @@ class Signals:
     async def shield(self, call: Coroutine[Any, Any, T], *, is_ending: Callable[[], bool]) -> T:
         """Await ``call``, which would be costly to repeat, and protect it from some cancellations.
 
-        The call finishes although the pump shuts down, or ``is_ending`` returns true.
+        If the caller is cancelled during a shutdown, or while ``is_ending()`` is true, ``call``
+        runs to its end first.
         """
         task = asyncio.ensure_future(call)
         self._shielded = (*(each for each in self._shielded if not each.done()), task)
@@ -125,7 +126,7 @@ class Signals:
             await self._finish(task, cancel=False)
 
     async def _finish(self, task: asyncio.Task[Any], *, cancel: bool) -> None:
-        """Wait for ``task`` to end. Cancel it if ``cancel``, or on any stop but a shutdown."""
+        """Wait for ``task``. Cancel it if ``cancel``, or on a stop request other than shutdown."""
         while not task.done():
             if cancel or self.timed_out or self.cancel_reason not in {None, CancelReason.DRAIN}:
                 task.cancel()
@@ -135,7 +136,7 @@ class Signals:
             task.exception()  # The caller raises its own exception, so asyncio need not log this.
 
     def _end(self, until: float) -> str:
-        """Return why the job function must stop before ``until``, or an empty text."""
+        """Return why a sleep that lasts until ``until`` must end early, or ``""`` if not."""
         if self.cancel_reason is not None:
             return f"stop requested: {self.cancel_reason}"
         return "the pump is shutting down" if self.stopping and until > self._ends_at else ""

@@ -24,11 +24,14 @@ logger = SafeLogger("backwave.job")
 
 
 class NoEntry(ConfigurationError):
-    """A job carries a value for which this process's ``CARRY`` has no entry."""
+    """Raised if a job has a value from ``CARRY`` whose name this process's ``CARRY`` lacks."""
 
 
 def read_values() -> dict[str, TagValue]:
-    """Return the current values of ``CARRY`` as tags. Raises ``InvalidOption`` for a bad value."""
+    """Call the readers in ``BACKWAVE["CARRY"]``, and return their values as tags for a new job.
+
+    Raises ``InvalidOption`` for a value that a tag cannot hold.
+    """
     found: dict[str, TagValue] = {}
     for name, (read, _apply) in get_config().carry.items():
         value = import_string(read)()
@@ -46,7 +49,7 @@ def read_values() -> dict[str, TagValue]:
 
 
 def read_in_tenant() -> dict[str, TagValue]:
-    """``read_values`` for a new job in a project with django-tenants."""
+    """Return the values of ``BACKWAVE["CARRY"]`` as tags, in a project with django-tenants."""
     tenants = load_tenants()
     assert tenants is not None, "see wiring"
     with tenants.as_registered():
@@ -92,7 +95,7 @@ def private_schema() -> str | None:
 
 
 def load_tenants() -> ModuleType | None:
-    """Return the module ``tenants``, if the project has django-tenants."""
+    """Import and return ``backwave_django.tenants``, or ``None`` without django-tenants."""
     if not apps.is_installed("django_tenants"):
         return None
     from backwave_django import tenants  # noqa: PLC0415
@@ -102,7 +105,7 @@ def load_tenants() -> ModuleType | None:
 
 @contextmanager
 def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
-    """Apply the carried values in a job's ``tags`` during the block, in the order of ``CARRY``.
+    """Activate the ``BACKWAVE["CARRY"]`` values in a job's ``tags`` for the block, in order.
 
     Raises ``NoEntry``, ``GiveUp`` for a deleted tenant, and the errors of the project's functions.
     An error while undoing the values is only logged.
@@ -137,7 +140,7 @@ def applied(tags: str, *, shares_threads: bool = False) -> Iterator[None]:
 
 @asynccontextmanager
 async def aapplied(tags: str) -> AsyncIterator[None]:
-    """``applied`` for attempts on the event loop: in their context, and on their connections."""
+    """Activate an async job's ``CARRY`` values for the block, in its context and connections."""
     manager = applied(tags, shares_threads=True)
 
     def enter() -> Context:
@@ -157,7 +160,7 @@ async def aapplied(tags: str) -> AsyncIterator[None]:
 
 @contextmanager
 def _refusing_thread_state(name: str, path: str) -> Iterator[None]:
-    """Raise if the block keeps a carried value in the thread, which async jobs share."""
+    """Raise if the block puts a ``CARRY`` value in a thread-local, as async jobs share threads."""
     read: Callable[[], object] = import_string(path)
     before, on_connections = Context().run(read), _connection_state()
     yield

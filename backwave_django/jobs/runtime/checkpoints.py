@@ -38,11 +38,11 @@ DIGEST: Final = "chunks_digest"
 
 
 class NameUsedTwice(InvalidOption, CannotReplay):
-    """Two steps have one name. The job ends, because a retry would mix up their results."""
+    """Raised if two steps share a name. The job ends, as a retry would mix up their results."""
 
 
 class CheckpointStore(Source, Protocol):
-    """Stores the saved values of one job."""
+    """The storage for one job's checkpoint positions and step results."""
 
     def refuse_transaction(self) -> None:
         """Raise ``InsideTransaction`` if the job has a transaction open on any database."""
@@ -51,7 +51,7 @@ class CheckpointStore(Source, Protocol):
         """Open a transaction on the jobs' database. Raises ``InsideTransaction`` if nested."""
 
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
-        """Save a value in the open transaction. Return false if it must not be committed."""
+        """Save a value in the open transaction. Return false if the caller must roll back."""
 
     def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:
         """Save new values after the lease has ended. Return false if another attempt has begun."""
@@ -64,7 +64,7 @@ class NoCheckpointStore:
     """The checkpoint store of a job function that is called directly. It keeps nothing."""
 
     def refuse_transaction(self) -> None:
-        """Allow the caller's transaction."""
+        """Do nothing, because a direct call may run inside the caller's transaction."""
 
     def transaction(self) -> AbstractContextManager[None]:
         """Open a transaction, or a savepoint in the caller's."""
@@ -79,11 +79,11 @@ class NoCheckpointStore:
         return True
 
     def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:  # noqa: ARG002 - as on every store
-        """Return false, because there is no later attempt."""
+        """Save nothing and return false, because a direct call has no later attempt."""
         return False
 
     def reconnect(self, error: Exception, *, tries: int) -> bool:  # noqa: ARG002 - as on every store
-        """Return false, because the connection is the caller's."""
+        """Return false (do not try again), because the connection belongs to the caller."""
         return False
 
 
@@ -136,7 +136,10 @@ class Checkpoints:
         return self.position_and_digest(POSITION)[0]
 
     def position_and_digest(self, name: str) -> tuple[Any, int | None]:
-        """Return the saved position, and its digest if this version of the job type saved one."""
+        """Return the position ``name`` and its checksum of the rows. Either may be ``None``.
+
+        The checksum is dropped if an older version of the job type saved the position.
+        """
         saved = self._position(name)
         if not saved.saves:
             return None, None
@@ -205,7 +208,7 @@ class Checkpoints:
         self._names.discard(name)
 
     def take(self, key: str) -> SavedValue | None:
-        """Return the value that an earlier attempt has saved under ``key``."""
+        """Return the value that an earlier attempt has saved under ``key``, or ``None``."""
         saved = self.saved.take(key)
         try:
             check_version(0 if saved is None else saved.version, known=self._version)
@@ -246,12 +249,12 @@ class Checkpoints:
             raise
 
     def end(self, error: E) -> E:
-        """Note that ``error`` ends the attempt, and return it."""
+        """Record ``error`` as the exception that ends the attempt, and return it for raising."""
         self.ending = error
         return error
 
     def mark(self, marks: Iterable[Checkpoint]) -> None:
-        """Queue ``marks``, rows of bookkeeping, for the next save. They may be iterated again."""
+        """Queue bookkeeping rows to be written with the next save. ``marks`` must be reusable."""
         self._marks.append(marks)
 
     def mark_raised(self, exception: Checkpoint) -> None:
@@ -261,7 +264,7 @@ class Checkpoints:
         self._raised = exception
 
     def keep_raised(self) -> None:
-        """Save the queued marks if an exception is among them. This does not count as progress."""
+        """Commit the queued bookkeeping rows if they hold an exception. Counts as no progress."""
         raised, unfollowed = self._raised, set(self.unfollowed)
         if raised is not None and [raised] in self._marks:
             self._commit(raised.name, self._save_marks)
@@ -269,7 +272,7 @@ class Checkpoints:
 
     @contextmanager
     def saving(self, *, with_marks: bool = True) -> Iterator[None]:
-        """Open the transaction for calls of ``save``. The first also saves the queued marks."""
+        """Open a transaction for ``save``, whose first call also writes the queued bookkeeping."""
         count, marks = self._count, self._marks[:] if with_marks else []
         followed = set(self.unfollowed) if with_marks else set()
         try:
@@ -284,13 +287,13 @@ class Checkpoints:
         self.unfollowed.difference_update(followed)
 
     def save(self, checkpoint: Checkpoint, *, differs: bool) -> None:
-        """Save a value inside ``saving``. ``differs`` means that the job has made progress."""
+        """Save a value, or raise ``Released``. ``differs`` says that it counts as job progress."""
         if not self.try_save(checkpoint, differs=differs):
             text = "nothing was saved: the lease is lost, or an earlier commit is unclear"
             raise self.end(Released(text))
 
     def try_save(self, checkpoint: Checkpoint, *, differs: bool) -> bool:
-        """Like ``save``, but return false if the value was not saved."""
+        """Save a value, and return whether that worked. ``differs`` says that it is progress."""
         self._save_marks()
         count = self._count.after(checkpoint.name, differs=differs)
         written = checkpoint._replace(version=self._version)
@@ -304,11 +307,11 @@ class Checkpoints:
             self.save(mark, differs=False)
 
     def keep(self, answer: Checkpoint) -> None:
-        """Commit a call's answer, and reconnect if necessary, because only this process has it."""
+        """Commit the answer of a remembered call. Reconnect if necessary, so as not to lose it."""
         self._commit(answer.name, lambda: self.save(answer, differs=True))
 
     def keep_late(self, answer: Checkpoint) -> bool:
-        """Save an answer and the queued marks after the lease ended. Return whether it worked."""
+        """Save a remembered call's answer after the lease ended. Return whether that worked."""
         values = [*chain.from_iterable(self._marks), answer]
         return self.store.save_late([each._replace(version=self._version) for each in values])
 

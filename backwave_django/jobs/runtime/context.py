@@ -160,7 +160,7 @@ class JobContext:
         return self._container
 
     async def close_services(self) -> None:
-        """Close the services of async factories, in the event loop that opened them."""
+        """Close this attempt's services. Call it in the event loop that opened them."""
         if self._container is not None:
             await self._container.aclose()
 
@@ -216,7 +216,7 @@ class JobContext:
             raise Cancelled(reason)
 
     def progress(self, done: int, total: int | None = None, message: str = "") -> None:
-        """Report progress. Handles and the admin show it within a second, and after the end."""
+        """Report progress. Handles and the admin show it within a second, and keep showing it."""
         self._has_own_progress = True
         self._progress(done, total, message)
 
@@ -237,7 +237,7 @@ class JobContext:
 
     @property
     def position(self) -> Any:
-        """The position that was saved last, or ``None`` to start from the beginning."""
+        """The position of the job's last checkpoint, or ``None`` to start from the beginning."""
         with _naming("aposition"):
             return self._steps.checkpoints.position()
 
@@ -295,7 +295,7 @@ class JobContext:
         return await sync_to_async(lambda: self.position)()
 
     async def acheckpoint(self, position: object) -> None:
-        """Save only ``position``. To save rows too, use ``checkpoint`` in ``sync_to_async``."""
+        """Save only ``position``. To commit writes too, use ``checkpoint`` in a sync function."""
 
         def save() -> None:
             with self.checkpoint(position):
@@ -416,7 +416,7 @@ class JobContext:
             return self._ancestors.find(job).output
 
     def state_of(self, job: Ancestor) -> JobState:
-        """Return the state of an ancestor. ``job`` is the same as for ``output_of``."""
+        """Return the state of a job that this one waited for. Name it as for ``output_of``."""
         return self._ancestors.find(job).state
 
     async def aoutput_of(self, job: Ancestor) -> Any:

@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 
 @contextmanager
 def local_attempt(wire_name: str, *, queue: str) -> Iterator[JobContext]:
-    """Yield the context of an attempt without a pump, and close its services at the end.
+    """Yield a ``JobContext`` for a direct call of a job function, and close its services after.
 
-    Inside another job, it shares that job's signals, so a stop request reaches both.
+    Inside another job, a stop request to that job also reaches this call.
     """
     from backwave_django.jobs.runtime import checkpoints  # noqa: PLC0415
 

@@ -25,7 +25,7 @@ class Guard(Protocol):
     """Wraps the call of a job function, so that a timeout interrupts only that function."""
 
     def run(self, call: Callable[[], T]) -> T:
-        """Return what ``call`` returns, on this thread."""
+        """Call ``call()`` on this thread, where a timeout may interrupt it. Return its result."""
 
     async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
         """Await ``call()`` in this task, and return its result."""
@@ -77,7 +77,7 @@ class JobFunction:
         ctx: JobContext,
         guard: Guard | None = None,
     ) -> Any:
-        """``call`` for async functions. It closes the services in the loop that opened them."""
+        """Await an async job function with ``ctx`` as ``current()``, then close its services."""
         token = current_context.set(ctx)
         try:
             called = await self._acallable(ctx, args, kwargs)

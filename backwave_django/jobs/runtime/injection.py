@@ -86,11 +86,11 @@ class Injection:
         self._kind: Any = None
 
     def fill(self, ctx: JobContext) -> Any:
-        """Return the value for this attempt."""
+        """Return the service or the context to pass for this parameter."""
         return ctx if self._find_kind is None else ctx.services.get(self.kind)
 
     async def afill(self, ctx: JobContext) -> Any:
-        """``fill`` for async job functions: their factories may be async too."""
+        """Return the value for this parameter of an async job. Its factory may be async."""
         return ctx if self._find_kind is None else await ctx.services.aget(self.kind)
 
     @property
@@ -149,7 +149,7 @@ def wants_context(parameter: Parameter) -> bool:
 
 
 def not_injectable(label: str, parameter: str, problem: str) -> InvalidDeclaration:
-    """Return the error for a parameter that no attempt can fill."""
+    """Return the error for a parameter that cannot be given a service or the context."""
     return InvalidDeclaration(f"parameter {parameter!r} of {label}: {problem}")
 
 

@@ -27,7 +27,7 @@ _NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 
 
 class Call(NamedTuple):
-    """The arguments of one call, without the injected ones."""
+    """The arguments of one call of a job function, without its services and its context."""
 
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
@@ -52,7 +52,7 @@ def _signature_for_callers(function: Callable[..., Any]) -> tuple[list[Parameter
 
 
 class Parameters:
-    """Binds the arguments that callers pass, and fills in the injected ones.
+    """Binds a caller's arguments to a job function, and adds its services and its context.
 
     Arguments are kept by name wherever they have one, so that a payload outlives a change of their
     order. Defaults are not kept: the job function that runs later uses its own.
@@ -105,7 +105,7 @@ class Parameters:
 
     @cached_property
     def unseen(self) -> dict[str, tuple[int, Any]]:
-        """The parameters that decorators hide from ``signature``, with positions and defaults."""
+        """The parameters that decorators hide from ``signature``, as name: (position, default)."""
         listed = self.signature.parameters.values()
         has_more = any(p.kind is Parameter.VAR_POSITIONAL for p in listed)
         if hasattr(self._function, "__signature__") or not (self._wrappers or has_more):
@@ -168,7 +168,7 @@ class Parameters:
         return Arguments(bound.args, self.ordered, {**bound.kwargs, **bound.arguments}, self)
 
     def _certain_values(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Arguments:
-        """Return the arguments of a call that a decorator changes. Only certain names are used."""
+        """Return a call's arguments if a decorator changes it. Uncertain names are left out."""
         defaults = {
             p.name: p.default
             for p in self.signature.parameters.values()
@@ -180,11 +180,11 @@ class Parameters:
     def for_function(
         self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> Call:
-        """Return the arguments for an option's function, such as ``by``, from a job's arguments."""
+        """Select the job arguments to pass to ``function``, a callback such as ``unique=``."""
         return self.values(args, kwargs).taken_by(function)
 
     def check_function(self, function: Callable[..., Any]) -> None:
-        """Raise ``InvalidDeclaration`` if an option's function cannot take the job's arguments."""
+        """Raise ``InvalidDeclaration`` if a callback such as ``unique=`` does not fit the job."""
         # Otherwise, each call has its own names.
         if not (self._takes_keywords or self.is_guess or self.unseen):
             names = dict.fromkeys(self.signature.parameters)
@@ -217,7 +217,7 @@ class Parameters:
         return str(inspect.Signature(bare))
 
     def fill(self, kwargs: Mapping[str, Any], ctx: JobContext) -> dict[str, Any]:
-        """Return ``kwargs`` with the injected arguments, unless they were passed."""
+        """Return ``kwargs`` plus the services and context that the caller has not passed."""
         if not self.injected:
             return dict(kwargs)
         missing = [(name, i) for name, i in self.injected.items() if name not in kwargs]
@@ -230,7 +230,7 @@ class Parameters:
 
 
 class Arguments(NamedTuple):
-    """The values of one call: ``places`` by position, with their known names in ``order``."""
+    """The arguments of a call: positional in ``places``, named by ``order``, and in ``named``."""
 
     places: tuple[Any, ...]
     order: tuple[str, ...]
@@ -238,7 +238,7 @@ class Arguments(NamedTuple):
     parameters: Parameters
 
     def get(self, name: str) -> Any:
-        """Return the value of a parameter. Raises ``InvalidDeclaration`` if that is unknown."""
+        """Return the argument ``name``. Raises ``InvalidDeclaration`` if it cannot be found."""
         if name in self.parameters.injected:
             raise InvalidDeclaration(f"an option cannot use {name!r}: only an attempt fills it in")
         place, default = self.parameters.unseen.get(name, (len(self.places), Parameter.empty))
@@ -253,7 +253,7 @@ class Arguments(NamedTuple):
         return value
 
     def taken_by(self, function: Callable[..., Any]) -> Call:
-        """Return the arguments for an option's function, such as ``by``.
+        """Select the job arguments to pass to ``function``, a callback such as ``unique=``.
 
         A parameter that has the name of a job's parameter gets that argument. Any other gets the
         argument at its position. Raises ``InvalidDeclaration`` if the known names are in another
@@ -303,7 +303,7 @@ class Arguments(NamedTuple):
 
 @lru_cache(maxsize=1024)
 def _taken_by(function: Callable[..., Any]) -> tuple[list[Parameter], list[str], set[object]]:
-    """Return a function's positional parameters, keyword-only names, and ``*`` or ``**`` kinds."""
+    """Return a function's positional parameters, keyword-only names, and variadic kinds."""
     try:
         listed = parameters_of(function)
     except ValueError:  # builtins such as ``str`` have no signature

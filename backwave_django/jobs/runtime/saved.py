@@ -18,11 +18,11 @@ class Source(Protocol):
     """Reads the checkpoints of one job."""
 
     def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:
-        """Return the checkpoints in ``names``, or else all without their values. Oldest first."""
+        """Return the checkpoints in ``names``, oldest first. ``None`` lists all, without values."""
 
 
 class SavedValues:
-    """The checkpoints that a job had when its attempt first asked for one.
+    """A read-ahead cache of the checkpoints that a job's earlier attempts have saved.
 
     A replay asks for them in about the order in which they were saved. So each statement also
     reads the values that follow, and each value is dropped once it was asked for.

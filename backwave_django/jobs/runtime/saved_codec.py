@@ -29,7 +29,7 @@ _SAFE_TEXT: Final = re.compile(_SAFE + r'("(?:[^"\\]|\\.)*+")')
 
 
 def encode_saved(value: object, *, where: str, limit: int) -> str:
-    """Like ``encode``. Logs a warning if a replay will get a simpler value."""
+    """Encode a position or step result as JSON. Warn if a replay would get a simpler type."""
     simplified: set[str] = set()
 
     def write(odd: Any) -> str | None:
@@ -78,7 +78,7 @@ def _restore(pairs: list[tuple[str, Any]]) -> object:
 
 
 def _restore_noted(subject: str, note: dict[str, Any]) -> object:
-    """Return the handle, answer or task result that was saved as this ID and ``note``."""
+    """Rebuild a saved handle, action answer or task result from its ID and extra data."""
     match note:
         case {"created": bool(created)}:
             return JobHandle(subject, created=created)

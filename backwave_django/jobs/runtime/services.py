@@ -58,7 +58,7 @@ def _build() -> svcs.Registry:
     import svcs  # noqa: PLC0415
 
     class Registry(svcs.Registry):
-        """Accepts a job type in place of the class that it was made of."""
+        """An svcs registry that also accepts a ``@job`` class, which is really a ``JobType``."""
 
         def register_factory(self, svc_type: Any, factory: Any, **options: Any) -> None:
             super().register_factory(_class_of(svc_type), _class_of(factory), **options)
@@ -115,7 +115,7 @@ def registry() -> svcs.Registry:
 
 
 def new_container() -> svcs.Container:
-    """Return an empty container over the registry. The caller must close it."""
+    """Return a new svcs container for the project's services. The caller must close it."""
     import svcs  # noqa: PLC0415
 
     return svcs.Container(registry())

@@ -18,16 +18,16 @@ class _Forward(NamedTuple):
 
 
 def shifts_arguments(wrapper: FunctionType) -> bool:
-    """Return whether a wrapper visibly passes its ``*args`` on at other positions.
+    """Return whether a decorator's wrapper adds or removes arguments in front of ``*args``.
 
-    ``function(connection, *args)`` does. So does ``function(*args)`` in ``wrapper(tenant, *args)``.
+    Examples are ``function(connection, *args)``, and ``function(*args)`` in ``wrapper(x, *args)``.
     """
     wrapped, own = vars(wrapper)["__wrapped__"], wrapper.__code__.co_argcount
     return any(each.function is wrapped and each.place != own for each in _forwards(wrapper))
 
 
 def unseen_parameters(function: object) -> Iterator[tuple[int, inspect.Parameter]]:
-    """Yield the parameters that a signature lacks, with their positions in a call.
+    """Yield the position and ``Parameter`` of each parameter that decorators hide from callers.
 
     These are the parameters of wrappers, and of a function below a wrapper without
     ``functools.wraps``. A keyword-only parameter gets a position that no call reaches.

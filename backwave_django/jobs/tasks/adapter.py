@@ -83,7 +83,7 @@ def job_of(task: Task[P, R]) -> JobType[P, R]:
 
 
 def declared_job(task: Task[P, R]) -> JobType[P, R]:
-    """Return the job type of a task's function, whatever ``using()`` has changed."""
+    """Return the job type of a Django task, and register it if needed. Ignores ``using()``."""
     # Here, because it loads the task framework.
     from backwave_django.jobs.tasks.job_type import TaskJob  # noqa: PLC0415
 
@@ -104,14 +104,14 @@ def declared_job(task: Task[P, R]) -> JobType[P, R]:
 
 
 def _find_original_task(task: Task[P, R]) -> Task[P, R]:
-    """Return the task that ``@task`` made, if it exists yet, rather than a ``using()`` copy."""
+    """Return the task that ``@task`` declared, of which ``task`` may be a ``using()`` copy."""
     found: Any = getattr(sys.modules.get(task.func.__module__), task.func.__name__, None)
     same: Task[P, R] = found if getattr(found, "func", None) is task.func else task
     return same
 
 
 def as_job(thing: Any) -> Any:
-    """Return the job type of a task, and anything else as it is."""
+    """Return the job type of ``thing`` if it is a Django task, and otherwise ``thing`` itself."""
     return job_of(thing) if is_task(thing) else thing
 
 

@@ -52,7 +52,7 @@ class TaskJob(JobType[P, R]):
 
     @staticmethod
     def encode_output(value: object) -> str | None:
-        """Encode an output as for any job. If that fails, convert it as Django's tasks do first."""
+        """Encode an output as for any job, or else after Django's conversion to JSON types."""
         try:
             return encode_output(value)
         except UnserializableValue:
@@ -72,7 +72,7 @@ class TaskJob(JobType[P, R]):
 
 
 class TaskSignals:
-    """Sends the signals of Django's tasks. A receiver that fails is logged, and changes nothing."""
+    """Sends ``task_started`` and ``task_finished``. Errors of receivers are only logged."""
 
     def __init__(self, task: Task[..., Any]) -> None:
         self._task = task

@@ -70,7 +70,7 @@ def result_of_enqueue(
     *,
     backend: str,
 ) -> TaskResult[P, R]:
-    """Return the result of a task whose job was enqueued just now, through ``backend``."""
+    """Return the ``TaskResult`` of a task that was just enqueued through ``backend``."""
     return _result(
         task,
         backend=backend,
@@ -85,7 +85,7 @@ def result_of_enqueue(
 def result_from_history(
     task: Task[..., Any], history: JobHistory, *, backend: str
 ) -> TaskResult[..., Any]:
-    """Return the result of ``task`` from the database, as read through ``backend``."""
+    """Build a task's ``TaskResult`` from its job's ``history``, for the alias ``backend``."""
     record = history.record
     status = _STATUS.get(record.state, TaskResultStatus.FAILED)
     attempts = [attempt for attempt in history.attempts if attempt.kind in _COUNTED]
@@ -174,7 +174,7 @@ def keep_return_value(result: TaskResult[..., Any], value: object) -> None:
 def _result(
     task: Task[P, R], *, status: TaskResultStatus, errors: Sequence[TaskError] = (), **values: Any
 ) -> TaskResult[P, R]:
-    """Return a result that is made of the classes of the task's own framework."""
+    """Build a ``TaskResult`` with the classes of the task's framework: Django's or the backport."""
     base = framework_of_task(task).base
     nothing = dict.fromkeys(("started_at", "last_attempted_at", "finished_at"))
     result: TaskResult[P, R] = base.TaskResult(
@@ -215,7 +215,7 @@ def _finished_at(attempts: Sequence[PastAttempt], record: JobRecord) -> datetime
 
 
 def _worker_ids(attempts: Sequence[PastAttempt], history: JobHistory) -> list[str]:
-    """Return the pump of each attempt; empty where no history was kept."""
+    """Return the pump ID of each attempt, or ``""`` for an attempt that has no record."""
     record = history.record
     ids = [str(attempt.pump_id or "") for attempt in attempts]
     ended = record.spent + (record.state is JobState.SUCCEEDED)

@@ -72,7 +72,7 @@ class ChunkLoops:
     def begin(
         self, rows: Iterable[Any], size: int, *, name: str | None, report: _Report
     ) -> Iterator[AbstractContextManager[list[Any]]]:
-        """Return one context manager for each chunk of ``size`` rows after the saved position."""
+        """Start a ``ctx.chunks`` loop: return a context manager for each chunk not yet saved."""
         if type(size) is not int or size < 1:
             raise InvalidOption("size", size, "must be a whole number, 1 or more")
         saved_as = self._next_unnamed() if name is None else self._checked_name(name)
@@ -107,7 +107,7 @@ class ChunkLoops:
         return self._blocks(_reporting(pages, report, done=done, total=total), name=saved_as)
 
     def _next_unnamed(self) -> str:
-        """Return the key of the next unnamed loop. Skips loops inside calls that a replay skips."""
+        """Return the position key of the next unnamed loop, past loops that this replay skips."""
         checkpoints, call = self._checkpoints, running_call.get()
         while True:
             self._unnamed += 1
@@ -153,7 +153,7 @@ class ChunkLoops:
 def _reporting(
     pages: _Pages, report: _Report, *, done: int, total: Callable[[], int | None]
 ) -> _Pages:
-    """Yield ``pages``, and call ``report`` with the number of rows before each page."""
+    """Yield the chunks in ``pages``, and report progress before each one and at the end."""
     for chunk, position in pages:
         report(done, total)
         done += len(chunk)
@@ -162,7 +162,7 @@ def _reporting(
 
 
 def _read_position(position: object, kind: str) -> Any:
-    """Return the row count or key in a saved position. Refuses one that ``chunks`` did not save."""
+    """Return the row count or last key of a ``ctx.chunks`` position. Raises for other positions."""
     if position is None:
         return None
     if not isinstance(position, dict) or position.keys() != {kind}:
@@ -188,7 +188,7 @@ def _sort(rows: Iterable[Any], *, is_unchecked: bool) -> list[Any]:
 
 
 def _closing(rows: Iterable[Any], pages: _Pages) -> _Pages:
-    """Yield ``pages``. If they raise ``UsageError``, close the generator ``rows``.
+    """Yield the chunks in ``pages``. If that raises ``UsageError``, close the generator ``rows``.
 
     Otherwise the garbage collector closes the cursor of ``iterator()`` during another job.
     """
@@ -234,7 +234,7 @@ def _read_counted(rows: Iterable[Any], size: int, *, done: int, saved_digest: in
 def _check_compound(
     found: Fingerprint, saved: int | None, *, following: list[Any], done: int
 ) -> None:
-    """Refuse rows that have moved since the position was saved. Warn if that is uncertain."""
+    """Raise if a resumed loop's tuples or dicts differ from the saved checksum. Warn if unsure."""
     doubt: str | None = "the position has no digest of these rows"
     if isinstance(saved, NotedInt):
         doubt = found.doubt(saved.note, following)
@@ -266,7 +266,7 @@ def _order_by_key(rows: QuerySet[Any]) -> QuerySet[Any]:
 def _read_by_key(
     ordered: QuerySet[Any], size: int, *, after: Any, digest: int, given: int | None
 ) -> _Pages:
-    """Yield chunks of the rows after the key ``after``. ``given`` counts earlier rows, if known."""
+    """Yield the rows after primary key ``after`` in chunks. ``given`` counts the earlier rows."""
     while found := list((ordered if after is None else ordered.filter(pk__gt=after))[: size + 1]):
         chunk = found[:size]
         after = chunk[-1].pk
@@ -284,7 +284,7 @@ def _read_by_key(
 
 
 def _digest_queryset(rows: QuerySet[Any]) -> int:
-    """Return a digest of the model, and of its filters with ``=`` and ``isnull``.
+    """Return a checksum of a queryset's model and its ``exact`` and ``isnull`` filters.
 
     Other filters, such as "older than now", may differ in each attempt.
     """
@@ -306,7 +306,7 @@ def _extend_digest(digest: int, row: object) -> int:
 
 
 def _identity(row: object) -> str:
-    """Return the text that identifies a row. It is empty for compound rows, which may change."""
+    """Return a text that identifies a scalar or a saved instance, or ``""`` for any other row."""
     if isinstance(row, Model):
         return "" if row._state.adding else str(row.pk)  # noqa: SLF001 - Django's API
     return str(row) if isinstance(row, _PLAIN) else ""

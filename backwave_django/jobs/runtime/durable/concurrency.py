@@ -57,7 +57,7 @@ _TURNS: Final = 6
 
 
 class _Parked(Struct, eq=False):
-    """A step whose task is suspended until ``go`` is set. ``saved_as`` is its saved row's ID."""
+    """An async job's step that waits for the future ``go``. ``saved_as`` is its saved row's ID."""
 
     go: asyncio.Future[None]
     saved_as: int | None
@@ -65,7 +65,7 @@ class _Parked(Struct, eq=False):
 
 
 class Conductor:
-    """Decides in which order the async steps of one attempt continue, on one event loop."""
+    """Orders the concurrent steps of one async attempt, so that each replay has the same order."""
 
     def __init__(
         self, checkpoints: Checkpoints, calls: Calls, waits: Callable[[], Waits], signals: Signals
@@ -98,7 +98,7 @@ class Conductor:
             return await self._remember(name, make, site)
 
     async def wait(self, begin: Callable[[], Begun]) -> Any:
-        """Start a wait by calling ``begin``, and return its result once it is over."""
+        """Start a durable wait, such as ``ctx.asnooze``, with ``begin``, and return its result."""
         with self._ending_together():
             begun, waits = await self._begin(begin), self._waits()
             if not self._is_alone():
@@ -119,7 +119,7 @@ class Conductor:
 
     @contextmanager
     def _ending_together(self) -> Iterator[None]:
-        """Cancel the whole function if a step of one of its tasks ends the attempt.
+        """Cancel the whole job function if a step in one of its asyncio tasks ends the attempt.
 
         Otherwise that task would just be done, and might be taken for the winner of a race.
         """
@@ -173,7 +173,7 @@ class Conductor:
         return answer
 
     def uncancel(self) -> None:
-        """Take back the cancellation that has ended the job function."""
+        """Call ``uncancel()`` on the job function's task, if this object cancelled it."""
         if self._has_cancelled and self._root is not None:
             self._root.uncancel()
 
@@ -182,7 +182,7 @@ class Conductor:
             return await self._store(begin, *args)
 
     async def _store(self, call: Callable[..., T], *args: object) -> T:
-        """Make a call to the database. A cancellation waits for it, so that no answer is lost."""
+        """Run a database call on a thread. A cancellation waits for it, so no result is lost."""
         inner = asyncio.ensure_future(sync_to_async(call)(*args))
         self._storing.add(inner)
         cancelled = None
@@ -237,7 +237,7 @@ class Conductor:
                 self._cancel_function()
 
     async def _conduct(self) -> None:
-        """Let parked steps continue until none is left. Raises if the attempt must end."""
+        """Resume suspended steps in order until none is left. Raises if the attempt must end."""
         pause = _FIRST_PAUSE_SECONDS
         while self._parked:
             working = await self._settle()
@@ -263,7 +263,7 @@ class Conductor:
                 raise await self._store(self._waits().suspend, waits)
 
     async def _settle(self) -> set[Task]:
-        """Let the event loop run until the tasks have reacted. Return the tasks that still work."""
+        """Yield to the event loop until the job's tasks settle. Return the tasks still working."""
         before = None
         while True:
             for _turn in range(_TURNS):
@@ -289,7 +289,7 @@ class Conductor:
         return working
 
     def _choose(self, working: set[Task]) -> list[Task]:
-        """Return the parked tasks that continue now."""
+        """Return the suspended tasks to resume: replayed steps first, then calls, then waits."""
         parked = {task: each for task, each in self._parked.items() if not each.go.done()}
         if working and not self._has_replayed and self._has_races():
             return []
@@ -302,7 +302,7 @@ class Conductor:
         return self._choose_wait(parked, is_idle=not (working or self._calling))
 
     def _has_races(self) -> bool:
-        """Return whether the job has saved waits or marks, so the order of its replay matters."""
+        """Return whether the job has saved waits or bookkeeping, which make replay order matter."""
         rows = self._checkpoints.saved.rows
         return WAITING in rows or any(name.startswith(MARK_PREFIXES) for name in rows)
 
@@ -358,7 +358,7 @@ class Conductor:
         return bool(needed)
 
     def _refuse_timeouts(self, waits: list[Begun], among: set[Task]) -> None:
-        """Refuse a wait inside a shorter asyncio timeout, which each attempt would restart."""
+        """Raise if a durable wait is in a shorter asyncio timeout, which a replay would reset."""
         seconds, now = tasks.next_timeout(among), self._waits().now()
         ends = [(b.wait.until - now).total_seconds() for b in waits if b.wait.until is not None]
         if seconds is not None and seconds < min(ends, default=inf):

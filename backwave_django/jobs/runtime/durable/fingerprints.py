@@ -30,7 +30,7 @@ _DIRECT: Final = _FILES | {"QuerySet._iterator"}
 
 
 class Fingerprint:
-    """The digests of the rows that a loop has read from ``source``."""
+    """Checksums of the rows that ``ctx.chunks`` has read, to recognize them in a later attempt."""
 
     def __init__(self, source: Iterable[Any]) -> None:
         self._source = source
@@ -43,7 +43,7 @@ class Fingerprint:
         self._recent: deque[list[str]] = deque(maxlen=_SAMPLE)
 
     def add(self, row: object) -> None:
-        """Add the next row to the digests."""
+        """Add the next row of the loop to the checksums."""
         fields = _fields_of(row)
         pairs = zip_longest(fields, self._fields)
         self._fields = [_digest(text or "", before or 0) for text, before in pairs]
@@ -51,7 +51,7 @@ class Fingerprint:
         self._count += 1
 
     def state(self) -> dict[str, Any]:
-        """Return the digests of the rows so far, to be saved with a position."""
+        """Return the checksums of the rows read so far, to be saved with the loop's position."""
         ahead = None
         if isinstance(self._listed, list | tuple):
             rows = self._listed[self._count : self._count + _NEAR]
@@ -60,7 +60,7 @@ class Fingerprint:
         return {"fields": self._fields, "last": last, "next": ahead, "length": self._length}
 
     def doubt(self, saved: Mapping[str, Any], following: Sequence[Any]) -> str | None:
-        """Compare the rows that were read so far with the ``saved`` state.
+        """Compare the rows read so far with the checksums that an earlier attempt has ``saved``.
 
         Returns ``""`` if they are the same rows, ``None`` if they are not, and otherwise the reason
         why that is uncertain. ``following`` are the rows with which the loop would continue.
@@ -112,7 +112,7 @@ def _fields_of(row: object) -> list[str]:
 
 
 def _members(value: Any) -> Sequence[Any] | None:
-    """Return the values in a container or an object in a stable order, or ``None`` for a scalar."""
+    """Return the values in a container or object, in a stable order, or ``None`` for a scalar."""
     if isinstance(value, str | int | float | None):
         return None
     if isinstance(value, list | tuple):

@@ -25,7 +25,7 @@ _PIECE_CHARS: Final = 256 * 1024
 
 
 def new_jobs(calls: Iterable[Any]) -> list[NewJob]:
-    """Return the jobs of the calls that a job function gathers. Raises ``InvalidOption``."""
+    """Build the unsaved jobs for the signatures in ``calls``. Raises ``InvalidOption``."""
     hint = "must be calls, such as (resize.s(pk) for pk in photo_ids)"
     try:
         found = iter(calls)
@@ -42,9 +42,10 @@ def new_jobs(calls: Iterable[Any]) -> list[NewJob]:
 
 
 def skip_batch(calls: Iterable[Any]) -> dict[int, object]:
-    """Consume the ``islice`` of a replayed gather, so that the next gather skips its items.
+    """Consume any ``islice`` in a replayed gather's ``calls``, as the first attempt did.
 
-    Returns the other iterators of ``calls``, which stay where they were.
+    The next gather then starts at the right item. Returns the other iterators that ``calls`` reads
+    from, by their ``id()``. They are not advanced.
     """
     unmoved = iterators_of(calls)
     for source in getgeneratorlocals(calls).values() if isgenerator(calls) else [calls]:
@@ -69,7 +70,7 @@ def iterators_of(calls: object, depth: int = 3) -> dict[int, object]:
 
 
 class EndedParts(Struct, frozen=True):
-    """A copy of gathered jobs to save, because an operator may requeue or delete them later."""
+    """A snapshot of the jobs of a ``ctx.gather``, which operators may later requeue or delete."""
 
     name: str
     records: Sequence[JobRecord]
@@ -81,7 +82,7 @@ class EndedParts(Struct, frozen=True):
 
 
 def read_ended_parts(checkpoints: Checkpoints, name: str) -> list[JobRecord] | None:
-    """Return the copy of a gather's jobs, or ``None`` if no step has followed the gather yet."""
+    """Return the saved snapshot of a gather's jobs, or ``None`` until a later step is saved."""
     pieces = []
     for number in count(1):
         if (piece := checkpoints.take(Mark.PARTS.key(name, number))) is None:

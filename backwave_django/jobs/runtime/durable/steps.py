@@ -1,4 +1,4 @@
-"""The steps of one attempt, and how they can override its function's result or exception."""
+"""The durable steps of one attempt, which can override the job function's outcome."""
 
 import asyncio
 from contextlib import suppress
@@ -34,7 +34,7 @@ class Steps:
 
     @property
     def conductor(self) -> Conductor:
-        """The ``Conductor`` of the running event loop. A sync job may run several in turn."""
+        """The object that orders async steps (``Conductor``) on the running event loop."""
         if self._conductor is None or self._conductor.loop is not asyncio.get_running_loop():
             self._conductor = Conductor(
                 self.checkpoints, self.calls, lambda: self.waits, self._signals
@@ -42,7 +42,7 @@ class Steps:
         return self._conductor
 
     def after_return(self) -> None:
-        """Raise if the function has returned although a step had ended its attempt."""
+        """Raise if the job function returned although a step had already ended its attempt."""
         ending = self.checkpoints.ending
         if isinstance(ending, Suspended):
             raise CannotReplay(
@@ -71,7 +71,7 @@ class Steps:
             raise ending from ending.__cause__
 
     async def aafter_error(self, error: BaseException) -> None:
-        """``after_error`` on the event loop."""
+        """Do the work of ``after_error`` for an async job, without blocking the event loop."""
         if self._conductor is not None:
             self._conductor.uncancel()
         if self.checkpoints.ending is None and self.calls.has_raised:

@@ -30,7 +30,7 @@ def blocker_of(task: Task) -> asyncio.Future[Any] | None:
 
 
 def waits_for_tasks(task: Task, tasks: Set[Task]) -> bool:
-    """Return whether only the other ``tasks`` can make ``task`` continue."""
+    """Return whether ``task`` is waiting only for other ``tasks``, and not for I/O or time."""
     if (blocker := blocker_of(task)) is None:
         return False
     awaited = (
@@ -61,7 +61,7 @@ def is_awaited(task: Task) -> bool:
 
 
 def next_timeout(tasks: Collection[Task]) -> float | None:
-    """Return the seconds until the first timeout that asyncio keeps for one of the tasks."""
+    """Return the seconds until the next asyncio timeout around any of ``tasks``, or ``None``."""
     loop, blockers = asyncio.get_running_loop(), {blocker_of(task) for task in tasks}
     times = []
     for timer in getattr(loop, "_scheduled", ()):
@@ -78,7 +78,6 @@ def next_timeout(tasks: Collection[Task]) -> float | None:
 
 
 def _frames_of(task: Task) -> list[FrameType]:
-    """Return the frames of a suspended task, the innermost last."""
     frames: list[FrameType] = []
     coroutine: Any = task.get_coro()
     while (frame := getattr(coroutine, "cr_frame", None)) is not None:

@@ -60,7 +60,7 @@ _WORDS: Final = {
 
 
 class Call(Protocol[R_co]):
-    """A call to enqueue later: ``resize.s(42)``."""
+    """A job with its arguments, such as ``resize.s(42)``, as ``ctx.gather`` takes it."""
 
     def enqueue(self) -> JobHandle[R_co]:
         """Enqueue one job."""
@@ -71,17 +71,16 @@ class Call(Protocol[R_co]):
 
 @runtime_checkable
 class _WaitStore(Protocol):
-    """The methods of ``LeasedCheckpoints`` that waits need. A direct call's store lacks them."""
+    """The store methods that durable waits need. The store of a direct call lacks them."""
 
     def now(self) -> datetime: ...
     def await_jobs(self, gathered: Sequence[UUID]) -> None: ...
 
 
 class Begun(Struct, eq=False):
-    """A wait that the job function has reached, with the event or jobs that may end it.
+    """A durable wait that the job function has reached, with the event or jobs that may end it.
 
-    ``parts`` are the jobs of a gather, as last read. With ``is_fixed``, they come from a saved
-    copy.
+    ``parts`` are the jobs of a gather, as last read, or from a saved snapshot if ``is_fixed``.
     """
 
     wait: Wait
@@ -100,7 +99,7 @@ class Begun(Struct, eq=False):
 
 
 class Waits:
-    """The waits of one attempt. Raises ``UsageError`` in a function that is called directly."""
+    """Runs one attempt's ``snooze``, ``wait_for`` and ``gather``. A direct call cannot have one."""
 
     def __init__(self, checkpoints: Checkpoints, calls: Calls, *, wire_name: str) -> None:
         if not isinstance(checkpoints.store, _WaitStore):
@@ -166,7 +165,7 @@ class Waits:
         return self.finish(begun)
 
     def look_again(self, waits: Sequence[Begun]) -> None:
-        """Read the events and the gathered jobs of waits that are not over."""
+        """Refresh each of ``waits`` with its event or gathered jobs from the database."""
         asking = {event_key(b.wait.name): b for b in waits if b.wait.kind is WaitKind.EVENT}
         for event in self._checkpoints.store.read(list(asking)) if asking else ():
             asking[event.name].event = event
@@ -223,7 +222,7 @@ class Waits:
         return saved
 
     def _start(self, name: str, jobs: Sequence[NewJob]) -> list[UUID]:
-        """Enqueue the jobs of a gather, together with the checkpoint that names them."""
+        """Enqueue the jobs of a gather, save their IDs in the same commit, and return the IDs."""
         title = f"{self._wire_name} {name}"[-MAX_WORKFLOW_CHARS:]
         flow = NewWorkflow(id=new_id(), name=title, steps={})
         start = carrier.guarded(partial(ports.get_ports().intake.start_workflow, flow))
@@ -250,7 +249,7 @@ class Waits:
         self._checkpoints.save(Checkpoint(kind.key(name), text), differs=True)
 
     def _time_out(self, key: str) -> str:
-        """Save the timeout, unless the event was saved first. Return the value that is saved."""
+        """Save that an event timed out, unless it arrived first. Return whichever is saved."""
         checkpoints = self._checkpoints
         # As progress, this would lock the job, which a sender does before it saves its event.
         with checkpoints.saving(with_marks=False):
