@@ -49,7 +49,7 @@ def statement_timeout() -> Iterator[None]:
 
 
 def read_in_time(read: Callable[[datetime], T]) -> T:
-    """Return ``read(database_clock())``. Raises ``StatementTimeout`` if the server is silent.
+    """Return ``read(database_clock())``. Raises ``StatementTimeout`` if the server hangs.
 
     A frozen or unreachable server cannot cancel a statement, so ``read`` runs on another thread.
     That thread has ``TIMEOUT_SECONDS`` to read the clock, and three times as long for ``read``.

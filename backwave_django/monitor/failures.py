@@ -76,7 +76,7 @@ class FailureRow(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """One failed attempt, with its traceback. Its texts are sensitive."""
+    """One failed attempt as an example of a failure. Its message and traceback are sensitive."""
 
     id: int
     job_id: UUID
@@ -133,7 +133,7 @@ class Trial(NamedTuple):
 
 
 class _Part(NamedTuple):
-    """The counts of a failure's jobs whose last attempt failed in the same hour."""
+    """Counts of the jobs with one failure (type and fingerprint) that last failed in one hour."""
 
     failure: int
     hour: int
@@ -224,9 +224,9 @@ SELECT f.id AS failure, {_SAID} FROM {{failure}} f CROSS JOIN {{job}} l ON l.id 
 
 
 def failure_groups(*, now: datetime) -> list[FailureRow]:
-    """Return the current failures, the largest first, in two statements.
+    """Return the failing jobs grouped by type and fingerprint, the largest group first.
 
-    If there are more than ``MAX_GROUPS``, only the most recent ones are returned.
+    This takes two statements, and returns only the ``MAX_GROUPS`` most recent groups.
     """
     parts: dict[int, list[_Part]] = defaultdict(list)
     for part in default_store().executor.fetch(PARTS, {"now": now}):
@@ -248,7 +248,7 @@ def errors_of(jobs: Sequence[Job]) -> dict[UUID, str]:
 
 
 def failure_messages(rows: Sequence[FailureRow]) -> dict[str, list[FailureMessage]]:
-    """Return the messages of each row by its key, the commonest first, in one statement.
+    """Map each failure's key to its error messages, the commonest first, in one statement.
 
     This reads up to ``CAP`` jobs in all, so of a large failure only the newest ones. A tenant
     gets no messages, because failures belong to all tenants together.
@@ -274,7 +274,7 @@ def failure_messages(rows: Sequence[FailureRow]) -> dict[str, list[FailureMessag
 
 
 def failure_samples(messages: Mapping[str, Sequence[FailureMessage]]) -> dict[str, Sample]:
-    """Return for each failure the last attempt with its commonest message. Sensitive."""
+    """Map each failure's key to the last attempt with its commonest message (sensitive data)."""
     keys = {pk: key for key, each in messages.items() if each for pk in each[0].attempts}
     attempts = Outcome.objects.using(get_config().database).filter(pk__in=keys).order_by("pk")
     found: dict[str, Sample] = {}
@@ -355,7 +355,7 @@ def _row(group: FailureGroup, parts: Sequence[_Part]) -> FailureRow:
 
 
 def _part(number: int, *, of: int) -> Capped:
-    """Return ``number`` as a count, or as a rounded minimum if the total ``of`` exceeds ``CAP``."""
+    """Return ``number`` as a count, or as a rounded lower bound if the total ``of`` is capped."""
     if of <= CAP:
         return Capped(number, more=False)
     return Capped(number // 1_000 * 1_000 or number, more=True)

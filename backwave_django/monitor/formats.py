@@ -42,7 +42,7 @@ _UNITS: tuple[tuple[int, Callable[[int], str], int, StrPromise], ...] = (
 
 
 def parse_duration(text: str, *, option: str) -> timedelta:
-    """Return a duration above zero, such as 90 (seconds) or 4h. Raises ``InvalidOption``."""
+    """Parse a positive duration, such as 90 (seconds) or 4h. Raises ``InvalidOption``."""
     return as_duration(text, option=option, minimum=ABOVE_ZERO)
 
 
@@ -121,7 +121,7 @@ def format_instant(at: datetime, *, now: datetime) -> str:
 
 
 def format_distance(length: timedelta) -> str:
-    """Return a duration rounded down to minutes, from 3 h to hours, and from 3 days to days."""
+    """Format a duration roughly: in minutes, from 3 h on in hours, and from 3 days on in days."""
     seconds = length.total_seconds()
     unit = next((unit for unit in (DAY, HOUR) if seconds >= 3 * unit), MINUTE)
     return format_duration(timedelta(seconds=seconds // unit * unit) or length)

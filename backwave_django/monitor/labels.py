@@ -101,7 +101,7 @@ def _current_name(cause: str | None) -> str:
 
 
 def describe_ending(job: Job, last: Outcome | None) -> str:
-    """Return how a terminal job ended, in a sentence, and the error of its last attempt."""
+    """Return a sentence on how a job ended, with the error of its ``last`` attempt, if any."""
     if job.state == "succeeded":
         return _("The job succeeded at attempt %(attempt)d.") % {"attempt": job.spent + 1}
     words = {

@@ -53,7 +53,7 @@ _JOINED: Final = Q(limit_key__range=JOINED_RANGE)
 
 
 class _Row(NamedTuple):
-    """A key's hold, limit, rate bucket or reservation. ``kind`` says which of them it is."""
+    """A result row with a limit key's hold, limit, rate usage or reservation, as ``kind`` says."""
 
     kind: str
     key: str
@@ -83,8 +83,8 @@ WHERE r.key {any:keys}
 class LimitView(NamedTuple):
     """The effective limit of one key, its declared limit, and its usage.
 
-    ``next_start`` is ``None`` unless the rate is used up. ``last_hold`` may have ended by
-    ``clock``.
+    ``next_start`` is ``None`` unless the rate is used up. ``last_hold`` is the key's latest hold,
+    even if it has ended.
     """
 
     key: str
@@ -98,7 +98,7 @@ class LimitView(NamedTuple):
 
     @property
     def hold(self) -> Hold | None:
-        """The hold that stops the key's jobs now."""
+        """The hold that currently keeps the key's jobs from starting, or ``None``."""
         return self.last_hold if self.last_hold and self.last_hold.until > self.clock else None
 
     @property
@@ -156,7 +156,7 @@ def has_key(key: str) -> Q:
 
 
 def _job_types_of(keys: Sequence[str]) -> dict[str, str]:
-    """Return a waiting job's type for each key whose limit is declared by job type."""
+    """Map each key to a waiting job's type, if that type has a limit of the deprecated form."""
     config, names, found = get_config(), declared_limits().by_job_type, {}
     waiting = Job.objects.using(config.database).filter(state="scheduled", queue__in=config.queues)
     for key in keys if names else ():
@@ -275,7 +275,7 @@ def unknown_key_notes(view: LimitView) -> list[str]:
 
 
 def hold_text(hold: Hold, *, clock: datetime) -> str:
-    """Return sentences that say which job has held a key, and until when."""
+    """Return a message that says which job put a limit key on hold, and until when."""
     at = format_instant(hold.until, now=clock)
     text = _("Limit key %(name)s is on hold. Job %(job)s requested that. The hold ends %(at)s.")
     return text % {"name": hold.key, "job": hold.job_id, "at": at}

@@ -21,9 +21,9 @@ def is_secret(name: object) -> bool:
 
 
 def kwargsrepr_of(call: Any) -> str | None:
-    """Return Celery's text for pickled or compressed keyword arguments; ``None`` for other calls.
+    """Return Celery's ``kwargsrepr`` of a task whose arguments are pickled or compressed.
 
-    The text is empty if it may name a secret.
+    The text is empty if it may name a secret. Returns ``None`` for any other payload.
     """
     try:
         message = json.loads(call[MESSAGE])

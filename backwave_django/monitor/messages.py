@@ -72,7 +72,7 @@ def raised_in(traceback: str | None) -> list[str]:
 
 
 def _fold_part(part: re.Match[str]) -> str:
-    """Return a code or a name as it is, and "…" for a value that differs from job to job."""
+    """Return a matched error code or name unchanged, and "…" for a value such as an ID."""
     text, (start, end) = part.string, part.span()
     is_id = part["status"] and _NOUN.search(text[:start][-40:]) and _AFTER_ID.match(text, end)
     return part["code"] if part["code"] and not is_id else f"{part['noun'] or ''}…"
@@ -85,7 +85,7 @@ def fold(message: str | None) -> str:
 
 
 def sum_up(messages: Sequence[str | None]) -> str:
-    """Return one line for a group of similar messages. It lists up to three values of a part."""
+    """Merge similar error messages into one line. Where they differ, show up to three values."""
     texts = [(message or "")[:MAX_READ] for message in messages]
     found = ([part[0] for part in _PARTS.finditer(text)] for text in dict.fromkeys(texts))
     places = zip_longest(*found, fillvalue="")
@@ -99,7 +99,7 @@ def sum_up(messages: Sequence[str | None]) -> str:
 
 
 def code_of(folded: str) -> str:
-    """Return the code that stands for a folded message in URLs and commands."""
+    """Return the short hash that identifies a normalized error message in URLs and commands."""
     return blake2b(folded.encode(), digest_size=6).hexdigest()
 
 
@@ -110,7 +110,7 @@ def failed_attempts() -> QuerySet[Outcome]:
 
 
 def last_error(column: str) -> Case:
-    """Return a column of a job's last error. It is NULL unless the job's last attempt failed."""
+    """Return an expression for a column of a job's last error, NULL unless that attempt failed."""
     last = Subquery(failed_attempts().values(column)[:1])
     return Case(When(fingerprint__isnull=False, then=last))
 

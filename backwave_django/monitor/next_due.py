@@ -75,7 +75,7 @@ def queues_in_use(*, using: str) -> tuple[str, ...]:
 
 
 def list_waiting_jobs(wire_name: str | None, *, using: str) -> list[JobRecord]:
-    """Return the jobs that are scheduled or awaiting, in claim order; of one type if given."""
+    """Return the scheduled and awaiting jobs in claim order, only of ``wire_name`` if given."""
     rows = Job.objects.using(using).filter(state__in=(JobState.SCHEDULED, JobState.AWAITING))
     if wire_name is not None:
         rows = rows.filter(wire_name=wire_name)
@@ -83,7 +83,7 @@ def list_waiting_jobs(wire_name: str | None, *, using: str) -> list[JobRecord]:
 
 
 def has_schedule(name: str, *, using: str) -> bool:
-    """Return whether a stored schedule has this name, or a job type of this wire name."""
+    """Return whether ``name`` is the name of a stored schedule, or the wire name of its job."""
     return Schedule.objects.using(using).filter(Q(name=name) | Q(wire_name=name)).exists()
 
 

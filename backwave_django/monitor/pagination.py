@@ -27,7 +27,7 @@ _SALT: Final = "backwave.cursor"
 
 
 class Segment(Struct, frozen=True, kw_only=True):
-    """The rows that ``condition`` selects, ordered by ``columns`` in one direction.
+    """A part of a paged list: the rows that ``condition`` selects, ordered by ``columns``.
 
     The last column is unique, and no column is null in any of the rows.
     """
@@ -50,7 +50,7 @@ class Segment(Struct, frozen=True, kw_only=True):
 
 
 class Cursor(NamedTuple):
-    """A position in a list: the row with the key ``values`` in the segment number ``segment``."""
+    """A position in a paged list: the sort key (``values``) of a row, and its segment's index."""
 
     segment: int
     values: tuple[Any, ...]
@@ -118,10 +118,11 @@ def search_page(  # noqa: C901 - Both directions share the inner function.
     accepts: Callable[[Any], bool] | None = None,
     seconds: float = 0,
 ) -> Page:
-    """Return a page of ``rows`` that no index finds, by scanning ``reach`` rows of ``among``.
+    """Return a page of ``rows`` for a filter without an index, by scanning the rows of ``among``.
 
-    With ``accepts``, the page has only the rows that pass this function, and the scan continues for
-    ``seconds``. ``Page.stopped`` is set if the scan ended before the page was full.
+    A step scans ``reach`` rows. With ``accepts``, only rows that pass this function count, and
+    steps repeat for ``seconds``. ``Page.stopped`` is set if the scan ended before the page was
+    full.
     """
     until = monotonic() + seconds
     search = partial(scan, rows, segments, among=among, reach=reach)
@@ -187,7 +188,7 @@ def _within(
     backwards: bool,
     reach: int,
 ) -> tuple[list[Segment], Cursor | None]:
-    """Return the segments, cut to ``reach`` rows from ``start``, and the cursor at the cut."""
+    """Limit a list's segments to the next ``reach`` rows. Also return a cursor if more follow."""
     parts = [replace(segment, condition=Q(pk__in=())) for segment in segments]
     first = 0 if start is None else start.segment
     for number in range(first, -1, -1) if backwards else range(first, len(segments)):
@@ -213,7 +214,7 @@ def _past(
     backwards: bool,
     negated: bool = False,
 ) -> Q:
-    """Return an indexable condition for the rows after ``values``, or ``negated`` up to them."""
+    """Return an indexable ``Q`` for the rows after the key ``values``, or ``negated`` the rest."""
     if load_database(rows.db).is_stepwise:
         either = reduce(or_, segment.beyond(values, backwards=backwards != negated))
         return either | Q(**dict(zip(segment.columns, values, strict=True))) if negated else either
@@ -223,7 +224,7 @@ def _past(
 
 
 def _last_of(rows: QuerySet[Any], segment: Segment, *, backwards: bool) -> tuple[Any, ...]:
-    """Return the key of the last row of a slice, which the ORM cannot reverse. Empty if none."""
+    """Return the sort key of a sliced queryset's last row, or ``()``. ``last()`` refuses slices."""
     try:
         inner, values = rows.values(*segment.columns).query.get_compiler(rows.db).as_sql()
     except EmptyResultSet:
@@ -235,12 +236,12 @@ def _last_of(rows: QuerySet[Any], segment: Segment, *, backwards: bool) -> tuple
 
 
 def _row(*parts: object) -> Func:
-    """Return ``(a, b)``, which the database compares in the order of an index."""
+    """Return the SQL row value ``(a, b, ...)``, which a database can compare using an index."""
     return Func(*parts, function="", output_field=Field())
 
 
 def walk(rows: QuerySet[Any], segment: Segment, *, size: int) -> Iterator[list[Any]]:
-    """Yield all rows of a segment in ascending order, in lists of up to ``size``.
+    """Yield the ``rows`` that meet ``segment``'s condition, ascending, in lists of ``size``.
 
     Each read starts at a key in the index, so rows that have left the segment cause no gap, and no
     row comes twice.
@@ -262,7 +263,7 @@ def _walk(
     backwards: bool,
     maximum: int,
 ) -> list[tuple[int, Any]]:
-    """Return up to ``maximum`` rows from ``start`` on, each with the number of its segment."""
+    """Return up to ``maximum`` rows after the cursor ``start``, each with its segment's index."""
     found: list[tuple[int, Any]] = []
     for number, condition, fixed in _stretches(segments, start, backwards=backwards):
         order = segments[number].order(backwards=backwards)
@@ -278,7 +279,7 @@ def _walk(
 def _stretches(
     segments: Sequence[Segment], start: Cursor | None, *, backwards: bool
 ) -> Iterator[tuple[int, Q, int]]:
-    """Yield the ranges to read: a segment's number, a condition, and how many columns it fixes."""
+    """Yield the queries for the rows after ``start``: segment index, condition, fixed columns."""
     numbers = range(len(segments))
     for number in reversed(numbers) if backwards else numbers:
         segment = segments[number]

@@ -72,7 +72,7 @@ class PumpView(NamedTuple):
 
     @property
     def label(self) -> Promise:
-        """The liveness in words."""
+        """The pump's state as a label, such as "running" or "heartbeat late"."""
         return LIVENESS_LABELS[self.pulse]
 
     def serves(self, queue: str) -> bool:
@@ -165,7 +165,7 @@ def group_health(views: Iterable[PumpView]) -> Mapping[str, GroupHealth]:
 
 
 def missed_pumps(views: Iterable[PumpView], pulse: PumpLiveness) -> Sequence[PumpView]:
-    """Return the pumps with the liveness ``pulse`` that no new pump has replaced."""
+    """Return the ended pumps in the state ``pulse`` (halted or gone) that were not replaced."""
     missed = (view for group in _by_group(views).values() for view in _unreplaced(group))
     return [view for view in missed if view.pulse is pulse]
 
@@ -191,7 +191,7 @@ def dying_pumps(views: Iterable[PumpView], *, clock: datetime) -> Mapping[str, l
 
 
 def _count_deaths(dead: Sequence[PumpView]) -> int:
-    """Return the number of dead processes. A restarted container reuses its process ID."""
+    """Count the distinct processes among ``dead`` pumps, even if a restart reused a process ID."""
     count = 0
     ends: dict[str, datetime] = {}
     for view in dead:
@@ -218,7 +218,7 @@ def _health(group: Sequence[PumpView]) -> GroupHealth:
 
 
 def _unreplaced(group: Sequence[PumpView]) -> list[PumpView]:
-    """Return the halted or lost pumps of a group for which no new pump has started since."""
+    """Return a group's halted or lost pumps not yet replaced. Each later start replaces one."""
     starts = sorted(view.pump.started_at for view in group)
     halted = [view for view in group if _has_failed(view)]
     missed = []

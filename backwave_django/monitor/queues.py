@@ -72,7 +72,7 @@ class QueueView(NamedTuple):
 
     @property
     def paused(self) -> bool:
-        """Whether claims skip this queue now."""
+        """Whether the queue is paused now."""
         return self.switches is not None and is_paused(self.switches, now=self.clock)
 
     @property

@@ -86,7 +86,7 @@ def last_runs(schedules: Sequence[str]) -> Mapping[str, tuple[Run, ...]]:
 
 
 def _with_tasks(runs: Mapping[str, Sequence[Run]]) -> dict[str, tuple[Run, ...]]:
-    """Return the runs of Celery's ``beat_schedule``, each with the job of the task that it sent."""
+    """Return the runs of ``beat_schedule`` entries, each with its Celery task's ID and state."""
     ids = {run.id: task_id_of(run.id) for each in runs.values() for run in each}
     jobs = Job.objects.using(get_config().database).filter(about__in=ids.values())
     rows = jobs.values_list("about", "wire_name", "pk", "state", "terminal_at").order_by("pk")
@@ -160,7 +160,7 @@ class ScheduleView(NamedTuple):
 
     @property
     def label(self) -> str:
-        """The status in words."""
+        """The schedule's status as a label, such as "active" or "overdue"."""
         return str(STATUS_LABELS[self.standing])
 
     @property
@@ -216,7 +216,7 @@ def schedule_views(*, clock: datetime, begin: str = "") -> Sequence[ScheduleView
 
 
 def saved_samples(*, using: str) -> Iterator[Schedule]:
-    """Yield one schedule for each ``shape`` of call that code has saved at run time."""
+    """Yield one ``save_schedule`` row for each distinct kind of call (the column ``shape``)."""
     # Preflight may run before the migrations of further columns.
     columns = ("shape", "wire_name", "queue", "payload", "payload_version")
     rows, shape = Schedule.objects.using(using).only(*columns).order_by("shape"), ""
@@ -226,7 +226,7 @@ def saved_samples(*, using: str) -> Iterator[Schedule]:
 
 
 def schedule_view(name: str, *, clock: datetime) -> ScheduleView | None:
-    """Return one schedule, or ``None`` when there is none of that name."""
+    """Return the schedule ``name`` with its status, or ``None`` if it does not exist."""
     views = _views(_rows().filter(pk=name), clock=clock)
     return views[0] if views else None
 
@@ -316,7 +316,7 @@ def _view(
 
 
 def _describe_rule(row: Schedule) -> tuple[str, str]:
-    """Return the rule in words and its error. One of the two texts is empty."""
+    """Return a schedule's rule in words and ``""``, or ``""`` and why the rule is invalid."""
     try:
         return rule_of(row).timetable(anchor=row.created_at).describe(), ""
     except ValueError as error:

@@ -54,16 +54,16 @@ def read_workflow(workflow_id: UUID) -> WorkflowRecord | None:
 
 
 def _steps(row: Workflow) -> Iterator[tuple[str, UUID]]:
-    """Yield the steps of a workflow that have a valid job id in its row."""
+    """Yield the name and job ID of each named step of a workflow. Skips invalid IDs."""
     for name, job_id in (row.steps or {}).items():
         with suppress(ValueError, TypeError, AttributeError):
             yield name, UUID(job_id)
 
 
 def member_counts(workflow_ids: Iterable[UUID]) -> Mapping[UUID, Mapping[JobState, int]]:
-    """Return how many members of each workflow are in each state, in the order of ``JobState``.
+    """Return how many jobs of each workflow are in each state, in the order of ``JobState``.
 
-    States without any are left out; a workflow without members has an empty mapping.
+    States without jobs are left out. A workflow without jobs has an empty mapping.
     """
     found: defaultdict[UUID, dict[JobState, int]] = defaultdict(dict)
     rows = (
@@ -94,9 +94,9 @@ class Member(NamedTuple):
 
 
 class WorkflowDetail(NamedTuple):
-    """One workflow with its first members, in the order in which they were added.
+    """The data of a workflow's page, with its first jobs in the order in which they were added.
 
-    ``stranded``: a member was cancelled because of a parent that has been requeued since.
+    ``stranded`` is true if a job was cancelled because of a parent that has been requeued since.
     """
 
     record: WorkflowRecord
@@ -156,7 +156,7 @@ def _gates(children: Iterable[UUID]) -> Mapping[UUID, list[Gate]]:
 
 
 def status_label(status: WorkflowStatus | None) -> str:
-    """Return the label of a status."""
+    """Return the label of a workflow's status. ``None``, for no jobs, gives "empty"."""
     return str(_LABELS[status]) if status is not None else _("empty")
 
 
@@ -170,7 +170,7 @@ class GraphNode(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The name to display."""
+        """The job's step name, or its wire name if it has none."""
         return self.step or self.wire_name
 
 

@@ -55,7 +55,7 @@ LONG_SHUTDOWN = timedelta(minutes=5)
 
 
 class AlertInputs(NamedTuple):
-    """The queues, pumps, schedules and failures that alerts are derived from. Pages reuse them."""
+    """The queues, pumps, schedules and failures from which alerts are computed."""
 
     queues: Sequence[QueueView]
     pumps: Sequence[PumpView]
@@ -79,7 +79,7 @@ def read_alert_inputs(*, clock: datetime) -> AlertInputs:
 def alerts(*, clock: datetime, seen: AlertInputs | None = None) -> tuple[Alert, ...]:
     """Return the problems, severe ones first. ``clock`` is the database's time.
 
-    Status, the health view, the doctor, the first page and the metrics all show these.
+    The health view, the metrics, the admin's overview, and the status and doctor commands use them.
     """
     seen = seen or read_alert_inputs(clock=clock)
     failing = [row for row in seen.failing if not row.is_acknowledged]
@@ -88,9 +88,9 @@ def alerts(*, clock: datetime, seen: AlertInputs | None = None) -> tuple[Alert, 
 
 
 def alerts_by_cause(*, clock: datetime) -> dict[str, Alert]:
-    """Return the alerts that ``ALERTS`` reports, by a key that is stable while the problem lasts.
+    """Return the alerts to send to ``BACKWAVE["ALERTS"]``, each under a key for its cause.
 
-    Unlike ``alerts``, this returns an alert for every failure and for every single queue.
+    A key stays the same while its problem lasts. Every failure and every queue has its own alert.
     """
     seen = read_alert_inputs(clock=clock)
     groups = {("pump", str(view.pump.pk)): view.pump.group for view in seen.pumps}
@@ -158,7 +158,7 @@ def _queue_alerts(
 
 
 def _may_wait(queue: QueueView, pumps: Sequence[PumpView]) -> bool:
-    """Return whether the jobs of a queue without pumps may wait for cron or an autoscaler."""
+    """Return whether a queue without pumps is within its grace time (``MAX_WAIT`` or a deploy)."""
     has_had_pumps = any(queue.name in view.pump.queues for view in pumps)
     allowed = max_wait_of(queue.name) or (DEPLOY_GAP if has_had_pumps else timedelta(0))
     return bool(queue.groups) and queue.clock - (queue.counts.oldest_due or queue.clock) < allowed
@@ -184,7 +184,7 @@ def _is_in_deploy(view: PumpView, clock: datetime) -> bool:
 
 
 def _may_still_drain(queue: QueueView, view: PumpView, movement: Movement) -> bool:
-    """Return whether a pump's shutdown is still recent. Waiting for a long job can take hours."""
+    """Return whether a pump's drain is still recent, going by its last start and the oldest job."""
     since = queue.clock - LONG_SHUTDOWN
     if (queue.counts.oldest_due or queue.clock) > since:
         return True
@@ -310,7 +310,7 @@ def _pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
 
 
 def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
-    """Yield alerts for pumps that vanished, unless another one has replaced them since."""
+    """Yield an alert for each group whose pumps stopped sending heartbeats, unless replaced."""
     lost: defaultdict[str, list[PumpView]] = defaultdict(list)
     for view in missed_pumps(pumps, PumpLiveness.GONE):
         lost[view.pump.group].append(view)
@@ -330,7 +330,7 @@ def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Al
 
 
 def _is_down(lost: PumpView, pumps: Sequence[PumpView]) -> bool:
-    """Return whether a lost pump's group has halted. A group that was only renamed has not."""
+    """Return whether the ``lost`` pump's group is halted, rather than just renamed."""
     group, queues = lost.pump.group, lost.pump.queues
     is_served = all(any(view.serves(queue) for view in pumps) for queue in queues)
     is_renamed = is_served and group not in get_config().groups

@@ -71,7 +71,7 @@ FINDINGS: Final = {
 def new_alert(
     code: str, text: str, remedy: str, about: tuple[str, str] | None = None, *, mild: bool = False
 ) -> Alert:
-    """Return an alert with the severity of its code. A ``mild`` one never fails the check."""
+    """Return an alert with the severity of its code. ``mild`` keeps the health check passing."""
     return Alert(code, text, remedy, FINDINGS[code].severity is Severity.FAILS and not mild, about)
 
 

@@ -57,7 +57,6 @@ def _metrics(clock: datetime) -> Iterator[Metric]:
 
 
 def _gauge(name: str, meaning: str, label: str, values: Mapping[Any, float]) -> Metric:
-    """Return a gauge that has a sample for each value of its one label."""
     samples = [MetricSample({label: key}, value) for key, value in values.items()]
     return Metric(f"backwave_{name}", "gauge", meaning, samples)
 
@@ -147,7 +146,7 @@ def _types() -> Metric:
 
 
 class _Durations:
-    """How long the attempts of one job type in one queue waited, or ran."""
+    """A histogram of how long the attempts of one job type and queue waited, or ran."""
 
     def __init__(self) -> None:
         self.steps: Counter[int] = Counter()

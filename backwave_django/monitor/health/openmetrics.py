@@ -29,7 +29,7 @@ class Metric(NamedTuple):
 def histogram(
     labels: Mapping[str, str], *, steps: Iterable[float], numbers: Iterable[int], total: float
 ) -> Iterator[MetricSample]:
-    """Iterate over the samples of a histogram; ``numbers`` has one more value than ``steps``."""
+    """Yield a histogram's samples from upper bounds (``steps``) and counts, the last for +Inf."""
     count = 0
     for bound, number in zip((*steps, float("inf")), numbers, strict=True):
         count += number
@@ -45,7 +45,7 @@ def written(metrics: Iterable[Metric]) -> str:
 
 
 def _escape(text: str) -> str:
-    """Escape a text. The format has an escape for the line feed, but no other control character."""
+    """Escape a text for OpenMetrics, which allows no control character but an escaped newline."""
     return r"\n".join(printable(line).translate(_ESCAPED) for line in text.split("\n"))
 
 

@@ -29,7 +29,7 @@ MAX_ACTIONS: Final = 50
 
 
 class Mark(NamedTuple):
-    """An event that the activity chart marks, such as a queue's pause or a pump's start."""
+    """An event to mark on the admin's activity chart, such as a pause or a pump's start."""
 
     at: datetime
     text: str
@@ -60,8 +60,8 @@ def overview(
 ) -> Overview:
     """Return the state of the whole system at ``clock``, the database's time.
 
-    Without ``sensitive``, the alerts do not quote the errors of pumps. See ``AlertInputs`` for
-    ``names_jobs``.
+    Without ``sensitive``, the alerts do not quote the errors of pumps. Without ``names_jobs``,
+    alerts about queues name no job types.
     """
     alias = get_config().database
     seen = read_alert_inputs(clock=clock)._replace(names_jobs=names_jobs)
@@ -94,7 +94,7 @@ def overview(
 def _marks(
     actions: Sequence[OperatorAction], pumps: Sequence[PumpView], *, since: datetime
 ) -> Iterator[Mark]:
-    """Yield operator actions on queues, and the starts of pumps, which indicate deploys."""
+    """Yield a chart marker for each action on a queue, and for pump starts (likely deploys)."""
     for action in actions:
         if action.target_kind == "queue" and action.at >= since:
             yield Mark(action.at, str(action))
@@ -106,7 +106,6 @@ def _marks(
 
 
 def _longest_running(alias: str) -> list[Lease]:
-    """Return the leases of the jobs that have been running longest."""
     leases = list(Lease.objects.using(alias).defer("log").order_by("acquired_at")[:MOST])
     jobs = Job.objects.using(alias).only("wire_name", "queue").in_bulk([x.job_id for x in leases])
     for lease in leases:

@@ -38,10 +38,10 @@ class Stranded(NamedTuple):
 
 
 def find_stranded() -> tuple[Counter[Stranded], int]:
-    """Count the jobs and schedules that this code cannot run, and return how many jobs were read.
+    """Return the jobs and schedules that this code cannot run, and how many jobs were checked.
 
-    The result is a counter by problem, and that number. This only reads, in short steps, and works
-    before the migrations of this release are applied.
+    They are counted by problem. This only reads, in short steps, and works before the migrations of
+    this release are applied.
     """
     found: Counter[Stranded] = Counter()
     read = 0
@@ -75,7 +75,7 @@ def _has_saved_schedules() -> bool:
 
 
 def limits_that_gain_a_rate() -> list[str]:
-    """Return the keys of operators' limits to which the declared rate applies after ``migrate``.
+    """Return the keys of operators' limits that will inherit the declared rate after ``migrate``.
 
     Before migration 0011, an operator's limit without a rate also removed the declared rate.
     """

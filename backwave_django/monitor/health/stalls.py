@@ -46,7 +46,7 @@ def stall_alerts(
     pumps: Sequence[PumpView],
     clock: datetime,
 ) -> Iterator[Alert]:
-    """Yield alerts for stalled queues and schedules, and for hung jobs that block nothing yet."""
+    """Yield alerts for queues that stand still, schedules that keep skipping, and hung jobs."""
     groups = {view.pump.pk: view.pump.group for view in pumps}
     unnamed = set(movement.hung)
     for standstill in movement.standstills():
@@ -98,7 +98,7 @@ def unroutable_alerts(clock: datetime) -> Iterator[Alert]:
 
 
 def name_finishing(alert: Alert, movement: Movement, *, names_jobs: bool) -> Alert:
-    """Return a queue's alert, with a note if its pumps only wait for their last jobs to end."""
+    """Return ``alert``, with a note if its queue's pumps are finishing their jobs to exit."""
     kind, queue = alert.about or ("", "")
     jobs = movement.finishing(queue) if kind == "queue" else []
     if not jobs:
@@ -168,7 +168,7 @@ def _hung_remedy(jobs: Collection[Running], group: str) -> str:
 
 
 def _keeps_being_skipped(view: ScheduleView) -> bool:
-    """Return whether several runs in a row were skipped, over a long time."""
+    """Return whether a schedule has skipped several runs in a row, over more than an hour."""
     row, last = view.schedule, view.schedule.last_skipped_at
     is_active = view.standing in {ScheduleStatus.ACTIVE, ScheduleStatus.FAILING}
     if not is_active or last is None or row.skipped < IN_A_ROW:
@@ -195,7 +195,7 @@ def _skipped_text(view: ScheduleView, clock: datetime) -> str:
 def _skipped_alerts(
     view: ScheduleView, pumps: Sequence[PumpView], clock: datetime
 ) -> Iterator[Alert]:
-    """Yield an alert with the reason for skipped runs, for a schedule without a hung job."""
+    """Yield an alert if a schedule skips runs because of an unfinished job or a missing pump."""
     row, about = view.schedule, ("schedule", view.schedule.name)
     text = _skipped_text(view, clock)
     if row.last_skip_reason == SkipReason.OVERLAP:
@@ -241,7 +241,7 @@ def dying_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:
 
 
 def _lost_types(groups: Mapping[UUID, str]) -> Mapping[str, Counter[str]]:
-    """Count the attempts that dead pumps lost, by group and type. ``groups`` maps their IDs."""
+    """Count the lost attempts by worker group and job type. ``groups`` maps pump IDs to groups."""
     outcomes = Outcome.objects.using(get_config().database)
     newest = Subquery(outcomes.order_by("-pk").values("pk")[:1])
     lost = outcomes.filter(

@@ -64,7 +64,7 @@ class Running(NamedTuple):
 
 
 class Cause(Enum):
-    """Why the jobs of a queue wait."""
+    """Why the due jobs of a queue have waited too long."""
 
     #: Hung jobs hold all slots, or all places of a limit.
     HUNG = auto()
@@ -77,7 +77,7 @@ class Cause(Enum):
 
 
 class Standstill(NamedTuple):
-    """A queue whose jobs have ``waited`` too long. The running jobs ``holders`` block them."""
+    """A queue whose due jobs have waited too long. ``holders`` are the running jobs in the way."""
 
     queue: QueueView
     cause: Cause
@@ -86,7 +86,7 @@ class Standstill(NamedTuple):
 
 
 class _Lane(NamedTuple):
-    """A lane: the due jobs of one queue that have the same limit key, or no key."""
+    """A summary of the due jobs of one queue that have the same limit key, or no key."""
 
     queue: str
     limit_key: str | None
@@ -98,7 +98,7 @@ class _Lane(NamedTuple):
 
 @cache
 def _lanes_of(queues: int) -> Statement[_Lane]:
-    """Return the statement that reads the lanes of ``queues`` queues, with a row limit for each."""
+    """Return the SQL that sums up due jobs by queue and limit key, for this number of queues."""
     # Each order is that of an index, which keeps the planner from scanning the table.
     parts = (
         "SELECT * FROM (SELECT queue, limit_key, min(wire_name) AS wire_name,"  # noqa: S608 - constants
@@ -128,7 +128,7 @@ def by_type(jobs: Iterable[Running]) -> list[str]:
 
 
 class Movement:
-    """An analysis of whether jobs make progress at ``clock``. It reads each fact at most once."""
+    """Finds hung jobs and stalled queues at the time ``clock``. It reads each fact at most once."""
 
     def __init__(
         self, queues: Sequence[QueueView], pumps: Sequence[PumpView], *, clock: datetime
@@ -165,7 +165,7 @@ class Movement:
                 yield standstill
 
     def startable(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
-        """Yield each queue's name with the number of due jobs that their keys' limits let start."""
+        """Yield each queue's name, and how many of its due jobs fit under their keys' limits."""
         for view, lanes in self._lanes(views):
             unseen = max(view.counts.due.number - sum(lane.jobs for lane, _limit in lanes), 0)
             yield view.name, unseen + _fitting(lanes)
@@ -197,7 +197,7 @@ class Movement:
     def _behind_hung(
         self, view: QueueView, lanes: Sequence[tuple[_Lane, Sequence[LimitView]]]
     ) -> Standstill | None:
-        """Return a ``Standstill`` if hung jobs fill the slots or the limit that due jobs need."""
+        """Return the stall if hung jobs fill the slots or limits that the queue needs, or None."""
         pumps = {each.pump.pk: self._usable_slots(each) for each in view.pumps}
         in_slots = [job for job in self.hung if job.pump_id in pumps]
         taken = Counter(job.pump_id for job in in_slots)
@@ -225,7 +225,7 @@ class Movement:
     def _behind_others(
         self, view: QueueView, lanes: Sequence[tuple[_Lane, Sequence[LimitView]]]
     ) -> Standstill | None:
-        """Return a ``Standstill`` if due jobs have waited too long, and no limit explains that."""
+        """Return the stall if due jobs have waited too long and no limit explains it, or None."""
         pumps = {each.pump.pk: each.pump.pool_size for each in view.pumps}
         holders = [job for job in self.running if job.pump_id in pumps]
         is_full = len(holders) >= sum(pumps.values())
@@ -254,7 +254,7 @@ class Movement:
         return Standstill(view, Cause.UNCLAIMED, waited, holders) if has_asked else None
 
     def finishing(self, queue: str) -> Sequence[Running]:
-        """Return the running jobs of the queue's pumps that take no new jobs before they exit."""
+        """Return the jobs running on those pumps of ``queue`` that exit once their jobs end."""
         pumps = {key for key, v in self._pumps.items() if v.is_finishing and queue in v.pump.queues}
         return [job for job in self.running if job.pump_id in pumps] if pumps else []
 
@@ -265,7 +265,7 @@ class Movement:
         return view.pump.pool_size
 
     def _has_rivals(self, view: QueueView) -> bool:
-        """Return whether the pumps are serving an earlier queue, even if their slots look free."""
+        """Return whether the queue's pumps are busy with a queue that they serve before it."""
         orders = [each.pump.queues for each in view.pumps]
         before = {name for order in orders for name in order[: order.index(view.name)]}
         return any(
@@ -298,7 +298,7 @@ class Movement:
         )
 
     def _has_moved(self, view: QueueView, *, within: timedelta) -> bool:
-        """Return whether a queue has run a job in the last ``within``, or its pumps are newer."""
+        """Return whether the queue ran a job recently, or its pumps are too new to tell."""
         since = self._clock - within
         # One long job is no movement if it keeps the other slots of its pump idle.
         idle = {key for key, v in self._pumps.items() if self._usable_slots(v) < v.pump.pool_size}
@@ -360,7 +360,7 @@ class Movement:
 
     @cached_property
     def _last_periods(self) -> Mapping[str, datetime]:
-        """The last period in which an attempt ended, by queue."""
+        """By queue, the start of the last statistics period in which an attempt ended."""
         rows = AttemptCount.objects.using(self._alias).filter(period__gte=self._since)
         return dict(rows.values_list("queue").annotate(last=Max("period")))
 
@@ -396,10 +396,11 @@ def _is_slow(limit: LimitView) -> bool:
 
 
 def _may_start(*limits: LimitView | None, is_full: bool, is_unused: bool) -> bool:
-    """Return whether none of the limits can explain why due jobs are waiting.
+    """Return whether due jobs could start as far as ``limits`` are concerned.
 
-    A limit in use has room for a moment between two jobs. So while the pumps have free slots, any
-    limit counts as the explanation, unless it has been unused for longer than its rate explains.
+    A limit in use has room for a moment between two jobs. So any limit counts as blocking unless
+    the pumps' slots are all taken (``is_full``), or it has been unused for longer than its rate
+    explains (``is_unused``).
     """
     return all(
         (is_full or (is_unused and not _is_slow(limit)))

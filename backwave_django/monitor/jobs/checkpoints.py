@@ -84,7 +84,7 @@ class Step(NamedTuple):
 
 
 class SavedSteps(NamedTuple):
-    """The last position and the last steps of a job. ``is_cut`` means that it has earlier steps."""
+    """A job's last position and latest steps. ``is_cut`` is true if older steps are left out."""
 
     position: Checkpoint | None = None
     steps: Sequence[Step] = ()
@@ -136,7 +136,7 @@ def _warn_of_repeats(rows: Mapping[str, _Row]) -> list[str]:
 
 
 def held_back(job_ids: Iterable[UUID]) -> dict[UUID, list[str]]:
-    """Return for each job the steps, as in a ``finally`` block, that a cancellation would skip."""
+    """Return by job ID the steps, such as those in ``finally``, that a cancellation would skip."""
     # While a job is running, its last wait is all that is known of it.
     is_last = Q(run=F("job__run")) | Q(job__state=JobState.LEASED, run=F("job__run") - 1)
     rows = _saved().filter(is_last, job_id__in=job_ids, name=HELD_BACK)
@@ -144,7 +144,7 @@ def held_back(job_ids: Iterable[UUID]) -> dict[UUID, list[str]]:
 
 
 def held_back_text(names: Sequence[str]) -> str:
-    """Return the warning that a cancelled job does not take the steps ``names``."""
+    """Return the warning that the steps ``names`` will not run because the job was cancelled."""
     text = ngettext(
         "Step “%(names)s” will not run, because a cancelled job takes no more steps.",
         "Steps “%(names)s” will not run, because a cancelled job takes no more steps.",
@@ -209,7 +209,7 @@ def waits_of(job: Job) -> Sequence[Wait]:
 
 
 def read_waits(jobs: Sequence[Job]) -> None:
-    """Read the waits of several jobs in one statement, and keep them for ``waits_of``."""
+    """Load what each job is waiting for in one statement, and cache it on the ``Job`` object."""
     values: dict[UUID, dict[str, str]] = {}
     runs = {
         job.pk: job.run
@@ -242,7 +242,7 @@ def label_waits(jobs: Sequence[Job], *, clock: datetime) -> dict[UUID, str]:
 
 
 def workflows_of(steps: Iterable[Step]) -> dict[UUID, UUID | None]:
-    """Return the workflow of each gather among ``steps``, by the ID of the gather's first job."""
+    """Map the first job of each ``ctx.gather`` in ``steps`` to the ID of its workflow."""
     jobs = Job.objects.using(get_config().database)
     parts = [step.part for step in steps if step.part is not None]
     return dict(jobs.filter(pk__in=parts).values_list("pk", "workflow"))

@@ -60,14 +60,14 @@ class AttemptDetail(NamedTuple):
 
     @property
     def ran_for(self) -> timedelta | None:
-        """How long the job function ran."""
+        """How long the job function ran, or ``None`` if it never started."""
         if self.outcome.started_at is None:
             return None
         return self.outcome.finished_at - self.outcome.started_at
 
 
 class Relative(NamedTuple):
-    """A parent or a child. ``job`` is ``None`` when it was purged."""
+    """A parent or child of a job, for the job's page. ``job`` is ``None`` if it was purged."""
 
     id: UUID
     job: Job | None
@@ -97,7 +97,7 @@ class JobDetail(NamedTuple):
 
     @property
     def notable_attempts(self) -> tuple[AttemptDetail, ...]:
-        """The attempts, except those that ended in a wait, because the steps show these."""
+        """The job's attempts, except those that ended in a wait, which are shown as steps."""
         if not any(step.is_wait for step in self.saved.steps):
             return self.attempts
         return tuple(each for each in self.attempts if each.outcome.kind != OutcomeKind.SNOOZED)
@@ -111,7 +111,7 @@ def read_job(
     failures: bool = False,
     pauses: bool = True,
 ) -> JobDetail | None:
-    """Return the job, or ``None``. ``clock`` is the database's time.
+    """Return the data for a job's page, or ``None``. ``clock`` is the database's time.
 
     Payload and output are read only if ``values``. Messages, tracebacks and logs are read only if
     ``failures``. Data that is not shown stays in the database. The reasons say who paused a queue,
@@ -193,7 +193,7 @@ def _relatives(job_id: UUID, *, here: str, there: str) -> tuple[Relative, ...]:
 
 
 class JobAbout(NamedTuple):
-    """A job with the most important reason for its state. That is empty if the job succeeded."""
+    """A job about some object, and the main reason for its state (empty if it succeeded)."""
 
     job: Job
     reason: str

@@ -68,7 +68,7 @@ class ClaimContext:
 
     @cached_property
     def queues(self) -> Mapping[str, Queue]:
-        """The queues of the jobs, if they have a row."""
+        """The ``Queue`` rows of the jobs, by name. A queue may have no row."""
         return Queue.objects.using(get_config().database).in_bulk({job.queue for job in self._jobs})
 
     @cached_property
@@ -79,13 +79,13 @@ class ClaimContext:
 
     @cached_property
     def reservations(self) -> Mapping[str, Reservation]:
-        """The reservations of free places under the jobs' limit keys, by key."""
+        """By limit key, the reservation that keeps its next free place for a waiting job."""
         keys = [key for key, view in self.limits.items() if view.may_be_reserved]
         return read_reservations(default_store(), keys, now=self._clock)
 
     @cached_property
     def pumps(self) -> Sequence[PumpView]:
-        """The pumps that claim jobs."""
+        """The pumps that are currently taking jobs."""
         return pump_views(clock=self._clock, gone=False)
 
     @cached_property
@@ -153,7 +153,7 @@ def _explain_position(job: Job, clock: datetime) -> Iterator[Reason]:
 
 
 def explain(job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
-    """Return the reasons for the job with this id; nothing when it does not exist."""
+    """Return the reasons for the state of the job ``job_id``, or ``()`` if it does not exist."""
     jobs = Job.objects.using(get_config().database).defer("payload", "output")
     job = jobs.filter(pk=job_id).first()
     return () if job is None or foreign_jobs(pk=job_id) else why(job, clock=clock)
@@ -169,7 +169,7 @@ def blocking_reasons(job_ids: Sequence[UUID], *, pauses: bool) -> list[str]:
 
 
 def blocking_limits(job: Job, clock: datetime, around: ClaimContext) -> tuple[str, ...]:
-    """Return the queue and the limit keys whose limit, rate or hold blocks a scheduled job."""
+    """Return the names of the queue and limit keys whose limit, rate or hold blocks the job."""
     views = around.limits.items() if job.state == JobState.SCHEDULED else ()
     return tuple(
         queue_of(key) or key for key, view in views if any(_limit_reasons(view, clock, around))
@@ -258,7 +258,7 @@ def _explain_suspect(job: Job, clock: datetime) -> Iterator[Reason]:
 
 
 def _last_loss(job: Job) -> Outcome | None:
-    """Return the last attempt that was lost. A job that ran only once costs no query."""
+    """Return the job's last attempt that was lost with its process, or ``None``."""
     if job.run == 1 and not job.lost:
         return None
     outcomes = Outcome.objects.using(get_config().database).filter(job_id=job.pk, kind="lapsed")
@@ -431,7 +431,7 @@ def _must_be_alone(pump: Pump) -> bool:
 
 
 def _turns(job: Job, clock: datetime) -> Iterator[Reason]:
-    """Yield a note if the job has a share, because jobs of other shares may then overtake it."""
+    """Yield a note that a due job takes turns with other shares, if it belongs to a share."""
     if job.share and job.due_at <= clock:
         text = _("Share %(share)s takes turns with the other jobs in queue %(queue)s.")
         yield Reason("share", text % {"share": job.share, "queue": job.queue}, blocks=False)
@@ -468,7 +468,7 @@ def _explain_awaiting(job: Job) -> Iterator[Reason]:
 
 
 def _explain_line(job: Job, *, before: UUID) -> Iterator[Reason]:
-    """Yield the previous job with the same unique key, and the first one, which blocks the rest."""
+    """Yield the reasons of a job in line for a unique key: the job before it, and the first."""
     text = _("The job is in line for the unique key %(key)s, behind job %(job)s.")
     yield Reason("line", text % {"key": job.unique_key, "job": before})
     in_line = Dependency.objects.filter(child_id=OuterRef("pk"), kind="line", settled=False)

@@ -136,7 +136,7 @@ class DatabaseAncestors:
         return tuple(map(record_of, found))
 
     def step(self, workflow_id: UUID, name: str) -> UUID | None:
-        """Return the job of a named step of a workflow."""
+        """Return the ID of the job that is the step ``name`` of a workflow, or ``None``."""
         flows = Workflow.objects.using(get_config().database).filter(pk=workflow_id)
         steps = flows.values_list("steps", flat=True).first()
         found = (steps or {}).get(name)

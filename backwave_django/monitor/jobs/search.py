@@ -56,8 +56,8 @@ _LOOSE: Final = {
 class Sieve:
     """A filter that finds jobs by a search text, by an error message, or by both.
 
-    A job passes if it has all words of ``text`` or matches ``named``. ``message`` is a code from
-    ``code_of``. Raises ``InvalidOption`` for a text or a code that no job can have.
+    A job passes if it has all words of ``text``, or matches the condition ``named``. ``message`` is
+    the hash of an error message (``code_of``). Raises ``InvalidOption`` for impossible values.
     """
 
     def __init__(self, *, text: str, message: str, named: Q | None) -> None:
@@ -75,7 +75,7 @@ class Sieve:
         ]
 
     def candidates(self, jobs: QuerySet[Job]) -> QuerySet[Job]:
-        """Return the jobs that may match, with the values that ``accepts`` reads."""
+        """Narrow ``jobs`` in SQL to possible matches, annotated for the check in ``accepts``."""
         jobs = jobs.annotate(said=last_error("message"))
         if self._message:
             jobs = jobs.filter(fingerprint__isnull=False)
@@ -99,7 +99,7 @@ class Sieve:
         return jobs.filter(is_long | Q(start__regex=_MASKED) | has_words | (self._named or Q()))
 
     def accepts(self, job: Any) -> bool:
-        """Return whether a job from ``candidates`` really matches."""
+        """Return whether a job that the SQL filter (``candidates``) found really matches."""
         if self._message and code_of(fold(job.said)) != self._message:
             return False
         if not self._text or job.is_named:
@@ -138,9 +138,9 @@ def _compile(text: str) -> re.Pattern[str]:
 
 
 def _compile_pair(word: str, number: str) -> tuple[re.Pattern[str], re.Pattern[str]]:
-    """Return the patterns of ``word`` as the name of any number, and as the name of ``number``.
+    """Return two regexes: ``word`` followed by any number, and ``word`` followed by ``number``.
 
-    With them, ``order 41`` does not find the job that has order 7 and amount 41.
+    With them, a search for ``order 41`` does not find the job that has order 7 and amount 41.
     """
     name = rf"{_loose(word)}(?:\w*(?:{_QUOTE}:\s?|\s?=\s?|\s#?){_QUOTE}?|(?<!\w))"
     return re.compile(rf"{name}[\w-]*\d", re.I), re.compile(name + _pattern(number), re.I)
@@ -154,7 +154,7 @@ def _loose(text: str) -> str:
 
 
 def _pattern(text: str) -> str:
-    """Return the pattern that finds a text in JSON or in an error."""
+    """Return the regex that finds a search term in a job's JSON arguments or in its error."""
     if argument := re.fullmatch(r"(?s)(\w+)\s?=\s?(.+)", text):
         name, value = argument[1], _unquoted(argument[2])
         end = r"(?![\w@]|[-.]\w)" if value[-1].isalnum() else ""
@@ -172,12 +172,12 @@ def _pattern(text: str) -> str:
 
 
 def _id_start(text: str) -> str:
-    """Return the pattern of a UUID or hash that starts with ``text``, or one that never matches."""
+    """Return a regex for UUIDs and hashes that start with ``text``, if ``text`` is hexadecimal."""
     return _LONG_ID + text if re.fullmatch(r"(?i)[0-9a-f]{8}[0-9a-f-]*", text) else "(?!)"
 
 
 def _arguments(job: Any) -> str:
-    """Return the arguments that the job's page shows, as JSON without the masks."""
+    """Return a job's arguments as searchable JSON text, without the values of secrets."""
     payload = job.start
     if len(payload) > _SHORT:
         rows = Job.objects.using(job._state.db).filter(pk=job.pk)  # noqa: SLF001 - documented

@@ -74,7 +74,7 @@ _INDEXED: Final = frozenset({"about", "workflow", "schedule", "fingerprint"})
 
 
 def segments_of(state: JobState | None) -> Sequence[Segment]:
-    """Return the order in which an index lists the jobs of a state, or all jobs for ``None``.
+    """Return how to page by index through the jobs in ``state``, or all jobs for ``None``.
 
     The conditions repeat those of the partial indexes exactly, because SQLite requires that.
     """
@@ -123,7 +123,7 @@ def _has(rows: QuerySet[Any]) -> Q:
 
 
 class _Name(str):
-    """The name of a tag. Django reads a key that ``int()`` accepts as an index of an array."""
+    """A tag name that ``int()`` refuses, so that Django does not read it as a JSON array index."""
 
     __slots__ = ()
 
@@ -159,7 +159,7 @@ def _tag(text: str) -> Q:
 
 
 def _timing(text: str, *, now: datetime) -> Q:
-    """Match the scheduled jobs that are due, delayed or retrying. Each is exactly one of these."""
+    """Match the scheduled jobs that ``text`` names: "due", "delayed" or "retrying"."""
     found = {
         "due": Q(due_at__lte=now),
         "delayed": Q(due_at__gt=now, fingerprint__isnull=True),
@@ -207,7 +207,7 @@ _FREE: Final = frozenset({"type", "queue", "about", "tag", "schedule", "limit_ke
 
 
 def _normalize(name: str, text: str) -> str:
-    """Return the clean form of a condition, unless jobs have the value exactly as it was typed."""
+    """Return a filter value trimmed and normalized, unless some job has it exactly as typed."""
     if not trim(text):
         raise InvalidOption(name, text, "is empty: pass a value, or leave the condition out")
     clean = _CLEANERS.get(name, str)(trim(text))
@@ -279,7 +279,7 @@ class JobConditions:
         return JobState.SCHEDULED if TIMING in self.texts else None
 
     def narrow_to(self, state: JobState | None) -> Q:
-        """Return the SQL conditions, for ``state`` or any state. ``sieve`` applies the rest."""
+        """Return these filters, except the text search, as a ``Q`` for ``state`` or any state."""
         condition = Q() if state is None else Q(state=state.value)
         for name, read in _READERS.items():
             if text := self.texts.get(name):
@@ -295,10 +295,10 @@ class JobConditions:
         return condition
 
     def searched(self, *, by_name: bool = False) -> Q | None:
-        """Return the condition for the jobs that a list must scan, or ``None`` if it needs no scan.
+        """Return the indexed part of these filters, if a list must scan its rows for the rest.
 
-        A list needs no scan if an index finds its matches. ``by_name`` is true if a search term
-        also narrows the list to some job types.
+        Returns ``None`` if an index finds the matches without a scan. ``by_name`` is true if a
+        search term also narrows the list to some job types.
         """
         state = self.state
         if _INDEXED & {*self.texts} or state in {JobState.LEASED, JobState.AWAITING}:
@@ -332,7 +332,7 @@ def ended_by(job_ids: Sequence[UUID], at: datetime) -> Iterator[UUID]:
 
 
 class Kind(NamedTuple):
-    """The properties by which a selection counts its jobs."""
+    """The properties by which selected jobs are grouped and counted for a preview."""
 
     wire_name: str
     queue: str
@@ -373,11 +373,11 @@ class Selection:
     def survey(
         self, *, count: int, samples: int, is_timed: bool = False, messages: bool = False
     ) -> tuple[Counter[Kind], list[Job]]:
-        """Return the counts of up to ``count`` jobs by ``Kind``, and the first ``samples`` jobs.
+        """Count up to ``count`` selected jobs by type, queue and state, and return ``samples`` too.
 
         This takes a constant number of statements, except in a search for a text. With
-        ``is_timed``, a slow search raises ``StatementTimeout``. Kinds have their error message only
-        with ``messages``.
+        ``is_timed``, a slow search raises ``StatementTimeout``. With ``messages``, jobs are also
+        counted by their error message.
         """
         kinds: Counter[Kind] = Counter()
         jobs: list[Job] = []
@@ -438,7 +438,7 @@ def of_tenant(jobs: QuerySet[Job]) -> QuerySet[Job]:
 
 
 def find_jobs(conditions: Mapping[str, str], *, now: datetime) -> list[UUID]:
-    """Return the current tenant's jobs in any state that meet conditions, with times in UTC."""
+    """Return the IDs of the current tenant's jobs that meet ``conditions``. Naive times are UTC."""
     found = Selection(JobConditions(conditions, now), states=tuple(JobState))
     # A job that changes its state meanwhile may be read twice.
     return list(dict.fromkeys(found.ids()))

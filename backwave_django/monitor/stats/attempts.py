@@ -27,7 +27,7 @@ MAX_COUNTED: Final = 10**12
 
 
 def attempts_since(at: datetime) -> Mapping[str, int]:
-    """Return how many attempts ended in each way, in the periods that began after ``at``."""
+    """Count attempts by outcome kind, over the statistics periods that began after ``at``."""
     assert at > ALL_TIME, "totals are no period"
     periods = AttemptCount.objects.using(get_config().database).filter(period__gt=at)
     periods = periods.filter(number__range=(0, MAX_COUNTED))
@@ -36,9 +36,9 @@ def attempts_since(at: datetime) -> Mapping[str, int]:
 
 
 class Runs:
-    """The counts and durations of the attempts that ended in the period that began ``at``.
+    """The counts and durations of the attempts that ended in one period, which began at ``at``.
 
-    ``waits`` and ``runs`` are histograms, with the buckets of ``core.lifecycle.attempt_counts``.
+    ``waits`` and ``runs`` are histograms, with the ranges of ``core.lifecycle.attempt_counts``.
     """
 
     def __init__(self, at: datetime) -> None:
@@ -50,7 +50,7 @@ class Runs:
         self._run_seconds: defaultdict[int, float] = defaultdict(float)
 
     def add(self, part: _Part) -> None:
-        """Add the attempts of one row of the query to the totals."""
+        """Add one row of attempt statistics from the database to these totals."""
         self.number += part.number
         self.succeeded += part.succeeded
         self.failed += part.failed
@@ -88,7 +88,7 @@ SPANS: Final = {span.key: span for span in (HOUR, DAY, WEEK)}
 
 
 class History(NamedTuple):
-    """The attempts of a time span, in total and by period, newest first. Periods use local time."""
+    """Attempt statistics for a time span: in total, and by local-time period, newest first."""
 
     span: Span
     total: Runs
@@ -96,14 +96,17 @@ class History(NamedTuple):
 
     @classmethod
     def empty(cls, span: Span, clock: datetime) -> History:
-        """Return a history without attempts."""
+        """Return statistics with zero attempts in each period of ``span``, up to ``clock``."""
         last = clock - (local(clock).replace(tzinfo=ALL_TIME.tzinfo) - ALL_TIME) % span.step
         periods = tuple(Runs(last - age * span.step) for age in range(span.steps))
         return cls(span, Runs(periods[-1].at), periods)
 
 
 class _Part(NamedTuple):
-    """The sums of one period, or of the whole span if ``age`` is -1. A step of -1 was not read."""
+    """A row of attempt statistics for the period ``age`` steps ago, or the total if that is -1.
+
+    ``wait_step`` and ``run_step`` are histogram ranges, or -1 if they were not queried.
+    """
 
     name: str
     age: int
@@ -150,14 +153,14 @@ _TOGETHER: Final = _grouped("''", "wait_step, run_step")
 
 
 def history(span: Span, *, clock: datetime, queue: str = "", wire_name: str = "") -> History:
-    """Return the attempts of one queue, of one job type, or all of them."""
+    """Return the attempt statistics of one queue, of one job type, or of all jobs."""
     return _read(_TOGETHER, span, clock, {"queue": queue, "type": wire_name})[""]
 
 
 def histories(
     span: Span, *, clock: datetime, by: Literal["queue", "wire_name"]
 ) -> Mapping[str, History]:
-    """Return the history of each queue or job type. Only the totals have waits and durations.
+    """Return the attempt statistics of each queue or job type. Only totals have durations.
 
     The mapping returns an empty history for any other name.
     """
@@ -179,19 +182,19 @@ def _read(
 
 
 class TypeView(NamedTuple):
-    """A job type with its attempts."""
+    """A job type's name with the statistics of its attempts."""
 
     name: str
     history: History
 
     @property
     def declared(self) -> JobType[..., Any] | None:
-        """The job type; ``None`` for one that only other processes know."""
+        """The ``JobType`` of this name, or ``None`` if only other processes know it."""
         return registry.find(self.name) if self.name == MAIL_TYPE else registry.declared(self.name)
 
     @property
     def runnable(self) -> JobType[..., Any] | None:
-        """The job type, if users may run jobs of it."""
+        """The ``JobType`` if users may run it from the admin (``schedulable``), or ``None``."""
         return self.declared if self.declared is not None and self.declared.schedulable else None
 
 
@@ -207,7 +210,7 @@ def type_views(*, clock: datetime, span: Span = DAY) -> Sequence[TypeView]:
 
 
 def type_view(name: str, *, clock: datetime, span: Span = DAY) -> TypeView | None:
-    """Return one job type; ``None`` if it neither ran in the last week nor is known here."""
+    """Return a job type's statistics, or ``None`` if it is unknown and has not run for a week."""
     view = TypeView(name, history(span, clock=clock, wire_name=name))
     is_known = view.declared is not None or view.history.total.number
     return view if is_known or history(WEEK, clock=clock, wire_name=name).total.number else None

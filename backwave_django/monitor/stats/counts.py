@@ -30,7 +30,7 @@ class Capped(NamedTuple):
 
 
 class LaneCounts(NamedTuple):
-    """The unfinished jobs of one queue. ``oldest_due`` is the oldest among the counted jobs."""
+    """The numbers of due, later and running jobs in a queue, and the oldest counted due time."""
 
     due: Capped
     later: Capped
@@ -43,7 +43,7 @@ NOTHING: Final = LaneCounts(ZERO, ZERO, ZERO, None)
 
 
 class _Lane(NamedTuple):
-    """The unfinished jobs of one queue, with the oldest due time of each of the ``_HALVES``."""
+    """A queue's row of job counts, with the oldest due time without and with a limit key."""
 
     name: str
     due: int
@@ -79,7 +79,7 @@ _STATES: Final = Statement(
 
 
 def _of_queue(than: str) -> tuple[str, str]:
-    """Return SQL for a queue's jobs due before or after now: without, and with a limit key."""
+    """Return SQL for a queue's jobs with ``due_at <than> now``: without and with a limit key."""
     first, second = (
         f"{_SCHEDULED}{half} AND queue = s.value AND due_at {than} %(now)s" for half in _HALVES
     )
@@ -161,7 +161,7 @@ _TYPES: Final = Statement(
 
 
 def type_counts() -> list[TypeCount]:
-    """Count scheduled, running and dead-lettered jobs by type. A type and state may come twice."""
+    """Count scheduled, running and dead-lettered jobs by type. Add up rows that repeat a pair."""
     return default_store().executor.fetch(_TYPES, {})
 
 
