@@ -45,7 +45,7 @@ class FailureBar(Struct, frozen=True):
 
 
 class MessageRow(Struct, frozen=True):
-    """One message of a failure as the page shows it."""
+    """One error message on the admin's failures page, with its job count and its actions."""
 
     number: str
     text: str
@@ -54,7 +54,7 @@ class MessageRow(Struct, frozen=True):
 
 
 class FailureListRow(Struct, frozen=True):
-    """One failure as the page shows it."""
+    """One row of the admin's failures page: the jobs of a type that failed in the same way."""
 
     row: monitor.FailureRow
     first_seen: object
@@ -76,7 +76,7 @@ class FailureListRow(Struct, frozen=True):
 
 
 class ErrorGroup(Struct, frozen=True):
-    """The failures with the same error, in one type or in several."""
+    """The rows of the admin's failures page that have the same exception class."""
 
     name: str
     module: str
@@ -110,7 +110,7 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     kind = "failure"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return the failures with the most jobs, grouped by error."""
+        """Return the template context: the failures with the most jobs, grouped by exception."""
         found = monitor.failure_groups(now=clock)
         rows = sorted(found, key=lambda row: row.is_acknowledged)[:MAX_SHOWN]
         trials = monitor.failure_trials(rows)
@@ -136,7 +136,7 @@ class FailureGroupAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         return next((row for row in monitor.failure_groups(now=clock) if row.key == key), None)
 
     def about(self, target: monitor.FailureRow, *, clock: datetime) -> About:
-        """Return the error and the number of jobs that have it."""
+        """Describe a failure for the confirmation page: its error and its number of jobs."""
         row = FailureGroup(pk=target.key, wire_name=target.wire_name, error_class=target.error)
         return About(row, [target.error, " · ".join(_counts(target))])
 
@@ -225,7 +225,7 @@ def _cut(text: str) -> str:
 def _job_actions(
     request: HttpRequest, row: monitor.FailureRow | monitor.FailureMessage
 ) -> list[Action[Any]]:
-    """Return the user's permitted actions on all jobs of a failure or message, if any apply."""
+    """Return the bulk actions (requeue, cancel) that the user may take on a failure's jobs."""
     wanted = {"requeue": row.dead, "cancel": row.retrying}
     return [
         action

@@ -48,7 +48,7 @@ RUN: Final[Action[monitor.TypeView]] = Action(
 
 
 class JobTypeAdmin(OnePageAdmin, ActingAdmin):
-    """One page with every job type, and a page for each."""
+    """The admin of job types: a list with statistics, and a detail page for each type."""
 
     row_actions = (RUN,)
     kind = "job_type"
@@ -73,19 +73,19 @@ class JobTypeAdmin(OnePageAdmin, ActingAdmin):
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.TypeView | None:
-        """Return a type that ran in the last week or that this process knows."""
+        """Return the job type ``key`` with its statistics, or ``None`` if it is unknown."""
         from backwave_django.admin.display import history  # noqa: PLC0415
 
         return monitor.type_view(key, clock=clock, span=history.chosen_span(request))
 
     def about(self, target: monitor.TypeView, *, clock: datetime) -> About:
-        """Return the summary of the type's docstring, and its queue."""
+        """Describe a job type for the confirmation page: its docstring's summary and its queue."""
         return About(JobType(pk=target.name), [*_description(target)])
 
     def details(
         self, request: HttpRequest, target: monitor.TypeView, *, clock: datetime
     ) -> dict[str, Any]:
-        """Return the description of a type, and its charts."""
+        """Return the template context of a job type's page: its description and charts."""
         from backwave_django.admin.display import history  # noqa: PLC0415
 
         query = urlencode({"type": target.name})

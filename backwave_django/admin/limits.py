@@ -59,7 +59,7 @@ class LimitForm(ActionForm):
     )
 
     def values_of(self, target: Limited | None) -> dict[str, Any]:
-        """Return only the operator's limit, not the one that the code or the settings declare."""
+        """Return the initial values: the operator's limit, not the one from code or settings."""
         if target is None:
             return {}
         number, rate = _read_operator_limit(_key_of(target))
@@ -182,7 +182,7 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         return redirect(self.url(SET.name, key) if key else self.url("add"))
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return every limit, or those whose names begin with the search term."""
+        """Return the template context: all limits, or those that start with the search term."""
         beginning = request.GET.get("q", "").strip()
         limits = monitor.known_limits(beginning.removesuffix("*"), clock=clock)
         return {
@@ -194,7 +194,7 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.LimitView | None:
-        """Return the limit of a limit key. Queues have an action and a permission of their own."""
+        """Return the limit of a limit key, or ``None`` for a queue, which has its own action."""
         return monitor.limit_views([key], clock=clock)[key] if queue_of(key) is None else None
 
     def about(self, target: monitor.LimitView, *, clock: datetime) -> About:
@@ -219,7 +219,7 @@ class LimitAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         }
 
     def _queue_buttons(self, request: HttpRequest, queue: str) -> list[Button]:
-        """Return a button for the queue's own action, which has a permission of its own."""
+        """Return a "Set limit" button for a queue's row, if the user may change that limit."""
         if not (has_perm(request, "view_queue") and has_perm(request, SET_FOR_QUEUE.permission)):
             return []
         url = self.url(SET_FOR_QUEUE.name, queue, model="queue")

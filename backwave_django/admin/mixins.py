@@ -54,7 +54,7 @@ class BackwaveJobsAdminMixin:
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
     ) -> HttpResponse:
-        """Add the jobs to the page, whichever template it has."""
+        """Render the row's change form with a section that lists the jobs about that row."""
         form = super().render_change_form  # type: ignore[misc]  # of the ModelAdmin beside this
         response: HttpResponse = form(request, context, *args, **kwargs)
         row = context.get("original")
@@ -102,7 +102,7 @@ def _row(site: admin.AdminSite, each: monitor.JobAbout, clock: datetime) -> Row:
 
 
 def subject_url(site: admin.AdminSite, request: HttpRequest, text: str) -> str:
-    """Return the admin URL of the row that ``text`` names, or ``""`` if the user may not see it."""
+    """Return the admin URL of a row such as ``shop.order:42``, or ``""`` if it is not viewable."""
     label, _colon, key = text.partition(":")
     if not key:
         return ""

@@ -40,7 +40,7 @@ _VIEW: Final = {
 
 
 class Link(Struct, frozen=True):
-    """A link or, with ``action``, a form that starts an action on all jobs at ``url``."""
+    """A link under an alert. With ``action``, it is a button that acts on the jobs at ``url``."""
 
     label: str
     url: str
@@ -60,7 +60,7 @@ class AlertRow(Struct, frozen=True):
 
 
 class Tile(Struct, frozen=True):
-    """A box with one number. ``url`` is empty if the user may not see the linked page."""
+    """A box with one number on the overview. ``url`` is empty if the user may not follow it."""
 
     label: str
     number: object
@@ -104,8 +104,6 @@ def _hidden_alerts_row(alerts: Sequence[Alert]) -> AlertRow:
 
 
 class _Panel:
-    """The builder of the overview's rows and links for one user."""
-
     def __init__(self, request: HttpRequest, found: Overview, sees: dict[str, bool]) -> None:
         self._request = request
         self._found = found
@@ -269,7 +267,7 @@ class _Panel:
         yield Tile(_("Pumps"), len(found.pumps), _("running"), pumps, bad=lacking)
 
     def _jobs(self, **conditions: str) -> str:
-        """Return the URL of jobs that meet some conditions, if the user may see jobs."""
+        """Return the URL of the filtered job list, or ``""`` if the user may not see it."""
         if not self._sees["jobs"]:
             return ""
         return f"{self._url('job', 'changelist')}?{urlencode(conditions)}"

@@ -47,7 +47,7 @@ class PumpAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
     kind = "pump"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return a row for each pump. Pumps that take jobs come first."""
+        """Return the template context with a row for each pump. Pumps that take jobs are first."""
         views = sorted(monitor.pump_views(clock=clock), key=lambda view: not view.claims)
         if not sees_sensitive(request):
             monitor.hide_problems(views)
@@ -80,7 +80,7 @@ class PumpAdmin(OnePageAdmin, RowlessAdmin, ActingAdmin):
         return None if pump_id is None else monitor.pump_of(pump_id, clock=clock)
 
     def about(self, target: monitor.PumpView, *, clock: datetime) -> About:
-        """Return the pump's liveness, and how many jobs it is running."""
+        """Describe a pump for the confirmation page: its state, heartbeat and running jobs."""
         running = ngettext("%(count)d job running", "%(count)d jobs running", target.pump.executing)
         heartbeat = format_html("{}: {}", _("Last heartbeat"), cells.instant(target.pump.seen_at))
         running = running % {"count": target.pump.executing}

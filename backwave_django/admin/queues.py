@@ -83,7 +83,7 @@ class WindowForm(ActionForm):
     )
 
     def values_of(self, target: monitor.QueueView) -> dict[str, Any]:
-        """Return the window that an operator chose."""
+        """Return the form's initial value: the window that an operator has set, if any."""
         return {"window": "" if target.switches is None else target.switches.window or ""}
 
 
@@ -158,7 +158,7 @@ class QueueAdmin(OnePageAdmin, ActingAdmin):
     kind = "queue"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return a row for each queue, the worst first, and the shares that have due jobs."""
+        """Return the template context: the queues, most delayed first, and the waiting shares."""
         from backwave_django.admin.display.charts import attempts_chart  # noqa: PLC0415
 
         views = monitor.worst_first(monitor.queue_views(clock=clock))
@@ -194,7 +194,7 @@ class QueueAdmin(OnePageAdmin, ActingAdmin):
     def details(
         self, request: HttpRequest, target: monitor.QueueView, *, clock: datetime
     ) -> dict[str, Any]:
-        """Return the state of a queue, and its charts."""
+        """Return the template context of a queue's page: its state and its charts."""
         from backwave_django.admin.display import history  # noqa: PLC0415
 
         found = monitor.history(history.chosen_span(request), clock=clock, queue=target.name)
@@ -209,7 +209,7 @@ class QueueAdmin(OnePageAdmin, ActingAdmin):
         }
 
     def about(self, target: monitor.QueueView, *, clock: datetime) -> About:
-        """Return the job counts of the queue, and notes on its pause, window and limits."""
+        """Describe a queue for the confirmation page: job counts, pause, window and limits."""
         counts = _("%(due)s due, %(running)s running") % target.counts._asdict()
         return About(Queue(pk=target.name), [counts, *_notes(target)])
 

@@ -30,7 +30,7 @@ _NULL: Final = object()
 
 
 class JsonField(forms.CharField):
-    """A field for JSON. Unlike in Django's, ``[]``, ``{}`` and ``null`` are values."""
+    """A form field for JSON. Unlike Django's, it does not treat ``[]``, ``{}`` or null as empty."""
 
     def clean(self, value: Any) -> Any:
         """Return the value of the JSON, or ``None`` for an empty field."""
@@ -92,7 +92,7 @@ class RunForm(ActionForm):
             self.fields["reason"] = reason
 
     def clean(self) -> None:
-        """Check JSON against the types of the parameters."""
+        """Check the value of each JSON field against the type of its job parameter."""
         for name, field in self.fields.items():
             value = self.cleaned_data.get(name)
             if isinstance(field, JsonField) and value is not None and value is not _NULL:
@@ -103,7 +103,7 @@ class RunForm(ActionForm):
                     self.add_error(name, error)
 
     def field_of(self, error: UsageError) -> str:
-        """Return the field of the argument that cannot be stored."""
+        """Return the name of the form field whose argument caused ``error``, or ``""``."""
         if isinstance(error, UnserializableValue):
             names = (name.removeprefix(_PREFIX) for name in self.fields)
             return next((_PREFIX + name for name in names if repr(name) in error.path), "")
@@ -124,7 +124,7 @@ def call_of(job_type: JobType[..., Any], values: Mapping[str, Any]) -> inspect.B
 
 
 def typed_arguments(job_type: JobType[..., Any], arguments: Any) -> Any:
-    """Return a JSON list or object of arguments with the types that the job function declares.
+    """Convert a JSON list or object of arguments to the types that the job function declares.
 
     Raises ``ValidationError`` for a value that is not of its type. Whether the function takes these
     arguments at all is checked later.

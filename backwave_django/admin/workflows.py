@@ -70,7 +70,7 @@ class RetryForm(RestartForm):
 def _make_runner(
     operation: Callable[..., WorkflowAnswer], done: Plural
 ) -> Callable[..., ActionMessage]:
-    """Return an action's ``run`` function, which passes the form's values to ``operation``."""
+    """Wrap an ``operation`` on a workflow as an admin action's function that reports ``done``."""
 
     def run(found: monitor.WorkflowDetail, values: Mapping[str, Any], **by: Any) -> ActionMessage:
         options = {name: value for name, value in values.items() if name != "reason"}
@@ -168,12 +168,12 @@ class WorkflowAdmin(ActingAdmin):
     def get_target(
         self, request: HttpRequest, key: str, *, clock: datetime
     ) -> monitor.WorkflowDetail | None:
-        """Return a workflow with its first jobs."""
+        """Return the workflow with the ID ``key`` and its first jobs, or ``None``."""
         workflow_id = as_id(key)
         return None if workflow_id is None else monitor.workflow_detail(workflow_id)
 
     def about(self, target: monitor.WorkflowDetail, *, clock: datetime) -> About:
-        """Return how many jobs of the workflow are in each state."""
+        """Describe a workflow for the confirmation page: its number of jobs in each state."""
         return About(_row(target), [_badges(target.record.counts)])
 
     def details(

@@ -45,7 +45,7 @@ Plural: TypeAlias = "Callable[[int], str]"
 
 
 class ActionMessage(Struct, frozen=True):
-    """The result of an action as a sentence. ``key`` can name the row to show next."""
+    """The message that reports an admin action's result. ``key`` can name the row to show next."""
 
     text: str
     changed: bool = True
@@ -53,7 +53,7 @@ class ActionMessage(Struct, frozen=True):
 
 
 def unchanged(why: object) -> ActionMessage:
-    """Return the result of an action that changed nothing."""
+    """Return the message for an admin action that changed nothing, with the reason ``why``."""
     return ActionMessage(_("Nothing was changed: %(why)s.") % {"why": why}, changed=False)
 
 
@@ -104,7 +104,7 @@ class ActionForm(forms.Form):
 
 
 class Action(Struct, Generic[Target], frozen=True, kw_only=True):
-    """An action that users can take on targets of one kind.
+    """An admin action, such as pausing a queue, with its permission, form and function.
 
     ``run(target, values, actor=..., now=...)`` acts with the values of the form and returns an
     ``ActionMessage``. If it raises a ``UsageError``, the form shows that error. ``applies_to``
@@ -148,12 +148,12 @@ def _log(**conditions: Any) -> QuerySet[OperatorAction]:
 
 
 def newest_entry(**about: str) -> int:
-    """Return the id of the newest operator log entry that matches ``about``, or 0."""
+    """Return the ID of the newest operator log entry with the field values ``about``, or 0."""
     return _log(**about).values_list("pk", flat=True).first() or 0
 
 
 class ActingAdmin(ReadOnlyAdmin):
-    """An admin for rows that users can act on."""
+    """A read-only ``ModelAdmin`` with action buttons on its rows, each with a confirmation page."""
 
     #: The actions on one row, in the order of its buttons.
     row_actions: tuple[Action[Any], ...] = ()
@@ -163,7 +163,7 @@ class ActingAdmin(ReadOnlyAdmin):
     kind: str
 
     def get_target(self, request: HttpRequest, key: str, *, clock: datetime) -> Any:
-        """Return the object that actions on the row ``key`` receive, or ``None``."""
+        """Return the object that the row ``key``'s page and actions work on, or ``None``."""
         raise NotImplementedError("Subclasses must implement get_target().")
 
     def about(self, target: Any, *, clock: datetime) -> About:
@@ -171,7 +171,7 @@ class ActingAdmin(ReadOnlyAdmin):
         raise NotImplementedError("Subclasses must implement about().")
 
     def details(self, request: HttpRequest, target: Any, *, clock: datetime) -> dict[str, Any]:
-        """Return the template context of the target's own page."""
+        """Return the template context of the detail page for ``target``."""
         raise NotImplementedError("Subclasses must implement details().")
 
     def get_urls(self) -> list[URLPattern]:
@@ -197,7 +197,7 @@ class ActingAdmin(ReadOnlyAdmin):
         return self.adds is not None and self.has_action_permission(request, self.adds)
 
     def buttons(self, request: HttpRequest, target: Any, row: Model) -> list[Button]:
-        """Return the actions that the user may take and that apply to the target."""
+        """Return a button for each action that the user may take and that applies to the row."""
         return [
             Button(action.label, self.url(action.name, row.pk), str(row), action.destructive)
             for action in self.row_actions
@@ -323,7 +323,7 @@ class ActingAdmin(ReadOnlyAdmin):
         actor: Actor,
         now: datetime,
     ) -> ActionMessage:
-        """Act on one row, unless another user changed it after the confirmation page was shown."""
+        """Run an action on a row. Roll it back if someone else acted since the form was shown."""
         alias = get_config().database
         with transaction.atomic(using=alias):
             message = run()
@@ -354,6 +354,6 @@ class ActingAdmin(ReadOnlyAdmin):
         return HttpResponseRedirect(about.back or self.url_after(request, message.key or key))
 
     def url_after(self, request: HttpRequest, key: str) -> str:
-        """Return the URL of a row, or of the list if the row no longer exists."""
+        """Return where to go after an action: the row ``key``, or the list if it was deleted."""
         exists = key and self.get_target(request, key, clock=monitor.database_clock()) is not None
         return self.row_url(key) if exists else self.url("changelist")

@@ -34,7 +34,7 @@ def _mark_row_header(cell: str) -> SafeString:
 
 
 class KeysetChangeList(ChangeList):
-    """A list with newer and older pages instead of numbered ones, ordered by ``segments``."""
+    """An admin list with "newer" and "older" links (keyset pagination) instead of numbers."""
 
     #: The query parameters that this list handles itself. They are not lookups.
     own_params: tuple[str, ...] = (AFTER, BEFORE, SIZE)
@@ -42,7 +42,7 @@ class KeysetChangeList(ChangeList):
     page: Page
 
     def segments(self) -> Sequence[Segment]:
-        """Return the order of the list. The default is newest first."""
+        """Return the sort order of the list, as one or more ``Segment``. Default: newest first."""
         return (Segment(columns=("id",), descending=True),)
 
     def read(self, **place: Cursor | None) -> Page:
@@ -50,12 +50,12 @@ class KeysetChangeList(ChangeList):
         return read_page(self.queryset, self.segments(), size=self.page_size, **place)
 
     def get_filters_params(self, params: Any = None) -> dict[str, Any]:
-        """Return the query parameters without ``own_params``."""
+        """Return the query parameters, except those that this list handles itself."""
         found: dict[str, Any] = super().get_filters_params(params)
         return {key: value for key, value in found.items() if key not in self.own_params}
 
     def get_ordering(self, request: HttpRequest, queryset: QuerySet[Any]) -> list[str | Combinable]:
-        """Return no ordering, because each segment has its own."""
+        """Return no ordering for Django, because ``segments()`` decides the order."""
         return []
 
     def get_results(self, request: HttpRequest) -> None:
@@ -127,7 +127,7 @@ class LogChangeList(KeysetChangeList):
     def get_queryset(
         self, request: HttpRequest, exclude_parameters: list[str | None] | None = None
     ) -> QuerySet[OperatorAction]:
-        """Return the entries. Parts of a summary appear only in a search, or with ``PART_OF``."""
+        """Return the entries. A bulk action's per-job entries need a search or ``?part_of=``."""
         rows: QuerySet[OperatorAction] = super().get_queryset(request, exclude_parameters)
         whole = self.params.get(PART_OF, "")
         if whole:

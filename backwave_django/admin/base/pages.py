@@ -38,7 +38,7 @@ def _guarded(view: Callable[..., HttpResponse]) -> Callable[..., HttpResponse]:
 
 
 class ReadOnlyAdmin(admin.ModelAdmin):
-    """An admin for read-only rows. Users change them only through actions: see ``actions``."""
+    """A ``ModelAdmin`` in which nobody can add, edit or delete rows with Django's forms."""
 
     show_full_result_count = False
     show_facets = admin.ShowFacets.NEVER
@@ -99,7 +99,7 @@ class ReadOnlyAdmin(admin.ModelAdmin):
     def history_view(
         self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
-        """Check the permission first, because Django's response reveals whether the row exists."""
+        """Show a row's history. Check the permission first, to hide whether the row exists."""
         if not self.has_view_permission(request):
             raise PermissionDenied
         return super().history_view(request, object_id, extra_context)
@@ -128,7 +128,7 @@ class ReadOnlyAdmin(admin.ModelAdmin):
 
 
 class OnePageAdmin(ReadOnlyAdmin):
-    """An admin for a few rows, which one page shows with all their details."""
+    """An admin whose list is a single custom page that shows all rows, without pagination."""
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
         """Return the template context of the page."""
@@ -154,7 +154,7 @@ class RowlessAdmin(ReadOnlyAdmin):
     """An admin that has a list, but no page for each row."""
 
     def row_url(self, key: object) -> str:
-        """Return the URL of the list."""
+        """Return the URL of the list, because rows have no page of their own."""
         return self.url("changelist")
 
     def change_view(
@@ -164,7 +164,7 @@ class RowlessAdmin(ReadOnlyAdmin):
         form_url: str = "",
         extra_context: dict[str, Any] | None = None,
     ) -> HttpResponse:
-        """Redirect to the list."""
+        """Redirect to the list, because rows have no page of their own."""
         if not self.has_view_permission(request):
             raise PermissionDenied
         return HttpResponseRedirect(self.row_url(unquote(object_id)))

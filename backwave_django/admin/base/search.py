@@ -44,7 +44,7 @@ def keep_term(request: HttpRequest, term: str) -> str:
 
 
 def term_of(request: HttpRequest) -> str:
-    """Return the search term of a URL. Raises ``InvalidOption`` if the session lacks it."""
+    """Return the search term that ``?q=`` gives or refers to. Raises InvalidOption if expired."""
     text = request.GET.get("q", "")
     if not text.startswith(_KEPT):
         return text
@@ -62,7 +62,7 @@ def start_of_id(term: str) -> str:
 
 
 def condition_in(term: str) -> str:
-    """Return ``"tag"`` for a term like ``a=b``, ``"about"`` for ``shop.order:42``, or ``""``."""
+    """Return the filter that a search term looks like: ``"tag"``, ``"about"`` or ``""`` (none)."""
     label, colon, _key = read_about(term).partition(":")
     is_row = colon and label in {model._meta.label_lower for model in apps.get_models()}  # noqa: SLF001 - documented
     is_about = is_row and registry.declared(trim(term)) is None

@@ -1,1 +1,1 @@
-"""Cells, charts and pictures. Start with ``cells``."""
+"""Table cells, charts and diagrams for the admin's pages. Start with ``cells``."""

@@ -42,13 +42,13 @@ NOTHING: Final = "-"
 
 
 def badge(kind: str, icon: str, label: object) -> SafeString:
-    """Return a word with its icon. ``kind`` is the CSS class that gives it a colour."""
+    """Return the HTML of a coloured badge with an icon. ``kind`` selects its CSS class."""
     html = '<span class="bw-badge bw-{}"><span aria-hidden="true">{}</span> {}</span>'
     return format_html(html, kind, icon, label)
 
 
 def state_badge(state: str, label: str = "") -> SafeString:
-    """Return a state as a word with its icon. ``label`` replaces the state's own word."""
+    """Return the HTML badge of a job state. ``label`` replaces the state's usual label."""
     word = label or monitor.state_label(state)
     return badge(state.replace("_", "-"), STATE_ICONS.get(state, ""), word)
 
@@ -65,7 +65,7 @@ def job_badge(job: Job, *, now: datetime | None = None, waiting: str = "") -> Sa
 
 
 def pulse_badge(view: monitor.PumpView) -> SafeString:
-    """Return a pump's liveness as a word with its icon."""
+    """Return the HTML badge of a pump's state, such as "running" or "halted"."""
     return badge(f"pulse-{view.pulse}", PULSE_ICONS[view.pulse], view.label)
 
 

@@ -103,7 +103,7 @@ def activity_chart(history: History, marks: Sequence[Mark]) -> Chart:
 
 
 def lengths_chart(history: History, length: Callable[[Runs, float], timedelta | None]) -> Chart:
-    """Return the chart of waits or run times, with the median and p95 of each period."""
+    """Return a chart of the median and p95 for each period of ``length``: wait or run time."""
 
     def describe(runs: Runs) -> str:
         return f"p50 {cells.duration(length(runs, 0.5))}, p95 {cells.duration(length(runs, 0.95))}"

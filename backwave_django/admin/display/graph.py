@@ -36,7 +36,7 @@ MARGINS: Final = 34
 
 
 class NodeGroup(Struct, frozen=True):
-    """Jobs that share a box."""
+    """The jobs that are drawn as one box in a workflow's diagram."""
 
     nodes: tuple[GraphNode, ...]
 
@@ -47,7 +47,7 @@ class NodeGroup(Struct, frozen=True):
 
     @property
     def label(self) -> str:
-        """The name of the job, or of the type with the number of jobs."""
+        """The text in the box: one job's name, or the job type and the number of jobs."""
         if len(self.nodes) == 1:
             name = self.nodes[0].name
             return name if len(name) <= LONGEST else f"{name[: LONGEST - 1]}…"
@@ -58,7 +58,7 @@ class NodeGroup(Struct, frozen=True):
 
 
 class Box(Struct, frozen=True):
-    """A box with its text. Coordinates are strings, because templates would localize numbers."""
+    """A labelled box in a diagram. Coordinates are strings, as templates would localize numbers."""
 
     x: str
     y: str
@@ -90,7 +90,7 @@ class Picture(Struct, frozen=True):
 def draw(
     graph: WorkflowGraph, *, url: Callable[[NodeGroup], str], state: Callable[[str], str]
 ) -> Picture:
-    """Return the picture of a graph. ``url`` links a box to its jobs; ``state`` labels a state."""
+    """Lay out a workflow's diagram. ``url`` gives a box's link, and ``state`` a state's label."""
     depths = _depths(graph)
     columns: defaultdict[int, list[GraphNode]] = defaultdict(list)
     for node in graph.nodes:
@@ -142,7 +142,7 @@ def _depths(graph: WorkflowGraph) -> Mapping[UUID, int]:
 
 
 def _window(columns: Sequence[Sequence[GraphNode]]) -> Sequence[Sequence[GraphNode]]:
-    """Return the columns to show: all, or those around the first failure or unfinished job."""
+    """Return the diagram's columns: all, or those around the first failed or unfinished job."""
     if len(columns) <= MAX_COLUMNS:
         return columns
     states = [{node.state for node in column} for column in columns]
@@ -154,7 +154,6 @@ def _window(columns: Sequence[Sequence[GraphNode]]) -> Sequence[Sequence[GraphNo
 
 
 def _group_nodes(column: Sequence[GraphNode]) -> list[NodeGroup]:
-    """Group the jobs of a column into at most ``MAX_ROWS`` boxes."""
     if len(column) <= MAX_ROWS:
         return [NodeGroup((node,)) for node in column]
     alone = [node for node in column if node.state in FAILURES][:MAX_ALONE]
@@ -169,7 +168,7 @@ def _group_nodes(column: Sequence[GraphNode]) -> list[NodeGroup]:
 def _sort_by_parents(
     columns: Sequence[list[NodeGroup]], parents: Mapping[UUID, Sequence[UUID]]
 ) -> list[list[NodeGroup]]:
-    """Put each box beside its parents, so that few lines cross."""
+    """Sort the boxes in each column by the position of their parents, so that few lines cross."""
     heights: dict[UUID, float] = {}
     ordered = []
     for column in columns:
@@ -202,7 +201,7 @@ def _lines(
     edges: Iterable[tuple[UUID, UUID]],
     places: Mapping[UUID, tuple[float, float, float, JobState]],
 ) -> Iterable[tuple[str, str]]:
-    """Return each line once, as an SVG path and a CSS class that says whether its child can run."""
+    """Return the diagram's edges as (SVG path, CSS class). The class shows if the child can run."""
     found: dict[str, str] = {}
     for parent, child in edges:
         if parent not in places or child not in places:

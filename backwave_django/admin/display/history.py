@@ -41,7 +41,7 @@ def chosen_span(request: HttpRequest, *, default: str = "24h") -> monitor.Span:
 
 
 def span_context(span: monitor.Span) -> dict[str, Any]:
-    """Return the context of the links to time spans. ``kept`` is the retention if it is shorter."""
+    """Return the template context for the time span links, and the retention if it is shorter."""
     kept = get_config().retention.attempt_counts
     is_cut = kept is not None and kept < span.steps * span.step
     spans = monitor.SPANS.values()

@@ -46,7 +46,7 @@ def replies_of(text: str | None) -> str:
 
 
 def preview_of(payload: str | None) -> str:
-    """Return the start of a call's arguments in one line. ``None`` stands for a long payload.
+    """Return a one-line preview of a job's arguments, or "…" if ``payload`` is ``None``.
 
     Arguments without a name are left out, because only a name can show that a value is a secret.
     """
@@ -81,7 +81,7 @@ def _kind(value: object) -> str:
 
 
 def size_of(text: str | None) -> int:
-    """Return how many bytes the encoded value takes."""
+    """Return the size of ``text`` in UTF-8 bytes, or 0 for ``None``."""
     return len((text or "").encode())
 
 
@@ -106,7 +106,7 @@ def _render(
 
 
 def _plain(value: object) -> object:
-    """Return a stored call without its metadata, or only its ``kwargs`` if it has no ``args``."""
+    """Return only a payload's ``args`` and ``kwargs``, or just ``kwargs`` if ``args`` is empty."""
     if isinstance(value, dict) and value.keys() - BESIDE_CALL == {"args", "kwargs"}:
         args, kwargs = value["args"], value["kwargs"]
         return {"args": args, "kwargs": kwargs} if args else kwargs

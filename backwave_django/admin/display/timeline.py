@@ -36,7 +36,7 @@ class Stretch(Struct, frozen=True):
 
 
 def timeline(found: monitor.JobDetail, *, clock: datetime) -> Picture | None:
-    """Return the picture of a job's last attempts; ``None`` if it has none, or has waits."""
+    """Return the timeline of a job's last attempts; ``None`` if it has none, or durable waits."""
     stretches = list(_stretches(found, clock))
     if not stretches or any(step.is_wait for step in found.saved.steps):
         return None
@@ -83,7 +83,7 @@ def _stretches(found: monitor.JobDetail, clock: datetime) -> Iterator[Stretch]:
 
 
 def _state(outcome: Outcome) -> JobState:
-    """Return the state whose colour and icon an attempt has."""
+    """Return the job state whose colour and icon the timeline uses for this attempt."""
     if outcome.kind == OutcomeKind.SUCCEEDED:
         return JobState.SUCCEEDED
     failed = outcome.kind in SPENDING or outcome.state == JobState.DEAD_LETTERED

@@ -169,7 +169,7 @@ def _format_count(text: str, number: int) -> str:
 def _describe_results(
     done: Plural, answers: Sequence[ActionAnswer], *, chosen: JobSelection, waiting: int = 0
 ) -> ActionMessage:
-    """Return a message that counts the results. ``waiting`` jobs follow if a trial succeeds."""
+    """Return the message that counts an action's results. ``waiting`` jobs depend on a trial."""
     if len(answers) == 1 and answers[0].detail and not answers[0].result.changed:
         return unchanged(answers[0].detail)
     if not answers:
@@ -196,7 +196,7 @@ def _describe_results(
 
 
 def _explain_blocked(chosen: JobSelection) -> Iterator[str]:
-    """Yield the reasons why the jobs would keep waiting in their queues."""
+    """Yield a warning for each queue of the chosen jobs that is paused or has no pump."""
     for view in monitor.queue_views(clock=monitor.database_clock(), names=chosen.queues()):
         if view.paused and view.switches is not None:
             yield monitor.paused_text(view.switches, clock=view.clock, details=chosen.sees_queues)
@@ -211,7 +211,7 @@ def _explain_messages(chosen: JobSelection) -> Iterator[str]:
 
 
 def _explain_skipped(chosen: JobSelection) -> Iterator[str]:
-    """Yield a note on the jobs that a requeue skips. See ``operations.target_states``."""
+    """Yield a note that requeueing all matches skips cancelled jobs, if that applies."""
     # Cancelled jobs do not belong to any failure, so a fingerprint needs no such note.
     if chosen.selection is not None and not {"state", "fingerprint"} & {*chosen.by}:
         yield _("Cancelled jobs are not included. To requeue them, choose their tab first.")
@@ -260,7 +260,7 @@ def _explain_running(chosen: JobSelection) -> Iterator[str]:
 
 
 def _explain_held_back(chosen: JobSelection) -> Iterator[str]:
-    """Yield the steps that cancelled jobs will not take, as far as they are known."""
+    """Yield a warning about the steps that the chosen jobs will skip if they are cancelled."""
     ids = [job.pk for job in chosen.jobs]
     if names := sorted({name for each in monitor.held_back(ids).values() for name in each}):
         yield monitor.held_back_text(names[:MAX_LISTED])
@@ -269,13 +269,13 @@ def _explain_held_back(chosen: JobSelection) -> Iterator[str]:
 
 
 def _can_run_now(chosen: JobSelection) -> bool:
-    """Return whether any job is scheduled. A single job in a sleep or a wait does not count."""
+    """Return whether to offer "Run now": a job is scheduled, but not a single job in a wait."""
     is_waiting = chosen.total == 1 and chosen.selection is None and monitor.waits_of(chosen.jobs[0])
     return bool(chosen.among(operations.STATES["run_now"])) and not is_waiting
 
 
 def _command(name: str, chosen: JobSelection, *more: str) -> str:
-    """Return the equivalent management command, if it fits on one line."""
+    """Return the management command that equals an admin action, or ``""`` if none is short."""
     ids = [str(job.pk) for job in chosen.jobs] if chosen.selection is None else []
     if len(ids) > MAX_LISTED or SEARCH in chosen.by or not (ids or chosen.by):
         return ""
@@ -288,7 +288,7 @@ def _command(name: str, chosen: JobSelection, *more: str) -> str:
 def _cancel_parts(
     answers: Sequence[ActionAnswer], message: ActionMessage, **by: Any
 ) -> ActionMessage:
-    """Also cancel the jobs that the cancelled jobs gather, and count them in the message."""
+    """Cancel the ``ctx.gather`` jobs of the cancelled jobs. Return ``message`` with their count."""
     parts = operations.find_parts(answer.job_id for answer in answers if answer.result.changed)
     count = sum(answer.result.changed for answer in operations.cancel(parts, **by))
     text = ngettext(
@@ -303,7 +303,7 @@ def _make_action(
     *warnings: Callable[[JobSelection], Iterator[str]],
     **declared: Any,
 ) -> Action[JobSelection]:
-    """Return the action that runs the operation ``name`` on jobs."""
+    """Build the admin action for the job operation ``name``. ``done`` gives its success text."""
     states = operations.STATES[name]
 
     def run(chosen: JobSelection, values: Mapping[str, Any], **by: Any) -> ActionMessage:

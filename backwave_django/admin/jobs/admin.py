@@ -166,7 +166,7 @@ class JobAdmin(ActingAdmin):
         return HttpResponseRedirect(request.get_full_path())
 
     def _read_selection(self, request: HttpRequest) -> JobSelection:
-        """Return the jobs with a ticked box. Raises ``UsageError`` for none and for too many."""
+        """Return the jobs ticked in the list. Raises ``UsageError`` for none or too many."""
         ids = {as_id(text) for text in request.POST.getlist(ACTION_CHECKBOX_NAME)}
         rows = self.get_queryset(request).filter(pk__in=[each for each in ids if each is not None])
         jobs = list(rows[: bounds.MAX_BATCH + 1])

@@ -64,7 +64,7 @@ _TYPED: Final = (
 
 
 class Tab(Struct, frozen=True):
-    """A tab above the list, for one state or timing, with its number of jobs."""
+    """A tab above the list of jobs, such as "due" or "succeeded", with its number of jobs."""
 
     label: str
     link: str
@@ -112,7 +112,7 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def _sortable(self) -> str:
-        """The only column that can sort this tab, because an index has that order."""
+        """The one column by which the current tab can be sorted, as an index has that order."""
         if self.state is JobState.SCHEDULED:
             return "due"
         return "ended" if self.state in TERMINAL else "short_id"
@@ -125,7 +125,7 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def _is_by_due_time(self) -> bool:
-        """Whether to sort all scheduled jobs by due time, which no index does across priorities."""
+        """Whether the user sorts by due time, and the jobs are few enough to need no index."""
         return self.order.endswith("due") and not self._counts[JobState.SCHEDULED].more
 
     def segments(self) -> Sequence[Segment]:
@@ -185,7 +185,7 @@ class JobChangeList(KeysetChangeList):
         )
 
     def _sift(self, sieve: Sieve, searched: Q, place: Mapping[str, Cursor | None]) -> Page:
-        """Return the page of jobs that a search for a text or a message finds in time."""
+        """Return the page of a text or message search. A slow search returns a partial page."""
         page = search_page(
             sieve.candidates(self.queryset.filter(searched)),
             self.segments(),
@@ -215,7 +215,7 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def tabs(self) -> list[Tab]:
-        """The tabs of all jobs, timings and states. Rare states have one if they have jobs."""
+        """The tabs above the list. A rare state has a tab only if it has jobs or is selected."""
         timings: Mapping[str, monitor.Capped] = {}
         with suppress(StatementTimeout), statement_timeout():
             timings = timing_counts(now=self.wanted.now)
@@ -262,7 +262,7 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def narrowed(self) -> bool:
-        """Whether the list is narrowed by more than a state."""
+        """Whether a search or any filter other than the tab is active."""
         return bool(self.query) or any(map(self.params.get, FILTERED_BY))
 
     @property

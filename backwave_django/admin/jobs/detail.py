@@ -42,7 +42,7 @@ class Value(Struct, frozen=True):
 
 
 class AttemptRow(Struct, frozen=True):
-    """One attempt on a job's page. Fields that the user may not see are empty and unread."""
+    """One attempt on a job's page. Fields that the user may not see are empty."""
 
     number: int
     what: str
@@ -75,7 +75,7 @@ class RelativeRow(Struct, frozen=True):
 
 
 class JobPage:
-    """The builder of the context that one job's page shows to one user."""
+    """Builds the template context of one job's page, with only what the user may see."""
 
     def __init__(
         self, model_admin: ActingAdmin, request: HttpRequest, found: monitor.JobDetail

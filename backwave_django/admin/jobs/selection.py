@@ -31,7 +31,7 @@ MAX_NAMED: Final = 5
 
 
 class JobSelection(Struct, frozen=True):
-    """The jobs that an action applies to. ``kinds`` counts them, and ``jobs`` has the first ones.
+    """The jobs chosen for an admin action. ``kinds`` counts them; ``jobs`` has the first ones.
 
     ``selection`` is set if the user chose all jobs that match the conditions ``by``. These are
     counted up to ``MAX_AT_ONCE + 1``. ``back`` is the URL of the list that the jobs were chosen
@@ -66,7 +66,7 @@ class JobSelection(Struct, frozen=True):
         return sum(number for kind, number in self.kinds.items() if kind.state in states)
 
     def ids(self) -> Iterator[UUID]:
-        """Yield the ids of the jobs, up to the limits of one request."""
+        """Yield the jobs' IDs, but stop after ``MAX_AT_ONCE`` jobs or the time ``LONGEST``."""
         if self.selection is None:
             yield from (job.pk for job in self.jobs)
             return
@@ -77,7 +77,7 @@ class JobSelection(Struct, frozen=True):
             yield job_id
 
     def facts(self) -> Iterator[object]:
-        """Yield the number of jobs and their types, or the state of a single job."""
+        """Yield lines for the confirmation page: the jobs' number and types, or one job's state."""
         if self.total == 1:
             yield cells.state_badge(self.jobs[0].state)
         elif self.total > MAX_AT_ONCE:

@@ -21,7 +21,7 @@ def _awaited(chosen: JobSelection, *kinds: WaitKind) -> list[str]:
 
 
 def _find(chosen: JobSelection, typed: str, *kinds: WaitKind) -> str:
-    """Return the typed name if the job is in that wait now. Otherwise raise ``InvalidOption``."""
+    """Return the name of the job's current wait that ``typed`` names, or raise InvalidOption."""
     names = _awaited(chosen, *kinds)
     for name in (typed, trim(typed)):
         if name in names:

@@ -29,7 +29,7 @@ def _describe_result(answer: ScheduleAnswer, done: StrPromise | str) -> ActionMe
 def _make_runner(
     operation: Callable[..., ScheduleAnswer], done: StrPromise
 ) -> Callable[..., ActionMessage]:
-    """Return the ``run`` function for an operation that needs only the schedule's name."""
+    """Wrap an ``operation`` on a schedule as an admin action's function that reports ``done``."""
 
     def run(view: monitor.ScheduleView, _values: Mapping[str, Any], **by: Any) -> ActionMessage:
         return _describe_result(operation(view.schedule.name, **by), done)
@@ -38,7 +38,7 @@ def _make_runner(
 
 
 def _save(view: monitor.ScheduleView | None, values: Mapping[str, Any], **by: Any) -> ActionMessage:
-    """Create a schedule, or change the schedule of ``view``."""
+    """Save the schedule form: change the schedule ``view``, or create one if that is ``None``."""
     row = None if view is None else view.schedule
     every = values["every"].strip()
     spec = spec_for_user(

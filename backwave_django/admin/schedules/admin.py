@@ -33,7 +33,7 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
         return monitor.schedule_view(key, clock=clock)
 
     def about(self, target: monitor.ScheduleView, *, clock: datetime) -> About:
-        """Return the state of the schedule, and when it runs."""
+        """Describe a schedule for the confirmation page: its status and when it runs."""
         from backwave_django.admin.schedules.pages import row_of  # noqa: PLC0415
 
         row = row_of(target, clock=clock)
@@ -41,7 +41,7 @@ class ScheduleAdmin(OnePageAdmin, ActingAdmin):
         return About(target.schedule, [row.badge, f"{row.rule or '-'} · {row.raw}", *owner])
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return a row for each schedule. If there are too many, return only a part."""
+        """Return the template context with a row for each schedule, or for some if too many."""
         from backwave_django.admin.display.charts import day_chart  # noqa: PLC0415
         from backwave_django.admin.schedules.pages import row_of  # noqa: PLC0415
         from backwave_django.monitor.schedules import MAX_FURTHER  # noqa: PLC0415

@@ -35,7 +35,7 @@ _SKIPPED: Final[dict[str, Promise]] = {
 
 
 class ScheduleListRow(Struct, frozen=True):
-    """One schedule in a table."""
+    """One row of the admin's list of schedules, formatted for display."""
 
     name: str
     wire_name: str
