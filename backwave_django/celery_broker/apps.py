@@ -26,14 +26,14 @@ def is_ours(url: object) -> bool:
 
 
 def our_apps() -> list[Any]:
-    """Return the apps whose broker is Backwave, the current one first."""
+    """Return the Celery apps whose broker is Backwave, the current app first."""
     current = _state.get_current_app()
     apps = sorted(_state._get_active_apps(), key=lambda app: app is not current)  # noqa: SLF001 - no public list
     return [app for app in apps if is_ours(app.conf.broker_write_url)]
 
 
 def main_app() -> Any:
-    """Return the first app whose broker is Backwave, or otherwise Celery's current app."""
+    """Return the first Celery app whose broker is Backwave, or else Celery's current app."""
     return next(iter(our_apps()), None) or _state.get_current_app()
 
 
@@ -43,14 +43,14 @@ def queue_name(app: Any, name: str) -> str:
 
 
 class NoRedis:
-    """A descriptor for ``client``, which explains in its error that there is no Redis client."""
+    """A ``client`` attribute that raises ``AttributeError`` to explain that there is no Redis."""
 
     def __get__(self, _instance: object, _owner: type) -> NoReturn:
         raise AttributeError(NO_REDIS)
 
 
 class BrokerOptions(Struct, frozen=True, kw_only=True):
-    """The options in ``broker_transport_options``. Those that are not set are ``None``."""
+    """Backwave's options in Celery's ``broker_transport_options``. Unset choices are ``None``."""
 
     priorities: str | None
     pool: str | None
@@ -72,11 +72,11 @@ class BrokerOptions(Struct, frozen=True, kw_only=True):
         return cls(priorities=order, pool=pool, outside_transaction=tuple(names), llen=llen)
 
     def is_outside(self, task_name: str) -> bool:
-        """Return whether a task is published outside the caller's transaction."""
+        """Return whether the option ``outside_transaction`` matches this task name."""
         return any(fnmatchcase(task_name, pattern) for pattern in self.outside_transaction)
 
 
 def guess_priorities(app: Any) -> str:
-    """Guess the former broker's order of priorities: ``x-max-priority`` means RabbitMQ."""
+    """Return ``"high_first"`` if the queues look like RabbitMQ's, and otherwise ``"low_first"``."""
     arguments = (queue.queue_arguments or {} for queue in app.amqp.queues.values())
     return "high_first" if any("x-max-priority" in each for each in arguments) else "low_first"

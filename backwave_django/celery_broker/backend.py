@@ -44,7 +44,7 @@ class Backend(KeyValueStoreBackend):
         adopt(self)
 
     def get(self, key: bytes) -> bytes | None:
-        """Return one value, or ``None``."""
+        """Return the stored result under ``key``, or ``None``."""
         return self.mget([key])[0]
 
     def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -54,7 +54,7 @@ class Backend(KeyValueStoreBackend):
         return [found.get(name) for name in names]
 
     def set(self, key: bytes, value: bytes | str, state: str | None = None) -> None:
-        """Store a value. Nothing replaces the result of a task that has succeeded."""
+        """Store a result under ``key``. The result of a successful task is never overwritten."""
         own = self.app.conf.get("result_failure_expires") if state == states.FAILURE else None
         seconds = self.expires if own is None else self.prepare_expires(own)
         name, data, is_final = shorten(key), ensure_bytes(value), state == states.SUCCESS
@@ -63,7 +63,7 @@ class Backend(KeyValueStoreBackend):
             reconnecting(partial(tables.write, name, data, is_final=is_final, keep_for=keep_for))
 
     def delete(self, key: bytes) -> None:
-        """Delete a value."""
+        """Delete the stored result under ``key``."""
         reconnecting(partial(tables.delete, shorten(key)))
 
     def cleanup(self) -> None:
@@ -118,7 +118,7 @@ class Backend(KeyValueStoreBackend):
     def _poll(
         self, seen: dict[str, bytes | None], on_message: Callable[[Any], object] | None
     ) -> Iterator[tuple[str, Any]]:
-        """Yield the results that have ended, and take them out of ``seen``."""
+        """Read the tasks in ``seen`` once. Yield and remove each that has ended, with its meta."""
         values = self.mget([self.get_key_for_task(task_id) for task_id in seen])
         for task_id, value in zip(tuple(seen), values, strict=True):
             if value is not None and value != seen[task_id]:
@@ -145,7 +145,7 @@ class Backend(KeyValueStoreBackend):
         here(partial(tables.grow_chord, shorten(group_id)))
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_options: Any) -> None:
-        """Count the end of a chord's member. The last one enqueues the body, or fails it."""
+        """Record that a chord's member ended. After the last, enqueue or fail the chord's body."""
         if not (request.group and request.id):
             return
         part = tables.Part(

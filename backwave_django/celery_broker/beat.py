@@ -32,7 +32,7 @@ _CLEANUP: Final = "celery.backend_cleanup"
 
 
 def entries_of(app: Any) -> dict[str, Any]:
-    """Return the entries of ``beat_schedule`` that pumps run: none if a scheduler is set."""
+    """Return the ``beat_schedule`` entries that pumps run: none if ``beat_scheduler`` is set."""
     if app.conf.beat_scheduler != _DEFAULT_SCHEDULER:
         return {}
     entries = dict(app.conf.beat_schedule)
@@ -130,6 +130,6 @@ def _field(values: set[int], every: range) -> str:
 
 
 def refuse_second_beat(sender: Any, **_: object) -> None:
-    """End a ``celery beat`` that would run the same entries as the pumps."""
+    """Raise ``SystemExit`` in a starting ``celery beat`` if pumps already run its entries."""
     if sender.app in our_apps() and entries_of(sender.app):
         raise SystemExit(f"Pumps run beat_schedule. Stop celery beat, or {KEEP_BEAT}.")

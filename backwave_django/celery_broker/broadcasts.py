@@ -1,4 +1,4 @@
-"""The project's own commands of remote control, which it declares with ``@control_command``.
+"""Delivers the remote control commands that a project declares with ``@control_command``.
 
 A command is a row in the sender's transaction. Each worker's main process looks for new rows, and
 runs each once. Like Celery's, a worker that starts later does not get it.
@@ -36,7 +36,7 @@ _LOOK_SECONDS: Final = 1.0
 
 
 def is_own(method: str) -> bool:
-    """Return whether ``method`` is a command of the project, and not one of Celery's."""
+    """Return whether ``method`` is a remote control command of the project, not of Celery."""
     if method not in control.Panel.data:
         registry.load()  # Only workers may have imported its module so far.
     handler = control.Panel.data.get(method)
@@ -46,7 +46,7 @@ def is_own(method: str) -> bool:
 
 
 def broadcast(sent: Message, command: dict[str, Any]) -> None:
-    """Store a command for the running workers. Raises ``UsageError`` if it asks for replies."""
+    """Store a control command for all workers. Raises ``UsageError`` if it asks for replies."""
     if "reply_to" in command:
         raise UsageError(
             f"backwave:// has no replies to your own command {command['method']!r}: "
@@ -96,7 +96,7 @@ def _run_new(app: Any, seen: set[str]) -> None:
 
 
 def is_for(worker: str, command: dict[str, Any]) -> bool:
-    """Return whether a command addresses the worker with this name."""
+    """Return whether a Celery control command is addressed to the worker with this name."""
     if command.get("destination"):
         return worker in command["destination"]
     return not command.get("pattern") or match(worker, command["pattern"], command.get("matcher"))

@@ -41,7 +41,7 @@ _UNSENT: Final = (
 
 
 def find_problems() -> list[CheckMessage]:
-    """Return the problems of all apps that use Backwave."""
+    """Return the system check messages for all Celery apps that use Backwave."""
     registry.load()
     jobs = [each for each in registry.all() if isinstance(each, CeleryJob)]
     found = list(_of_project())

@@ -33,7 +33,7 @@ def jobs_connection() -> BaseDatabaseWrapper:
 
 
 def is_autocommit_off() -> bool:
-    """Return whether code has turned autocommit off itself. Creates no connection."""
+    """Return whether autocommit is off outside ``atomic()``. Opens no database connection."""
     using = get_config().database
     for each in connections.all(initialized_only=True):
         if each.alias == using and each.connection is not None:
@@ -48,7 +48,7 @@ def lacks_table(name: str) -> bool:
 
 
 def in_harness() -> bool:
-    """Return whether a harness runs the jobs, on the test's connection."""
+    """Return whether a test ``Harness`` is running the jobs, instead of real pumps."""
     return ports.get_ports().advance is not None
 
 
@@ -58,7 +58,7 @@ def here(call: Callable[[], T]) -> T:
 
 
 def reconnecting(call: Callable[[], T]) -> T:
-    """Like ``here``, but reconnect and repeat ``call`` if the connection was lost.
+    """Run the database call ``call`` and return its result. Repeat it if the connection was lost.
 
     A job keeps trying for as long as its lease lasts, so that a restart of the database fails no
     task.
@@ -83,7 +83,7 @@ def reconnecting(call: Callable[[], T]) -> T:
 
 
 def outside_transaction(call: Callable[[], T]) -> T:
-    """Run ``call`` outside the caller's transaction, except on SQLite and in a harness."""
+    """Run ``call`` outside the caller's transaction, except on SQLite and in a test ``Harness``."""
     is_possible = not (in_harness() or database_of(get_config().database).has_one_writer)
     is_inside = jobs_connection().in_atomic_block or is_autocommit_off()
     return _on_thread(call) if is_possible and is_inside else here(call)

@@ -44,7 +44,7 @@ _REPLACED_WITHIN: Final = timedelta(seconds=3)
 
 
 def answer(command: dict[str, Any]) -> list[dict[str, Any]]:
-    """Carry out a command, and return the reply of each worker. Raises ``UsageError``."""
+    """Run a Celery control command, and return each worker's reply. Raises ``UsageError``."""
     method = command["method"]
     if method in _ACTIONS:
         done = {"ok": _ACTIONS[method](**command["arguments"])}
@@ -93,7 +93,7 @@ def _number_of(signal: str | int | None) -> int:
 
 
 def _terminate(job_id: UUID, signal: int) -> None:
-    """Cancel a running job, and store which signal its task gets."""
+    """Cancel a running job, and store the ``signal`` that its Celery task is to receive."""
     # The ID tells a repeated request from the one before.
     value = f"{signal} {new_id()}".encode()
     tables.write(termination(job_id), value, is_final=False, keep_for=timedelta(hours=1))
@@ -101,7 +101,7 @@ def _terminate(job_id: UUID, signal: int) -> None:
 
 
 def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:
-    """Return the running pumps that a command is for, by the name of their host."""
+    """Return the running pumps that a Celery control command addresses, by ``celery@host``."""
     found: dict[str, list[PumpView]] = {}
     now, pool = ports.get_ports().now(), prefork_of(main_app())
     views = pump_views(clock=now)
@@ -115,7 +115,7 @@ def _workers(command: dict[str, Any]) -> dict[str, list[PumpView]]:
 
 
 def _revoke(task_id: Any, *, terminate: bool = False, signal: Any = None, **_: object) -> str:
-    """Cancel the jobs with these task IDs, and store a mark that also stops a later job."""
+    """Cancel the jobs of these Celery task IDs, and record the IDs, to stop a later job too."""
     backend, task_ids, signal = main_app().backend, maybe_list(task_id) or [], _number_of(signal)
     # All revocations share this row, so no transaction of the caller may keep it locked.
     hint = partial(tables.write, is_final=False, keep_for=tables.REMEMBERED_FOR)

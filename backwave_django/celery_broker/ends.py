@@ -39,7 +39,7 @@ _EXITS: Final = {"SystemExit", "KeyboardInterrupt"}
 
 
 def settle(event: OutcomeEvent) -> None:
-    """Tell Celery how the job of a task has ended."""
+    """Report a job that ended outside Celery's tracer (as by a timeout) to Celery's handlers."""
     history = ports.get_ports().monitor.read_history(event.job_id)
     is_requeued = history is not None and history.record.state is not event.state
     if history is None or is_requeued or tables.read([end_mark(event.job_id)]):
@@ -67,7 +67,7 @@ def settle(event: OutcomeEvent) -> None:
 def _continuing(
     end: Callable[[Any, OutcomeEvent], None], request: Any, event: OutcomeEvent, message: Message
 ) -> None:
-    """Call ``end``, and enqueue a new job once if Celery then retries or requeues the task."""
+    """Call ``end`` to tell Celery how a task ended. If Celery retries it, enqueue one new job."""
 
     def on_reject(_logger: object, _errors: object, requeue: bool) -> None:  # noqa: FBT001 - Celery's
         if requeue:

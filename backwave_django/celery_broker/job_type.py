@@ -27,7 +27,7 @@ _SECONDS_OF_A_DAY: Final = 86_400
 
 
 class CeleryJob(JobType[..., Any]):
-    """The job type of one task."""
+    """The job type that runs one Celery task."""
 
     def __init__(self, task: Any) -> None:
         super().__init__(_function(task), _declaration(task))
@@ -38,7 +38,7 @@ class CeleryJob(JobType[..., Any]):
         return Call((Message.from_payload(payload),), {})
 
     def _time_limit(self, payload: Callable[[], str]) -> timedelta | None:
-        """Return the hard time limit, or otherwise the soft one of the message or its task."""
+        """Return a task's timeout: the hard time limit, or else the soft one, or ``None``."""
         if self.timeout is not None:
             return self.timeout
         _hard, soft = Message.from_payload(payload()).headers.get("timelimit") or (None, None)
@@ -53,7 +53,7 @@ _by_task: Final[dict[str, CeleryJob]] = {}
 
 
 def job_type_of(task_name: str) -> CeleryJob | None:
-    """Return the job type of a task that this process has imported, or ``None``."""
+    """Return the job type of a Celery task that this process has imported, or ``None``."""
     if task_name in _by_task:
         return _by_task[task_name]
     task = next((app.tasks[task_name] for app in our_apps() if task_name in app.tasks), None)
@@ -66,7 +66,7 @@ def job_type_of(task_name: str) -> CeleryJob | None:
 
 
 def routed_queue(app: Any, task_name: str, options: dict[str, Any]) -> str:
-    """Return the queue that Celery's routes give a task, or ``default`` if they need arguments."""
+    """Return the queue to which Celery routes a task, or ``default`` if that needs arguments."""
     task = app.tasks.get(task_name)
     own = {} if task is None else task._get_exec_options()  # noqa: SLF001 - as apply_async does
     try:

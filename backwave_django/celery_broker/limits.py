@@ -57,14 +57,14 @@ class _Termination:
         self.is_over = False
 
     def begin(self) -> None:
-        """Terminate the task. Returns immediately, because the pump's thread calls this."""
+        """Start to terminate the Celery task. Never blocks, as the pump's thread calls this."""
         if in_harness():
             self._signals.cancel(CancelReason.TIMEOUT)
         else:
             threading.Thread(target=self._follow, name="backwave-terminate", daemon=True).start()
 
     def _follow(self) -> None:
-        """Send each requested signal until the task ends, because SIGKILL may follow SIGTERM."""
+        """Poll for ``revoke`` signals and send each to the task, as SIGKILL may follow SIGTERM."""
         name, sent, pause = termination(self._job_id), None, threading.Event()
         while not self.is_over:
             asked = sent or b"%d" % signal.SIGTERM
@@ -92,7 +92,7 @@ def _is_handled(number: int) -> bool:
 
 
 def within_soft_limit(call: Callable[[], T], seconds: float, announce: Callable[[], object]) -> T:
-    """Return the result of ``call``. Raises ``SoftTimeLimitExceeded`` in it after ``seconds``.
+    """Run ``call``. After ``seconds``, call ``announce`` and raise ``SoftTimeLimitExceeded`` in it.
 
     Only a signal interrupts a call into C, and only the main thread of a process gets signals.
     """

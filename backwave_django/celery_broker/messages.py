@@ -38,17 +38,17 @@ _OF_ONE_TRY: Final = {"retries", "eta", "origin", "parent_id", "argsrepr", "kwar
 
 
 class _Shown(str):
-    """An ``argsrepr`` or ``kwargsrepr`` that Celery has written itself, and that hides nothing."""
+    """A ``str`` subclass that marks Celery's default ``argsrepr``, as opposed to a custom one."""
 
     __slots__ = ()
 
 
 class _Mask(str):
-    """An ``argsrepr`` or ``kwargsrepr`` of a stored message, which hides the arguments."""
+    """A ``str`` subclass that marks a custom ``argsrepr``, which is meant to hide the arguments."""
 
 
 def default_repr(*args: Any, **kwargs: Any) -> str:
-    """Return Celery's ``saferepr`` of arguments, typed so that a caller's own text differs."""
+    """Return Celery's ``saferepr`` as a ``str`` subclass, to tell it from a custom ``argsrepr``."""
     return _Shown(saferepr(*args, **kwargs))
 
 
@@ -59,7 +59,7 @@ def wire_name_of(task_name: str) -> str:
 
 
 def shorten(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:
-    """Return ``name`` so that it fits a column, with a digest if it is too long or unstorable."""
+    """Return ``name`` as text of at most ``maximum`` characters, using a hash if necessary."""
     text = name.decode(errors="surrogateescape") if isinstance(name, bytes) else str(name)
     if len(text) <= maximum and is_storable(text):
         return text
@@ -68,17 +68,20 @@ def shorten(name: object, *, maximum: int = MAX_ABOUT_CHARS) -> str:
 
 
 def revocation(task_id: object, *, is_past: bool = False) -> str:
-    """Return the key that marks a task ID as revoked. The ``is_past`` one only causes a warning."""
+    """Return the key that marks a task ID as revoked, or with ``is_past`` as revoked earlier.
+
+    A key with ``is_past`` stops no task. It only causes a warning if the ID is used again.
+    """
     return shorten(f"was-revoked:{task_id}" if is_past else f"revoked:{task_id}")
 
 
 def termination(job_id: object) -> str:
-    """Return the key of the stored signal number with which a job's task is terminated."""
+    """Return the key under which ``revoke(terminate=True)`` stores the signal for this job."""
     return f"signal:{job_id}"
 
 
 def stamp_revocations(stamps: dict[str, Any]) -> list[str]:
-    """Return the keys that mark tasks with one of these stamps as revoked."""
+    """Return a key for each Celery stamp, under which a revocation by that stamp is stored."""
     listed = {
         key: each if isinstance(each, list | tuple) else [each] for key, each in stamps.items()
     }
@@ -125,16 +128,16 @@ class Message(Struct, frozen=True, kw_only=True):
         return encode_call([mask] if is_hidden else (), {}, message=text)
 
     def _hides(self, header: str) -> bool:
-        """Return whether the sender has given a text to show in place of the arguments."""
+        """Return whether ``header`` (``argsrepr`` or ``kwargsrepr``) is custom, to hide values."""
         return not isinstance(self.headers.get(header), _Shown | None)
 
     def with_masks_of(self, earlier: dict[str, Any]) -> Message:
-        """Return this retry with the custom ``argsrepr`` of ``earlier``, which Celery drops."""
+        """Return this message with the custom ``argsrepr`` that its ``earlier`` headers had."""
         lost = {k: v for k, v in earlier.items() if isinstance(v, _Mask) and not self._hides(k)}
         return replace(self, headers=self.headers | lost)
 
     def _plain_body(self) -> Any:
-        """Return the parts of the body, if writing them as JSON gives the same body again."""
+        """Return the body as (args, kwargs, embed), or ``None`` if JSON would not round-trip it."""
         if self.content_type != "application/json" or not isinstance(self.body, str):
             return None
         parts = json.loads(self.body)
@@ -193,7 +196,7 @@ class Message(Struct, frozen=True, kw_only=True):
         return found
 
     def stamp_marks(self) -> list[str]:
-        """Return the keys that would mark this message as revoked by its stamps."""
+        """Return the keys under which a revocation by one of this message's stamps is stored."""
         return stamp_revocations(self.headers.get("stamps") or {})
 
     def is_repeated_by(self, retry: Message) -> bool:

@@ -48,7 +48,7 @@ class _Encoded:
 
 
 def publish(message: Message, queue: str, options: BrokerOptions) -> None:
-    """Enqueue the job of a message, in the caller's transaction."""
+    """Enqueue a job for a Celery message, in the caller's transaction unless configured not to."""
     name = message.headers["task"]
     found = job_type_of(name)
     if found is None:
@@ -96,7 +96,7 @@ def _insert(job: NewJob) -> None:
 
 
 def _elsewhere(task_name: str) -> JobType[..., Any]:
-    """Return a job type for a task whose code only other processes have."""
+    """Return a placeholder job type for a Celery task whose code only other processes have."""
     return JobType(_any_call, Declaration(wire_name=wire_name_of(task_name)))
 
 
@@ -129,7 +129,7 @@ def _new_job(
 
 
 def _on_our_clock(instant: datetime | None) -> datetime | None:
-    """Convert a time from the real clock, which Celery uses, to a harness's virtual one."""
+    """Shift a real time from Celery to the virtual clock, if a test ``Harness`` is open."""
     if instant is None or not in_harness():
         return instant
     return ports.get_ports().now() + (instant - timezone.now())

@@ -1,4 +1,4 @@
-"""Adapts any result backend of Celery to the transactions and the harness of Backwave."""
+"""Adapts any Celery result backend to Backwave's transactions and its test ``Harness``."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _UNSEEN: Final = (
 
 
 def adopt(backend: Any) -> None:
-    """Wrap a backend's methods with the functions below, once. Each thread has its own backend."""
+    """Patch a Celery result backend, once, to respect Backwave's transactions and ``Harness``."""
     if "mark_as_done" not in vars(backend):
         backend.mark_as_done = partial(_mark_as_done, backend.mark_as_done)
         for name in ("mark_as_done", "mark_as_failure", "mark_as_retry"):
@@ -56,7 +56,7 @@ def adopt(backend: Any) -> None:
 
 
 class _Published:
-    """The tasks that an open transaction has published. Django drops this callback at its end."""
+    """The Celery tasks sent in the open transaction, kept as an ``on_commit`` callback."""
 
     def __init__(self) -> None:
         #: When the state of each task was asked for.
@@ -67,7 +67,7 @@ class _Published:
 
 
 def note_publication(task_id: str) -> None:
-    """Note that the open transaction has published a task, which no pump can see yet."""
+    """Remember that the open transaction sent this task, to detect a wait that cannot end."""
     connection = jobs_connection()
     if connection.in_atomic_block:
         if (published := _published()) is None:
@@ -81,7 +81,7 @@ def _published() -> _Published | None:
 
 
 def _poll(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> Any:
-    """Read the state of a task. Raises if its own transaction polls it, which can never end."""
+    """Read a task's state. Raise if the transaction that sent the task keeps polling for it."""
     meta, published = original(task_id, *args, **kwargs), _published()
     times = None if published is None or in_harness() else published.asked_at.get(task_id)
     if times is not None and meta["status"] == states.PENDING:
@@ -92,7 +92,7 @@ def _poll(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any)
 
 
 def _mark(original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any) -> Any:
-    """Store how a task has ended, or postpone that while its hooks have a transaction open."""
+    """Call a backend's ``mark_as_*`` method, but later if a task hook has a transaction open."""
     call, step = partial(original, task_id, *args, **kwargs), step_of(task_id)
     if step is None or step.postponed is None or not (step.awaits_hook or is_autocommit_off()):
         return call()
@@ -126,7 +126,7 @@ def _has_hooks(request: Any) -> bool:
 
 
 def leave_to_pump(name: str, value: bytes, *, keep_for: timedelta | None) -> bool:
-    """Let the pump store a task's result before its job's outcome. Return false if it cannot.
+    """Queue a Celery result for the pump to store. Return false if the caller must store it.
 
     A pump stores many results at once. A connection and a commit for each would cost more than a
     short task does.
@@ -148,7 +148,7 @@ def _store_result(
     *args: Any,
     **kwargs: Any,
 ) -> Any:
-    """Store a state. A custom one is committed immediately, and becomes the job's progress."""
+    """Store a task's state. A custom state is committed at once, and shown as job progress."""
     call, step = partial(original, task_id, result, state, *args, **kwargs), step_of(task_id)
     if step is None or state in states.READY_STATES | {states.RETRY}:
         return call()
@@ -170,7 +170,7 @@ def _number(value: Any) -> int | None:
 def _wait(
     original: Callable[..., Any], result: Any, timeout: Any = None, *args: Any, **kwargs: Any
 ) -> Any:
-    """Wait for a result. A harness runs the task first. Raises if the wait can never end."""
+    """Wait for a Celery result; a test ``Harness`` runs jobs first. Raises if it can never come."""
     advance = ports.get_ports().advance
     if advance is not None and not _has_ended(result):
         patience = _WITHOUT_TIMEOUT if timeout is None else timedelta(seconds=timeout)
@@ -199,7 +199,7 @@ def _reads_snapshot(backend: Any) -> bool:
 
 
 def _has_ended(result: Any) -> bool:
-    """Return whether ``get()`` would return or raise now."""
+    """Return whether ``get()`` on this Celery result would return or raise without waiting."""
     parent = result.parent
     while parent is not None and not parent.failed():
         parent = parent.parent

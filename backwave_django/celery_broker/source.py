@@ -37,7 +37,7 @@ from backwave_django.store import celery_results as tables
 
 
 def install() -> None:
-    """Let the registry find Celery's tasks, and observe their ends."""
+    """Hook Celery into Backwave: let the registry find its tasks, and observe how they end."""
     amqp.saferepr = default_repr  # A message does not say who has written its argsrepr.
     signals.beat_init.connect(beat.refuse_second_beat)
     settle = _own_job_type(ends.settle, "backwave.celery_end")
@@ -50,7 +50,7 @@ def install() -> None:
 
 
 class _OwnResults:
-    """A database router that keeps django-celery-results from reading a replica as a task ends.
+    """A database router that reads django-celery-results from the primary while a task ends.
 
     The last member of a chord reads all results, and its own is not committed yet.
     """
@@ -150,7 +150,7 @@ class Tasks:
             worker.prepare(app)
 
     def prefork(self) -> Prefork | None:
-        """Return the pool that the project has chosen, or ``None`` for threads."""
+        """Return the settings of Celery's prefork pool, or ``None`` if tasks run on threads."""
         self.load()
         return next(filter(None, map(worker.prefork_of, our_apps())), None)
 

@@ -48,12 +48,12 @@ _UNCOMMITTED: Final = (
 
 
 def insert_jobs(jobs: list[NewJob]) -> None:
-    """Insert jobs on this thread's connection."""
+    """Insert the jobs of Celery messages, on the calling thread's database connection."""
     telemetry.send(jobs, ports.get_ports().intake.enqueue)
 
 
 def exists(job_id: UUID | None) -> bool:
-    """Return whether this thread's connection sees a job."""
+    """Return whether the job ``job_id`` exists, as seen from this thread's connection."""
     with as_operator():  # The jobs of Celery's messages carry no tenant.
         return job_id is not None and ports.get_ports().monitor.read_record(job_id) is not None
 
@@ -69,7 +69,7 @@ def has_next_steps(request: Any) -> bool:
 
 
 class Step:
-    """One attempt of a Celery task, with the messages that are held back until it ends."""
+    """One attempt of a Celery task, with the outgoing messages that it delays until it ends."""
 
     def __init__(self, ctx: JobContext, request: Any) -> None:
         self.ctx: Final = ctx
@@ -120,7 +120,7 @@ class Step:
         return value
 
     def after_hooks(self, trace: Callable[[], T]) -> T:
-        """Call Celery's tracer, and then the calls that were postponed.
+        """Run a task with Celery's tracer, then make the result backend calls that were delayed.
 
         A hook may begin a transaction that a later hook rolls back. That must not undo the task's
         result, its errbacks, its next steps or what later hooks send.
@@ -142,7 +142,7 @@ class Step:
         return traced
 
     def holds(self, job: NewJob, message: Message) -> bool:
-        """Hold a message back if it is a retry or a next step. Return whether it is held."""
+        """Delay a retry or follow-up message until the task ends. Return whether it was delayed."""
         is_retry = message.headers["id"] == self.request.id
         is_held = not self.is_ending and (is_retry or (self.has_returned and self.has_next_steps))
         if is_held:
@@ -150,9 +150,9 @@ class Step:
         return is_held
 
     def end(self, store_result: Callable[[], object] = bool, *, is_final: bool = True) -> None:
-        """Commit the result with the held messages, unless another attempt has done so.
+        """Commit a task's result with its delayed messages, unless another attempt has done so.
 
-        A failure is not final, because an operator may requeue its job.
+        ``is_final`` is false for a failure, because an operator may requeue the job.
         """
         calls = [store_result, *self.replacements]
         jobs = [job for job, _message in self.held]
@@ -180,7 +180,7 @@ current_step: Final[ContextVar[Step | None]] = ContextVar("backwave_celery_step"
 
 
 def step_of(task_id: object) -> Step | None:
-    """Return the running ``Step`` if it belongs to this task ID, otherwise ``None``."""
+    """Return the Celery attempt that is running here if it has this task ID, or ``None``."""
     step = current_step.get()
     return step if step is not None and step.request.id == task_id else None
 
@@ -195,9 +195,9 @@ def _count_members_once(backend: Any) -> None:
 def _count(
     backend: Any, original: Callable[..., object], request: Any, state: str, *args: Any, **more: Any
 ) -> None:
-    """Count a chord's member for ``django-db``. After a failure, keep a copy of the header.
+    """Count a finished chord member for the ``django-db`` backend, once even after a requeue.
 
-    The backend deletes the header with its counter, although a requeued member may still end.
+    After a failure, this keeps a copy of the chord's header, because the backend deletes it.
     """
     name = shorten(f"header:{request.group}")
     kept = tables.read([name]).get(name)

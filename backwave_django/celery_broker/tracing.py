@@ -36,7 +36,7 @@ _building: Final = threading.Lock()
 
 
 class Tracer:
-    """Runs the jobs of one task with Celery's tracer. All workers share it."""
+    """Runs the jobs of one Celery task through Celery's tracer. Worker threads share it."""
 
     def __init__(self, task: Any) -> None:
         self._task = task
@@ -46,7 +46,7 @@ class Tracer:
         self._unrevoked_at: datetime | None = None
 
     def run(self, message: Message, ctx: JobContext) -> str | None:
-        """Run the task of a message. Returns a note if another job continues it."""
+        """Run a message's task. Return ``None``, or a note such as "retried as job <id>"."""
         task = self._task
         request = message.request(task, ctx.job_id, **_headers_of_retry(message, ctx))
         request.delivery_info["redelivered"] |= ctx.lease_token > ctx.attempt - ctx.leased.crashed
@@ -125,7 +125,7 @@ def _headers_of_retry(message: Message, ctx: JobContext) -> dict[str, object]:
 
 
 def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a task's function, so that limits interrupt only it, and its return is noted.
+    """Wrap a Celery task's function to apply time limits to it alone, and record its return.
 
     If a ``__call__`` and the ``run`` inside it are both wrapped, only the outer wrapper acts.
     """
@@ -154,7 +154,7 @@ def _guarded(task: Any, run: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _in_one_process(call: Callable[[], Any]) -> Any:
-    """Call a task's function, and end any fork that returns from it, so that it stores nothing."""
+    """Call a task's function. A child that it forks exits on return, so it stores no result."""
     process = os.getpid()
     try:
         return call()
@@ -186,7 +186,7 @@ def _replace_later(task: Any, on_replace: Callable[[Any], Any], signature: Any) 
 
 
 def _conclude(step: Step, message: Message, info: Any) -> str | None:
-    """Publish the held messages, and return or raise so that the job ends as its task did."""
+    """End a Celery attempt: send its delayed messages, then raise its error or return a note."""
     ctx, state = step.ctx, states.SUCCESS if info is None else info.state
     # After a redelivery, the job's attempts no longer count the task's retries.
     may_repeat = ctx.attempt < ctx.max_attempts and not step.request.delivery_info["redelivered"]
@@ -208,7 +208,7 @@ def _conclude(step: Step, message: Message, info: Any) -> str | None:
 
 
 def _retry_here(message: Message, retry: Message, reason: Any, *, app: Any) -> None:
-    """Raise ``RetryAfter``, unless the retry differs so much that it needs a job of its own."""
+    """Raise ``RetryAfter`` to retry in the same job. Return if the retry needs a new job."""
     if message.is_repeated_by(retry):
         eta, cause = retry.instant("eta", app), reason.exc
         delay = timedelta(0) if eta is None else max(eta - timezone.now(), timedelta(0))

@@ -52,7 +52,7 @@ class Channel(virtual.Channel):
 
     @property
     def client(self) -> _Lengths:
-        """A client with ``llen``, if that option is set. Projects take a client to mean Redis."""
+        """A fake Redis client with only ``llen``. It is opt-in, as code takes it to mean Redis."""
         if not self._options.llen:
             raise AttributeError(NO_REDIS)
         return _Lengths()
@@ -144,7 +144,7 @@ class Transport(virtual.Transport):
     default_connection_params: dict[str, object] = {}  # Kombu would warn of a missing host.
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:  # noqa: ARG002 - Kombu's
-        """Deliver one reply to remote control. Never waits, because all are stored by now."""
+        """Deliver one reply to a control command, or raise ``TimeoutError`` without waiting."""
         try:
             self.cycle.get(self._deliver)
         except Empty:

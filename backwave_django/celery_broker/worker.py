@@ -92,7 +92,7 @@ def _set_up_logging(app: Any) -> None:
 
 
 def _redirect_output(app: Any, stack: ExitStack) -> None:
-    """Log what tasks print until ``stack`` ends, unless the logger would drop it."""
+    """Redirect stdout and stderr to Celery's logger until ``stack`` closes, if it logs them."""
     logger = logging.getLogger("celery.redirected")
     level = mlevel(app.conf.worker_redirect_stdouts_level)
     if app.conf.worker_redirect_stdouts and _owns_logging(app) and logger.isEnabledFor(level):
@@ -102,7 +102,7 @@ def _redirect_output(app: Any, stack: ExitStack) -> None:
 
 
 def prefork_of(app: Any) -> Prefork | None:
-    """Return the pool of an app that has chosen ``prefork``. Raises ``InvalidOption``."""
+    """Return the app's prefork pool settings, or ``None`` for threads. Raises ``InvalidOption``."""
     if BrokerOptions.read(app.conf.broker_transport_options).pool != "prefork":
         return None
     is_auto = VERSION >= (5, 7) and sysinfo.is_auto_concurrency(app.conf.worker_concurrency)
@@ -115,7 +115,7 @@ def prefork_of(app: Any) -> Prefork | None:
 
 
 def _number(app: Any, setting: str) -> int:
-    """Return the value of a setting, which may be a text, or 0 if it is not set."""
+    """Return a Celery setting as a whole number, 0 if it is not set. Raises ``InvalidOption``."""
     with suppress(TypeError, ValueError, OverflowError):
         if (number := int(app.conf[setting] or 0)) >= 0:
             return number
@@ -124,7 +124,7 @@ def _number(app: Any, setting: str) -> int:
 
 @contextmanager
 def _surroundings(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[None]:
-    """During the block, take control commands, deny ``get()`` and log output, as a worker does."""
+    """Act like a Celery worker in the block: take control commands, deny ``get()``, log prints."""
     with ExitStack() as stack:
         if is_main:
             stack.enter_context(broadcasts.listening(app))
