@@ -131,7 +131,7 @@ __all__ = [
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
-        """Raise the usual error, with advice for a name of another queue."""
+        """Raise for an unknown name, with advice if another task queue library has it."""
         text = f"module {__name__!r} has no attribute {name!r}"
         if advice := _habits.advice_for(name, _habits.PACKAGE):
             # ``from ... import`` would replace an ``AttributeError`` with its own text.

@@ -46,7 +46,7 @@ WEB_AFTER: Final = timedelta(minutes=3)
 
 
 def check(*, late: timedelta = timedelta(0)) -> None:
-    """Report new problems, if a check is due. If the delivery raises, the next check repeats it."""
+    """Send alerts for new problems, if a check is due. A failed delivery is repeated next time."""
     now = ports.get_ports().now()
     with notices.turn_to_check(late=late, now=now) as is_elected:
         if is_elected:
@@ -99,7 +99,7 @@ def _database_alert(error: Exception) -> ports.Alert:
 
 
 class _Outage:
-    """A check that reports a database outage once, and keeps that state in memory."""
+    """Runs the periodic alert check, and reports a database outage once, without the database."""
 
     def __init__(self) -> None:
         self._checks = 0
@@ -145,7 +145,7 @@ def checking() -> Iterator[None]:
 
 
 class _AfterRequests:
-    """A receiver of ``request_finished`` that starts a check on a thread, at most once a minute."""
+    """A ``request_finished`` receiver that checks for alerts on a thread, at most once a minute."""
 
     next_look = float("-inf")
 

@@ -13,7 +13,7 @@ class BackwaveConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def import_models(self) -> None:
-        """Also register ``backwave://`` with Celery, before another app's ``ready`` can connect."""
+        """Import the models, and register ``backwave://`` with Celery before any ``ready`` runs."""
         super().import_models()
         from backwave_django.wiring import may_serve_celery  # noqa: PLC0415 - as in ready
 
@@ -21,7 +21,7 @@ class BackwaveConfig(AppConfig):
             import backwave_django.celery_broker  # noqa: F401, PLC0415 - It imports Celery.
 
     def ready(self) -> None:
-        """Register the checks, connect the parts, and import the modules in which apps have jobs.
+        """Register the checks, set up Backwave, and import each app's job modules.
 
         Exceptions from such a module propagate, because a process that does not know its jobs must
         not start.

@@ -75,7 +75,7 @@ def __getattr__(name: str) -> NoReturn:
 
 
 class _NotSupported:
-    """A stand-in for a Celery object. Its errors name replacements for missing attributes."""
+    """A base for stand-ins of Celery's objects. A missing attribute's error says what to use."""
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"{type(self).__name__}.{name}: {_hint(name)}")

@@ -55,14 +55,14 @@ def warn_once(text: str, *values: object, logger: str = "backwave.job") -> None:
 
 
 def warn_in_job(text: str, *values: object) -> None:
-    """Log ``text % values`` after the ID and wire name of the running job."""
+    """Log the warning ``text % values``, prefixed with the running job's ID and wire name."""
     ctx = running_context.get()
     job = (ctx.job_id, ctx.wire_name) if ctx else ("?", "?")
     SafeLogger("backwave.job").warning(f"job %s (%s): {text}", *job, *values)
 
 
 def _escape_value(value: object, *, lines: bool = False) -> object:
-    """Return a value as escaped text. One that needs no escapes keeps its type for the handlers."""
+    """Return a log argument with control characters escaped, or unchanged if it has none."""
     try:
         text = str(value)
     except Exception:  # the handlers report it

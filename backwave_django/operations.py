@@ -127,7 +127,7 @@ def requeue(
 
 
 def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> ActionAnswer:
-    """End a job's sleep, or make its wait for an event time out. ``None`` names its only wait."""
+    """End a job's snooze, or time out its wait for an event. Without ``name``, its only wait."""
     store = _store_for(actor)
     name = None if name is None else check_wait_name(name)
     if store.foreign_jobs(pk=job_id):
@@ -136,7 +136,7 @@ def end_wait(job_id: UUID, name: str | None, *, actor: Actor, now: datetime) -> 
 
 
 def find_parts(job_ids: Iterable[UUID]) -> list[UUID]:
-    """Return the unfinished jobs that only ``job_ids`` gather, at any depth. Changes nothing."""
+    """Find the unfinished ``ctx.gather`` jobs, at any depth, that only ``job_ids`` wait for."""
     return default_store().find_parts(_own(job_ids))
 
 
@@ -163,7 +163,7 @@ def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
 
 
 def left_out(answers: Iterable[ActionAnswer]) -> set[UUID]:
-    """Return the jobs and dependents that a requeue left out, because their key has succeeded."""
+    """Return the jobs that a requeue skipped because their unique key has succeeded since."""
     every = (each for answer in answers for each in (answer, *answer.dependents))
     return {x.job_id for x in every if x.detail == KEY_SUCCEEDED and not x.result.changed}
 
@@ -242,7 +242,7 @@ def on_jobs(
 def _cancel_and_warn(
     act: Callable[..., tuple[ActionAnswer, ...]], batch: Sequence[UUID], **options: Any
 ) -> tuple[ActionAnswer, ...]:
-    """Cancel one batch, and log the steps that waiting jobs skip. Pumps log it for running jobs."""
+    """Cancel a batch, and log the steps that waiting jobs will skip. Pumps log running jobs."""
     answers = act(batch, **options)
     ended = [answer.job_id for answer in answers if answer.result is ActionResult.DONE]
     rows = Checkpoint.objects.using(get_config().database).filter(job_id__in=ended, name=HELD_BACK)
@@ -266,7 +266,7 @@ def _requeue_once(
     batch: Sequence[UUID],
     **options: Any,
 ) -> tuple[ActionAnswer, ...]:
-    """Requeue one batch. A dependent in ``taken`` from an earlier batch counts as requeued."""
+    """Requeue a batch of jobs. ``taken`` has those that earlier batches requeued as dependents."""
     answers = act([job_id for job_id in batch if job_id not in taken], **options)
     taken |= {each.job_id: each for each in dependents_of(answers) if each.result.changed}
     for each in (*answers, *dependents_of(answers)):
@@ -278,7 +278,7 @@ def _requeue_once(
 
 
 def dependents_of(answers: Iterable[ActionAnswer]) -> list[ActionAnswer]:
-    """Return the answers for the dependent jobs that a requeue included without being asked to."""
+    """Return the results for the dependent jobs that a requeue included automatically."""
     every = {answer.job_id: answer for answer in answers}
     return [each for one in every.values() for each in one.dependents if each.job_id not in every]
 
@@ -457,7 +457,7 @@ def _on_workflow(act: Callable[..., WorkflowAnswer], flow: UUID, **by: Any) -> W
 
 
 def redact_conditions(chosen: Mapping[str, str], *, action: str) -> dict[str, str]:
-    """Return the conditions as the operator log keeps them, without personal data.
+    """Return a bulk action's job filters as the operator log keeps them, without personal data.
 
     The log outlasts the erasure of a customer's jobs, so it never has a business object, a search
     text or a tag's value. For a deletion, it keeps nothing that may reveal whose jobs they were.
@@ -494,7 +494,7 @@ def _read_move(*, queue: str | None = None, priority: int | None = None) -> dict
 
 
 def _read_queue(text: str, *, stored: QuerySet[Any] | None = None) -> str:
-    """Return a queue's name without blanks around it, unless ``stored`` has it with the blanks."""
+    """Return a queue's name stripped of spaces, unless ``stored`` has a row for the exact text."""
     name = trim(text)
     if name != text and stored is not None and stored.using(get_config().database).exists():
         return text

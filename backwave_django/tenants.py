@@ -72,9 +72,9 @@ def enqueuing_schema() -> str | None:
 
 
 def as_registered() -> AbstractContextManager[object]:
-    """Run a block in the tenant that registered the running commit callback, if there is one.
+    """Return a context manager for the tenant that registered the running ``on_commit`` callback.
 
-    If the callback has entered another tenant itself, the block runs in that tenant.
+    It changes nothing outside such a callback, or if the callback has entered a tenant itself.
     """
     found = _callback.get()
     if found is None or found[0] is not _connection().tenant:
@@ -84,7 +84,7 @@ def as_registered() -> AbstractContextManager[object]:
 
 
 class _Savepoints(set[str]):
-    """The savepoints that Django keeps with a commit callback, and the tenant at that time."""
+    """Django's set of savepoints for an ``on_commit`` callback, plus the registering tenant."""
 
     tenant: Any
 
@@ -142,7 +142,7 @@ def in_public() -> AbstractContextManager[object]:
 
 
 def identity(carried: Mapping[str, object]) -> dict[str, str]:
-    """Return a tag with the current tenant's primary key, if ``carried`` has its schema."""
+    """Return a job tag with the current tenant's primary key, if ``carried`` names its schema."""
     schema = private_schema()
     key = _key(schema) if schema is not None and schema in carried.values() else None
     return {} if key is None else {KEY: key}

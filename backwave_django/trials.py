@@ -30,7 +30,7 @@ _REPEAT: Final = "backwave.repeat_succeeded"
 def _requeue_rest(
     ids: list[str], *, as_of: str, actor: dict[str, Any], options: dict[str, Any]
 ) -> dict[str, int]:
-    """Requeue the jobs that nobody has requeued since the trial began, and count the results."""
+    """Finish a trial: requeue the jobs ``ids`` unless requeued since, and count the results."""
     left = monitor.ended_by([UUID(each) for each in ids], datetime.fromisoformat(as_of))
     now, ctx = monitor.database_clock(), current()
     options |= {"repeat_succeeded": ctx is not None and _REPEAT in ctx.tags}

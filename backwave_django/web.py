@@ -212,7 +212,7 @@ def _stop_at_exit(stop: Callable[[], None]) -> None:
 
 
 def _warn_of_only_worker() -> None:
-    """Warn if gunicorn has one worker and restarts it. The call stack has its settings."""
+    """Warn if gunicorn has a single worker and ``--max-requests``, as restarts stop the site."""
     frame = currentframe()
     while frame is not None:
         if frame.f_globals.get("__name__", "").startswith("gunicorn.workers."):

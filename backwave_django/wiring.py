@@ -43,7 +43,7 @@ _DJANGOS_OWN: Final = ("django.tasks.", "django_tasks.")
 
 
 def wire(app: AppConfig) -> None:
-    """Connect the ports and receivers, and import the project's jobs."""
+    """Set up Backwave at startup: link jobs to the store, connect signals, import job modules."""
     ports.wire(ports.Ports(store=default_store, operations=operations, monitor=monitor))
     registry.built_in[REQUEUE_REST.wire_name] = REQUEUE_REST
     registry.uses_django_tasks = _stores_tasks()
@@ -78,7 +78,7 @@ def _migrate_first(*, plan: Sequence[tuple[Migration, bool]] = (), **_: object) 
 
 
 def _fit_tables(*, using: str, **_: object) -> None:
-    """Do the work of migration 0031 for tables that were made without migrations, as in tests."""
+    """Apply migration 0031's table changes if the tables were made without migrations."""
     from django.db.migrations.loader import MigrationLoader  # noqa: PLC0415
 
     if MigrationLoader.migrations_module("backwave")[0] is None:
@@ -124,7 +124,7 @@ def _wire_settings(*, setting: str = "BACKWAVE", **_: object) -> None:
 
 
 def _is_set(key: str) -> bool:
-    """Return whether ``BACKWAVE`` has this setting. If it is invalid, the checks report that."""
+    """Return whether ``BACKWAVE`` is valid and has a non-empty value for ``key``."""
     given = getattr(settings, "BACKWAVE", None)
     return isinstance(given, Mapping) and bool(given.get(key)) and not problems()
 

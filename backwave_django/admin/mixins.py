@@ -76,7 +76,6 @@ class BackwaveJobsAdminMixin:
 
 
 def _section(site: admin.AdminSite, text: str, *, pauses: bool) -> dict[str, Any]:
-    """Return the template context for the jobs whose ``about`` is ``text``."""
     clock = monitor.database_clock()
     found: Sequence[monitor.JobAbout] | None = None
     with suppress(StatementTimeout), statement_timeout():

@@ -40,7 +40,7 @@ def check_own_process() -> Messages:
 
 @plain_check
 def check_slips() -> Messages:
-    """Warn about declarations that are valid, but probably do not do what they seem to."""
+    """Warn about job types with a likely mistake, such as an unformatted ``{}`` in a unique key."""
     for each in registry.all():
         for text, hint in _slips(each):
             yield checks.Warning(

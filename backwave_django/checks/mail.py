@@ -36,7 +36,7 @@ def check_mail(config: conf.Config) -> Messages:
 
 
 def _uses(config: conf.Config) -> Iterator[tuple[str, bool, str | None]]:
-    """Yield each setting with our mail backend, whether it has a sending backend, and its queue."""
+    """Yield (setting, whether it names a real backend, queue) for each use of our mail backend."""
     if django.VERSION >= (6, 1) and hasattr(settings, "MAILERS"):
         mailers: Any = settings.MAILERS
         others = {alias for alias, each in mailers.items() if each.get("BACKEND") != OURS}
@@ -54,7 +54,7 @@ def _uses(config: conf.Config) -> Iterator[tuple[str, bool, str | None]]:
 
 @config_check
 def check_admins(config: conf.Config) -> Messages:
-    """Report that alerts go to ``ADMINS``, if that setting is empty."""
+    """Warn if ``BACKWAVE["ALERTS"]`` is "admins", but ``ADMINS`` is empty."""
     if config.alerts == ADMINS and not settings.ADMINS:
         yield checks.Warning(
             'BACKWAVE["ALERTS"] is "admins", but ADMINS is empty.',

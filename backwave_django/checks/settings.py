@@ -25,14 +25,14 @@ Messages: TypeAlias = Iterator[checks.CheckMessage]
 
 
 def plain_check(find: Callable[[], Messages]) -> Callable[..., list[checks.CheckMessage]]:
-    """Register a generator of messages as a check that also runs with invalid settings."""
+    """Register a generator of messages as a system check. It runs even with invalid settings."""
     return checks.register(lambda **_kwargs: list(find()), TAG)
 
 
 def config_check(
     find: Callable[[conf.Config], Messages],
 ) -> Callable[..., list[checks.CheckMessage]]:
-    """Register a check that needs valid settings. ``check_settings`` reports invalid ones."""
+    """Register a generator of messages as a system check that runs only with valid settings."""
 
     def check(**_kwargs: object) -> list[checks.CheckMessage]:
         return [] if conf.problems() else list(find(conf.get_config()))

@@ -12,7 +12,7 @@ from backwave_django.core.limits.keys import is_pattern, queue_key, queue_of
 
 @dataclass(frozen=True)
 class SameKey:
-    """A ``Limit``'s ``by`` function that returns one key, for a pattern declared without ``by``."""
+    """A ``by`` function with a constant result, for the deprecated ``Limit("x:*")`` without one."""
 
     key: str
 
@@ -22,7 +22,7 @@ class SameKey:
 
 
 def translate_limit(key: Any, by: object) -> dict[str, object]:
-    """Return the current fields for a deprecated form of ``Limit``; ``{}`` for the current form."""
+    """Convert a deprecated form of ``Limit`` to current field values; ``{}`` if it is current."""
     if by is not None:
         return {}
     if callable(key):
@@ -48,7 +48,7 @@ def literal_key(key: str) -> str:
 
 
 def old_setter(set_limit: Callable[..., None], name: str) -> Callable[..., None]:
-    """Return one of the four functions that ``set_limit`` has replaced, such as ``rate_queue``."""
+    """Build the deprecated function ``name``, such as ``rate_queue``, on top of ``set_limit``."""
     keyword, _, subject = name.partition("_")
 
     def call(*args: Any, **kwargs: Any) -> None:

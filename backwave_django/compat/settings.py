@@ -43,7 +43,7 @@ _KEYS: Final[dict[str, tuple[Reader[Any], str, str]]] = {
 
 
 class Translation(Struct):
-    """The result of ``translate``: current settings, ``Config`` fields and deprecation notes."""
+    """``BACKWAVE`` with its deprecated keys converted, and a deprecation note for each."""
 
     settings: Any
     fields: dict[str, Any] = field(default_factory=dict)

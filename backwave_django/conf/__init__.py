@@ -34,7 +34,7 @@ def get_config() -> Config:
 
 
 def problems() -> tuple[Problem, ...]:
-    """Return the problems in the settings."""
+    """Return the invalid values in ``settings.BACKWAVE``, each with a hint."""
     return _load()[1]
 
 
@@ -50,7 +50,7 @@ def _clear_cache(*, setting: str, **_kwargs: object) -> None:
 
 
 def read(given: object) -> tuple[Config | None, tuple[Problem, ...]]:
-    """Return the ``Config`` that ``given`` describes, or ``None`` and its problems."""
+    """Parse a ``BACKWAVE`` dict. Return ``(config, ())``, or ``(None, problems)`` if invalid."""
     reader = Reader(Config)
     try:
         old = translate(given)

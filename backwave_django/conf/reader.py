@@ -30,22 +30,22 @@ class Problem(Struct, frozen=True):
 
 
 class Place(Struct, frozen=True):
-    """The path of a value in the settings, and the id of the check that reports it."""
+    """Where a value is, such as ``BACKWAVE["MAIL"]``, and the ID of the check that reports it."""
 
     name: str
     check: str
 
     def below(self, setting: Setting) -> Place:
-        """Return the place of ``setting`` inside the section at this place."""
+        """Return the path and check ID of ``setting``, which is in the dict at this path."""
         return replace(self.named(setting.key), check=setting.check or self.check)
 
     def named(self, name: str) -> Place:
-        """Return the place of the item ``name`` in the dict at this place."""
+        """Return this path with ``["name"]`` appended."""
         return replace(self, name=f'{self.name}["{name}"]')
 
 
 class Reader:
-    """A reader of sections. It collects errors in ``problems`` and never raises them."""
+    """Validates the dicts in ``BACKWAVE``. It collects errors in ``problems`` and raises none."""
 
     def __init__(self, top: type[Section]) -> None:
         self._top = top
@@ -54,9 +54,10 @@ class Reader:
     def section(
         self, section: type[S], given: object, place: Place, *, defaults: Mapping[str, object]
     ) -> S | None:
-        """Return the section that ``given`` describes, or ``None`` if a value is invalid.
+        """Build the settings class ``section`` from the dict ``given``, or return ``None``.
 
-        Missing values come from ``defaults``, by attribute, or otherwise from the declaration.
+        ``None`` means that a value is invalid. Missing values come from ``defaults``, by attribute,
+        or otherwise from the declaration.
         """
         ready = section.standing_for(given)
         if ready is not None:
@@ -83,7 +84,7 @@ class Reader:
         place: Place,
         defaults: Mapping[str, object],
     ) -> dict[str, object]:
-        """Return the valid values of the section, by attribute."""
+        """Return the valid settings in ``given`` by attribute name, and record the invalid ones."""
         declared = settings_of(section)
         values = {
             each.attribute: defaults[each.attribute]
@@ -103,7 +104,7 @@ class Reader:
     def _value(
         self, setting: Setting, given: object, place: Place, others: Mapping[str, object]
     ) -> object:
-        """Return one value, or ``None`` if it is invalid."""
+        """Validate one setting and return its value, or record the problem and return ``None``."""
         if isinstance(setting.read, Nested):
             default = others.get(setting.attribute) or setting.default
             assert isinstance(default, Section)
@@ -154,7 +155,7 @@ class Reader:
 
 
 def _homes(key: str, section: type[Section], path: str) -> Iterator[str]:
-    """Yield the path of each section that has ``key``, outer ones first."""
+    """Yield each place in ``BACKWAVE`` where the setting ``key`` is valid, outer ones first."""
     if any(each.key == key for each in settings_of(section)):
         yield path
     for each in settings_of(section):

@@ -22,7 +22,7 @@ _GAP: Final = " " * 6
 
 
 def listing(section: type[Section], *, around: type[Section] | None = None) -> str:
-    """Return the settings of a section as plain text."""
+    """Return the settings of a class, with defaults and meanings, as text for ``--help``."""
     lines: list[str] = []
     for each, value in defaults_of(section, around):
         lines.append(f"  {each.key} (default: {_plain(value)})")

@@ -120,7 +120,7 @@ class EmailBackend(BaseEmailBackend):
 
 
 def _is_logging() -> bool:
-    """Return whether a logging handler is sending. If its job failed, that would mail again."""
+    """Return whether a logging handler is the caller. Its mail as a job could fail in a loop."""
     frame = currentframe()
     while frame is not None:
         if frame.f_code.co_name == "emit" and isinstance(

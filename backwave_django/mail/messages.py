@@ -89,13 +89,13 @@ def fields_of(message: EmailMessage) -> dict[str, Any]:
 
 
 def suits_old_pumps(fields: dict[str, Any], text: str) -> bool:
-    """Return whether a pump of an earlier release builds the same message from ``fields``."""
+    """Return whether older pumps build the same mail from ``fields``, whose JSON is ``text``."""
     has_none = any(fields[name] is None for name in ("from_email", "reply_to", "body"))
     return not (KIND in text or has_none or fields["is_plain"])
 
 
 def message_of(fields: dict[str, Any]) -> StoredMessage:
-    """Return the message that ``fields_of`` stored, in this release or an earlier one."""
+    """Rebuild an email from the ``fields`` that a job stores, in this or an earlier release."""
     message = StoredMessage() if fields.get("is_plain") else StoredAlternatives()
     # The constructor and attach() would put defaults in the place of None.
     vars(message).update(
@@ -114,7 +114,7 @@ def message_of(fields: dict[str, Any]) -> StoredMessage:
 
 
 def _own_rendering(kind: type) -> str | None:
-    """Return the name of a method by which a class changes its MIME message or its recipients."""
+    """Return the name of a rendering method that this email class overrides, or ``None``."""
     for name in _DJANGOS:
         renders = name in {"message", "recipients"} or (name[0] == "_" and name[1] != "_")
         own = getattr(kind, name, None)
@@ -179,7 +179,7 @@ def _content(stored: Any) -> Any:
 
 
 def _other_attributes(message: EmailMessage) -> dict[str, Any]:
-    """Return a message's extra attributes, such as ``tags``, and the names of unstorable ones.
+    """Return an email's extra attributes under "more", and unstorable ones' names under "lost".
 
     Raises ``UnserializableValue`` for an attribute that Django or Anymail reads.
     """
@@ -213,7 +213,7 @@ def _other_attributes(message: EmailMessage) -> dict[str, Any]:
 
 
 def _aware(send_at: object) -> object:
-    """Return ``send_at`` in the current time zone if it is naive, because the job has another."""
+    """Make a naive ``send_at`` aware now, because the job will run in another time zone."""
     if isinstance(send_at, date) and not isinstance(send_at, datetime):
         send_at = datetime.combine(send_at, time())
     if isinstance(send_at, datetime) and timezone.is_naive(send_at):

@@ -1,4 +1,4 @@
-"""Delivery through backends other than SMTP. Anymail's report a status for each recipient."""
+"""Sends mail through backends other than SMTP, such as Anymail's, which report each recipient."""
 
 import sys
 from http import HTTPStatus
@@ -33,7 +33,7 @@ _FOR_GOOD: Final = "the mail was refused permanently"
 
 
 def check_payload(backend: Any, message: EmailMessage) -> None:
-    """Raise Anymail's errors about a message now, unless other code may still change it."""
+    """Let Anymail validate a message at enqueue, unless a hook or subclass may still change it."""
     methods = (getattr(backend, name, None) for name in ("send_messages", "_send"))
     if not all(getattr(each, "__module__", "").startswith("anymail.") for each in methods):
         return
@@ -73,7 +73,7 @@ def _send(backend: Any, message: EmailMessage, replies: Replies) -> int:
 
 
 def _replies_in(backend: Any, message: EmailMessage) -> dict[str, Reply]:
-    """Return Anymail's status of each recipient. It can retry only all of them, or none."""
+    """Return Anymail's result for each address. A retry goes to all recipients or to none."""
     answer: Any = vars(message).get("anymail_status")
     found = {key: str(each.status) for key, each in getattr(answer, "recipients", {}).items()}
     unsent = {*_REFUSED, "failed"}
@@ -89,7 +89,7 @@ def _replies_in(backend: Any, message: EmailMessage) -> dict[str, Reply]:
 
 
 def _means_unsent(backend: Any, response: Any) -> bool:
-    """Return whether the provider has not accepted the recipients whose status is "unknown"."""
+    """Return whether Anymail's status "unknown" means "not sent" for this provider's response."""
     name = getattr(backend, "esp_name", None)
     if name != "SparkPost":
         return name == "Postmark"

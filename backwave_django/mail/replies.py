@@ -47,7 +47,7 @@ def hidden(value: object) -> Any:
 
 @contextmanager
 def without_addresses(recipients: Collection[object]) -> Iterator[None]:
-    """Mask addresses in errors of the block if ``SECRET_KEYS`` is set, as jobs store errors."""
+    """If ``SECRET_KEYS`` is set, mask email addresses in the block's errors, which get stored."""
     try:
         yield
     except Exception as error:
@@ -61,7 +61,7 @@ def without_addresses(recipients: Collection[object]) -> Iterator[None]:
 
 
 class Replies:
-    """The last reply for each address, beginning with those that earlier runs have stored.
+    """The mail server's last reply for each recipient, across all attempts of a mail's job.
 
     They are not checkpoints: a mail that was sent stays sent, even if its attempt has lost the
     lease, or the job is requeued from the beginning. Addresses and texts appear only in the job's
@@ -84,7 +84,7 @@ class Replies:
         return {address: each for address, each in self._last.items() if each.state in states}
 
     def add(self, replies: Mapping[str, Reply], *, is_complete: bool = False) -> None:
-        """Keep replies, and store them unless the job is about to succeed.
+        """Record the server's replies, and save them unless the job is about to succeed.
 
         ``is_complete`` means that the backend has offered the mail to all waiting recipients. Their
         old replies are dropped, because the backend may spell their addresses differently now, or
@@ -104,7 +104,7 @@ class Replies:
             )
 
     def conclude(self) -> None:
-        """Raise ``NotDelivered`` if a retry may help, and ``GiveUp`` if nobody has the mail."""
+        """Raise ``NotDelivered`` if a recipient needs a retry, or ``GiveUp`` if all refused."""
         if self.having("waiting"):
             raise NotDelivered(self._summary("waiting", "did not accept the mail yet"))
         if self.having("refused"):

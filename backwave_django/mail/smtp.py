@@ -81,7 +81,7 @@ def deliver(backend: Any, message: EmailMessage, replies: Replies) -> int:
 
 
 class _Dialogue:
-    """Collects the SMTP replies during one send, and skips the ``settled`` recipients."""
+    """Records the SMTP replies of one send, and skips recipients that are ``settled`` already."""
 
     def __init__(self, backend: Any, *, settled: Collection[str]) -> None:
         self.replies: dict[str, Reply] = {}

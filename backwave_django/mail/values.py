@@ -65,7 +65,7 @@ def _pack_single(value: object, *, where: str) -> Any:
 
 
 def unpack(value: Any) -> Any:
-    """Return the value that ``pack`` has stored."""
+    """Rebuild a value of an email from the storable form that ``pack`` returned."""
     if isinstance(value, list | tuple):
         return type(value)(map(unpack, value))
     if not isinstance(value, dict):
@@ -79,7 +79,7 @@ def unpack(value: Any) -> Any:
 
 
 def _take_apart(part: Message) -> dict[str, object]:
-    """Return a MIME part as plain values. As bytes, its line ends and headers would change."""
+    """Return a MIME part as plain values, since writing it as bytes would alter it."""
     headers: Any = part.raw_items()
     return {
         "kind": next(name for name, kind in _PARTS.items() if isinstance(part, kind)),

@@ -42,7 +42,7 @@ class DatabaseCommand(TerminalCommand):
 
 
 def add_actor_arguments(parser: ArgumentParser) -> None:
-    """Add the options that name the actor and the reason."""
+    """Add ``--actor`` and ``--reason``, which the operator log records."""
     parser.add_argument(
         "--reason",
         default="",
@@ -56,7 +56,7 @@ def add_actor_arguments(parser: ArgumentParser) -> None:
 
 
 def actor_from(options: dict[str, Any]) -> Actor:
-    """Return the actor that the options name."""
+    """Return the ``Actor`` for the operator log, from ``--actor`` and ``--reason``."""
     name = trim(options["actor"]) or _user()
     return Actor(name=name[:MAX_ACTOR_CHARS], source="command", reason=options["reason"].strip())
 
@@ -96,7 +96,7 @@ def instant(text: str) -> datetime:
 
 
 def assume_utc(command: BaseCommand, option: str, at: datetime) -> datetime:
-    """Return a naive time as UTC, and warn if the project's time zone has another offset."""
+    """Read a naive time as UTC, and warn if the project's time zone has another offset."""
     if at.tzinfo is not None:
         return at
     at = at.replace(tzinfo=UTC)

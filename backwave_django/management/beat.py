@@ -32,7 +32,7 @@ _IGNORED: Final = ("expire_seconds", "exchange", "routing_key", "priority", "hea
 
 
 class BeatSchedule(Struct, frozen=True):
-    """One row of beat's table, by column name."""
+    """One periodic task from the tables of django-celery-beat. ``row`` has its columns by name."""
 
     row: dict[str, Any]
 
@@ -100,7 +100,7 @@ def _make_aware(at: datetime | None) -> datetime | None:
 
 
 def read_schedules(*, using: str) -> list[BeatSchedule] | None:
-    """Return beat's schedules by name; ``None`` if the database has none of beat's tables."""
+    """Return django-celery-beat's schedules in name order, or ``None`` without its tables."""
     with connections[using].cursor() as cursor:
         if TABLE not in connections[using].introspection.table_names(cursor):
             return None

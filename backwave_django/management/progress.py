@@ -14,7 +14,7 @@ _ERASE_LINE: Final = "\r\x1b[K"
 
 
 class LongWork:
-    """A context in which a signal lets the current batch finish, so that the count is exact.
+    """A context manager that defers Ctrl-C and SIGTERM until a command's current batch is done.
 
     A second signal has its usual effect. Raises ``CommandError`` at the end if a signal came.
     """

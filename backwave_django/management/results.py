@@ -63,7 +63,7 @@ def act_and_report(
 
 
 def check_changed(counts: Counter[ActionResult]) -> None:
-    """Raise ``CommandError`` if there was no job, or if one was not changed."""
+    """Raise ``CommandError`` if an action found no jobs, or left any job unchanged."""
     unchanged = sum(number for result, number in counts.items() if not result.changed)
     if unchanged:
         verb = "was" if unchanged == 1 else "were"

@@ -40,7 +40,7 @@ _HELP: Final = {
 
 
 class _Once(Action):
-    """Refuses a repeated condition, because argparse would drop all but the last."""
+    """An argparse action that refuses a repeated option, instead of keeping only the last value."""
 
     def __call__(
         self, _parser: ArgumentParser, namespace: Namespace, values: Any, _option: Any = None
@@ -63,9 +63,9 @@ def add_job_arguments(parser: ArgumentParser) -> None:
 
 
 def act(command: BaseCommand, action: str, options: dict[str, Any], **how: Any) -> None:
-    """Act on the chosen jobs and print the results. Fails if any job was left as it is.
+    """Run ``action`` on the jobs that a command's ``options`` select, and print the results.
 
-    ``how`` are the options of the operation.
+    ``how`` holds the options of the operation. Raises ``CommandError`` if any job is unchanged.
     """
     texts = {name: options[name] for name in _OPTIONS if options[name] is not None}
     if bool(texts) == bool(options["job"]) or (options["job"] and options["dry_run"]):
@@ -119,7 +119,7 @@ def _cancel_before_delete(
     ended: monitor.Selection,
     options: dict[str, Any],
 ) -> monitor.JobConditions:
-    """Check ``--number``, cancel waiting jobs if asked, and return conditions that include them."""
+    """Check ``--number``, and cancel waiting jobs if asked. Return the conditions to delete by."""
     states = CANCELLABLE if options["include_waiting"] else frozenset[JobState]()
     waiting = monitor.Selection(wanted, states=states)
     if (count := _count(ended) + _count(waiting)) != options["number"]:

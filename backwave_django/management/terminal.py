@@ -9,7 +9,7 @@ from backwave_django.core.texts import printable
 
 
 class Verbatim(str):
-    """Output that is escaped already, such as JSON or a line in colour."""
+    """A string that commands print without escaping, such as JSON or a line in colour."""
 
     __slots__ = ()
 
@@ -22,7 +22,7 @@ class _Output(OutputWrapper):
 
 
 class _Style:
-    """Escapes a text before it adds the colour, whose own control characters must stay."""
+    """A wrapper of Django's terminal styles that escapes a text before it adds the colour."""
 
     def __init__(self, style: object) -> None:
         self._style = style
@@ -33,7 +33,7 @@ class _Style:
 
 
 class TerminalCommand(BaseCommand):
-    """A command that prints one line for each ``write``, and spells out control characters."""
+    """A command that escapes control characters in its output, so each ``write`` is one line."""
 
     def __setattr__(self, name: str, value: Any) -> None:
         # Django sets these attributes in several places, depending on the options.
@@ -41,7 +41,7 @@ class TerminalCommand(BaseCommand):
         super().__setattr__(name, value if wrap is None else wrap(value))
 
     def execute(self, *args: Any, **options: Any) -> Any:
-        """Run the checks and the command."""
+        """Run the command, and escape control characters in the text of a ``CommandError``."""
         try:
             return super().execute(*args, **options)
         except CommandError as error:

@@ -29,7 +29,7 @@ class NamedCall(NamedTuple):
         return f"{self.wire_name}({', '.join(f'{k}={v!r:.200}' for k, v in shown.items())})"
 
     def distance(self, found: NamedCall) -> tuple[bool, int]:
-        """Return whether ``found`` has another job type, and how many of these arguments differ."""
+        """Return (whether ``found`` has another job type, how many expected arguments differ)."""
         known = {**found.defaults, **found.arguments}
         same = sum(name in known and _is_same(v, known[name]) for name, v in self.arguments.items())
         return found.wire_name != self.wire_name, len(self.arguments) - same

@@ -18,9 +18,10 @@ class _LikeDatetime(type):
 
 
 class VirtualClock:
-    """The clock of a harness. It stands still until the test moves it.
+    """The clock of a test ``Harness``. It stands still until the test moves it.
 
-    The driver, the store and the code that enqueues jobs share it. It is a ``pumps.clock.Clock``.
+    The pump's logic, the store and the code that enqueues jobs share it, as a
+    ``pumps.clock.Clock``.
     """
 
     def __init__(self, now: datetime) -> None:
@@ -31,7 +32,7 @@ class VirtualClock:
         return self._now
 
     def as_timezone_now(self) -> AbstractContextManager[Any]:
-        """Return a block in which Django's ``timezone.now()`` returns the virtual time."""
+        """Return a context manager in which Django's ``timezone.now()`` gives the virtual time."""
 
         def now(tz: tzinfo | None = None) -> datetime:
             local = self._now.astimezone(tz)
@@ -50,11 +51,11 @@ class VirtualClock:
         return (self._now - self._start).total_seconds()
 
     def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
-        """Return whether the store's time equals the virtual time."""
+        """Return whether the database's reported time equals the virtual time. Changes nothing."""
         return database_clock == self._now and sent_at <= received_at
 
     def adopt(self, database_clock: datetime, *, sent_at: float, received_at: float) -> None:
-        """Move forward to the store's time."""
+        """Move the virtual time forward to ``database_clock``."""
         if sent_at <= received_at:
             self.move_to(database_clock)
 

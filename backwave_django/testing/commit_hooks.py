@@ -33,7 +33,7 @@ class _Once:
 
 
 class CommitHooks:
-    """Runs the callbacks that are registered while a harness is open, as a commit would."""
+    """Runs ``on_commit`` callbacks inside a ``TestCase``, whose transaction never commits."""
 
     def __init__(self) -> None:
         self._wrappers: list[BaseDatabaseWrapper] = []
@@ -50,7 +50,7 @@ class CommitHooks:
             vars(wrapper).pop("on_commit", None)
 
     def run(self) -> Iterator[Exception]:
-        """Run the waiting callbacks. Yield the exceptions of those that are not ``robust``."""
+        """Run the pending ``on_commit`` callbacks. Yield their exceptions, unless ``robust``."""
         for wrapper in filter(_is_only_in_test, self._wrappers):
             # Django has removed those of savepoints that were rolled back. Callbacks may add more.
             while waiting := [each for each in wrapper.run_on_commit if _is_waiting(each[1])]:
@@ -62,7 +62,7 @@ class CommitHooks:
                             yield error
 
     def count_earlier(self) -> int:
-        """Count the project's callbacks from before ``open``. They may have run already."""
+        """Count the project's ``on_commit`` callbacks from before the ``Harness`` was opened."""
         return sum(
             not isinstance(callback, _Once)
             and not str(getattr(callback, "__module__", "")).startswith("backwave_django.store.")

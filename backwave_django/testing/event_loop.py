@@ -19,12 +19,12 @@ if TYPE_CHECKING:
 
 @cache
 def _event_loop(_process: int) -> EventLoop:
-    """Return the event loop that all harnesses share, because async clients outlive tests."""
+    """Return the event loop that each ``Harness`` uses, shared as async clients outlive tests."""
     return EventLoop("harness-loop")
 
 
 class CallingThread:
-    """Replaces a pump's threads and connections with the test's own, for synchronous calls."""
+    """Runs the ``sync_to_async`` calls of async jobs on the test's own thread and connections."""
 
     def __init__(self) -> None:
         self._events: SimpleQueue[SyncCallExecutor | list[AttemptEnded]] = SimpleQueue()
@@ -48,18 +48,18 @@ class CallingThread:
         return message[0]
 
     def ask(self, sync_calls: SyncCallExecutor) -> None:
-        """Schedule the next call of an attempt on the test's thread."""
+        """Queue an attempt's next synchronous call, to run on the test's thread."""
         self._events.put(sync_calls)
 
     def replace(self, sync_calls: SyncCallExecutor) -> None:
-        """Keep the thread: no timeout applies in a harness."""
+        """Do nothing. A pump would replace a stuck thread, but tests have no timeouts."""
 
     def arrive(self) -> None:
-        """Use the test's connections."""
+        """Do nothing when an attempt takes the thread, as it uses the test's connections."""
 
     def leave(self) -> bool:
         """Return true, because the attempt may always leave the test's thread."""
         return True
 
     def end(self) -> None:
-        """Keep the test's connections."""
+        """Do nothing at the end of an attempt, so the test's connections stay open."""

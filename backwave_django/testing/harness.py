@@ -275,7 +275,7 @@ class Harness:
 
 
 def _die(_job: LeasedJob, _pump_id: UUID) -> None:
-    """Do nothing, as a pump that died before the job function began."""
+    """Run no job and return ``None``, to simulate a pump that dies after its claim."""
 
 
 def _wire_name(job: Any) -> str:

@@ -71,11 +71,11 @@ class _Errors(AttemptLogger):
             self.raised.append(error)
 
     def forget(self, error: BaseException, *, on_loop: bool) -> None:
-        """Keep the frames, for a debugger."""
+        """Do nothing, so that the exception keeps its frames for a debugger."""
 
 
 class _VirtualSignals(Signals):
-    """Lets a job function wait by moving the virtual time."""
+    """The stop signals of a job in a test, where ``ctx.wait`` moves virtual time, not sleeps."""
 
     def __init__(self, pass_time: Callable[[timedelta], None]) -> None:
         super().__init__()
@@ -104,7 +104,7 @@ class _VirtualSignals(Signals):
 
 
 class _Assignment(Assignment, kw_only=True):
-    """An attempt that is asked to shut down after ``saves_left`` checkpoints or answers."""
+    """A test's attempt that gets a shutdown request after it has saved ``saves_left`` times."""
 
     saves_left: int | None
 
@@ -149,12 +149,12 @@ class InlineAttempts:
         return raised
 
     def take_lost_writes(self) -> Exception | None:
-        """Return an error if, since the last call, a job lost writes that a pump would keep."""
+        """Return and clear the error for a job whose writes a broken test transaction lost."""
         error, self._lost_writes = self._lost_writes, None
         return error
 
     def run(self, job: LeasedJob, pump_id: UUID) -> tuple[e.Event, ...]:
-        """Run the job function. Return its messages to the pump, and how it ended."""
+        """Run one attempt, and return its events for the pump. The last is how it ended."""
         tenants = load_tenants()
         # A pump does not inherit the tenant of the test or its last request.
         with tenants.in_public() if tenants else nullcontext():
@@ -244,9 +244,9 @@ class _Savepoint:
         return result
 
     def end(self) -> bool:
-        """Keep the job's writes and return true, unless it left a broken transaction behind.
+        """End the savepoint. Return true if the job's writes were kept, false if rolled back.
 
-        In that case its writes are lost, and the test's transaction continues.
+        They are rolled back if the job broke the transaction, so that the test can continue.
         """
         with suppress(DatabaseError):
             if not self.wrapper.needs_rollback:

@@ -19,13 +19,13 @@ _LATER: Final = select_active("s.created_at > %(now)s")
 
 
 class HarnessStore(DatabaseStore):
-    """A store that shows its pump only the schedules that the test has chosen."""
+    """The store of a test ``Harness``, which returns only the schedules that the test chose."""
 
     #: Names of schedules and wire names of their job types. ``None`` stands for all.
     chosen: frozenset[str] | None = None
 
     def load_due_schedules(self, query: DueQuery, *, now: datetime) -> SchedulesAnswer:
-        """Return a page of due schedules, or all chosen ones that may need a decision."""
+        """Return the schedules that a pump should examine now, among those the test has chosen."""
         if self.chosen is None:
             return super().load_due_schedules(query, now=now)
         rows = read_schedules(self, _CHOSEN, chosen=[*self.chosen], now=now) if self.chosen else ()
@@ -40,7 +40,7 @@ class HarnessStore(DatabaseStore):
                 raise ValueError(f"schedules={name!r}: no such schedule; stored schedules: {known}")
 
     def restart_later_schedules(self) -> None:
-        """Restart, at the virtual time, the schedules that were stored later than that time."""
+        """Restart the schedules created after the virtual time, so that they count from it."""
         now = self.clock()
         later = read_schedules(self, _LATER, now=now)
         update_schedules(self, [restart(replace(row, created_at=now), now=now) for row in later])

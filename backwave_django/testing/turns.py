@@ -39,7 +39,7 @@ MAX_ATTEMPTS_AT_ONCE = 10_000
 
 
 def harness_group() -> GroupSettings:
-    """Return the settings of the harness's pump: the default group's, or the first one's."""
+    """Return the worker group whose settings a ``Harness`` uses: "default", or else the first."""
     groups = get_config().groups
     return groups.get("default") or next(iter(groups.values()))
 
@@ -97,7 +97,7 @@ class Round:
         self._dead = False
 
     def run(self) -> int:
-        """Run all due jobs. Return ``attempts`` plus the number of new attempts."""
+        """Run all due jobs, and return the running total of attempts, earlier rounds included."""
         self._client.register()
         # The driver would wait until its peers have had the time to renew; here there are none.
         while self._store.expire_leases(limit=SWEEP_BATCH, now=self._clock.now()).full:

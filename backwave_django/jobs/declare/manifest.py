@@ -135,7 +135,7 @@ def _alias_changes(name: str, before: Entry, after: Entry, *, names: Set[str]) -
 def _parameter_changes(
     name: str, before: Entry, after: Entry, *, has_new_version: bool
 ) -> Iterator[Change]:
-    """Yield the added, removed and changed parameters. None breaks jobs if the version rose."""
+    """Yield the changes of parameters. A raised version makes them safe, through upcasters."""
     old, new = _by_name(before.get("parameters", ())), _by_name(after["parameters"])
     takes_any = any(text.startswith("**") for text in new.values())
     for parameter in old.keys() - new.keys():

@@ -95,7 +95,7 @@ def _is(*types: type) -> Callable[[type], bool]:
 
 
 def _has(*names: str) -> Callable[[type], bool]:
-    """Return a function that tests whether a class has all these attributes."""
+    """Return a test for whether a class has all these attributes, to avoid importing it."""
     return lambda kind: all(hasattr(kind, name) for name in names)
 
 

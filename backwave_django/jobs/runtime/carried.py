@@ -28,10 +28,7 @@ class NoEntry(ConfigurationError):
 
 
 def read_values() -> dict[str, TagValue]:
-    """Call the readers in ``BACKWAVE["CARRY"]``, and return their values as tags for a new job.
-
-    Raises ``InvalidOption`` for a value that a tag cannot hold.
-    """
+    """Return the current ``CARRY`` values as job tags. Raises ``InvalidOption`` for a bad one."""
     found: dict[str, TagValue] = {}
     for name, (read, _apply) in get_config().carry.items():
         value = import_string(read)()

@@ -23,7 +23,7 @@ class Command(DatabaseCommand):
         add_actor_arguments(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        """Resume the queue, and print that."""
+        """Resume the queue, and print a confirmation."""
         now = monitor.database_clock()
         queue = queue_from(self, options, undo=True)
         operations.resume(queue, actor=actor_from(options), now=now)

@@ -99,7 +99,7 @@ class Command(BaseCommand):
     _is_warned = False
 
     def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> CommandParser:
-        """Return a parser that keeps the help's line breaks, and explains other queues' flags."""
+        """Return a parser that keeps the help's line breaks, and explains Celery or RQ flags."""
         kwargs.setdefault("epilog", EPILOG)
         kwargs.setdefault("formatter_class", argparse.RawDescriptionHelpFormatter)
         parser = super().create_parser(prog_name, subcommand, **kwargs)
@@ -178,12 +178,12 @@ class Command(BaseCommand):
         parser.add_argument(ATTEMPT_OPTION, type=int, nargs=2, help=argparse.SUPPRESS)
 
     def execute(self, *args: Any, **options: Any) -> Any:
-        """Run the command. A child skips the warnings that its parent printed, except on reload."""
+        """Run the command. A child process skips its parent's warnings, except on reload."""
         self._is_warned = options.get("child_of") is not None and not options["reload"]
         return super().execute(*args, **options)
 
     def check(self, *args: Any, **kwargs: Any) -> None:
-        """Connect before the checks, because some query the database and would raise."""
+        """Run the system checks. Connect first, so that a database outage gives a short error."""
         if self._is_whole_process():
             limit_waits()
         # The checks raise their errors, so only their warnings are dropped.
@@ -213,7 +213,7 @@ class Command(BaseCommand):
         self._end(code)
 
     def _with_pool(self, plan: NodePlan, options: dict[str, Any]) -> NodePlan:
-        """Return the plan for a Celery project's prefork pool, and set ``options["processes"]``."""
+        """Adapt ``plan`` to Celery's prefork pool, if any, and fill in ``options["processes"]``."""
         pool = None if registry.source is None else registry.source.prefork()
         if pool is not None:
             plan = as_prefork(plan, pool)
@@ -275,7 +275,7 @@ class Command(BaseCommand):
         return self._node(plan, config)
 
     def _template(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> Template | None:
-        """Return the template that forks a prefork pool. Only on Linux is forking safe."""
+        """Prepare to fork Celery's prefork pool, or return ``None``. Only Linux forks safely."""
         if plan.prefork is None or registry.source is None or not IS_LINUX:
             return None
         from backwave_django.pumps.own_process.forkserver import prepare_for_forks  # noqa: PLC0415
@@ -317,7 +317,7 @@ class Command(BaseCommand):
         return code
 
     def _abandon_job(self, parent: ParentProcess) -> None:
-        """End this child although its main thread is still running a job."""
+        """Exit this child process now, although its main thread is still running a job."""
         parent.announce(ABANDONED, is_done=False)
         self._end(ABANDONED)
 
@@ -371,13 +371,13 @@ class Command(BaseCommand):
 
 
 def _check_for_alerts(runner: object, config: Config, stack: ExitStack) -> None:
-    """Let a supervisor check for alerts until ``stack`` ends. A node does so by itself."""
+    """In a supervisor, check for alerts until ``stack`` closes. Other runners do so themselves."""
     if config.alerts is not None and isinstance(runner, Supervisor):
         stack.enter_context(checking())
 
 
 def _serve_own_processes(descriptor: int, *, attempt: Sequence[int] | None) -> None:
-    """Run as a pump's fork server, or as the new process for one ``attempt``."""
+    """Run as the server that forks ``own_process`` attempts, or as one such ``attempt``."""
     # Windows lacks modules that these need.
     from backwave_django.pumps.own_process import child, forkserver  # noqa: PLC0415
 
@@ -454,7 +454,7 @@ def _check_memory(plan: NodePlan, *, reloads: bool) -> None:
 
 
 def _check_other_pumps(plan: NodePlan, config: Config, *, processes: int) -> None:
-    """Refuse to start where pumps would block each other. Leaves no connection open."""
+    """Refuse to start if these pumps and others would block each other. Closes the connection."""
     with _outage_as_command_error(config):
         refuse_other_pumps(plan, processes=processes, using=config.database)
     connections[config.database].close()

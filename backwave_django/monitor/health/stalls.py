@@ -168,7 +168,7 @@ def _hung_remedy(jobs: Collection[Running], group: str) -> str:
 
 
 def _keeps_being_skipped(view: ScheduleView) -> bool:
-    """Return whether a schedule has skipped several runs in a row, over more than an hour."""
+    """Return whether a schedule has skipped several runs in a row, over an unusually long time."""
     row, last = view.schedule, view.schedule.last_skipped_at
     is_active = view.standing in {ScheduleStatus.ACTIVE, ScheduleStatus.FAILING}
     if not is_active or last is None or row.skipped < IN_A_ROW:

@@ -43,7 +43,7 @@ _MAX_RUNNING: Final = 20_000
 
 
 class Running(NamedTuple):
-    """A running job. ``active_at`` and ``saved_at`` are its last signs of progress."""
+    """A running job, with its last progress report or log (``active_at``) and its last save."""
 
     job_id: UUID
     pump_id: UUID

@@ -258,7 +258,7 @@ def _explain_suspect(job: Job, clock: datetime) -> Iterator[Reason]:
 
 
 def _last_loss(job: Job) -> Outcome | None:
-    """Return the job's last attempt that was lost with its process, or ``None``."""
+    """Return the job's last lost attempt, or ``None``. A job that ran once needs no query."""
     if job.run == 1 and not job.lost:
         return None
     outcomes = Outcome.objects.using(get_config().database).filter(job_id=job.pk, kind="lapsed")
