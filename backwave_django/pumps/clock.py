@@ -28,17 +28,17 @@ class Clock(Protocol):
         """Return the monotonic time in seconds."""
 
     def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
-        """Adjust to ``database_clock``, read between ``sent_at`` and ``received_at``.
+        """Correct this clock by ``database_clock``, read between ``sent_at`` and ``received_at``.
 
-        Returns false, and changes nothing, if the two clocks differ by over a second: the caller
+        Returns false, and changes nothing, if the two clocks differ by over a second. The caller
         then measures again and calls ``adopt``.
         """
 
     def adopt(self, database_clock: datetime, *, sent_at: float, received_at: float) -> None:
-        """Follow the database's clock from now on, however far it differs."""
+        """Set this clock to ``database_clock``, however much the two differ."""
 
     def seconds_until(self, instant: datetime) -> float:
-        """Return the wait until ``instant``: zero when it is past, never over a minute."""
+        """Return the seconds to wait for ``instant``: 0 if it has passed, and at most 60."""
 
 
 class SystemClock:
@@ -58,10 +58,10 @@ class SystemClock:
         return time.monotonic() if _LINE is None else time.clock_gettime(_LINE)
 
     def observe(self, database_clock: datetime, *, sent_at: float, received_at: float) -> bool:
-        """Adjust to ``database_clock``. Return false if it is too far off to be trusted.
+        """Correct this clock by ``database_clock``. Return false if they differ by over 1 s.
 
         The database read its clock between ``sent_at`` and ``received_at``, which gives two bounds
-        for the offset. An offset within them is left alone, so that time runs evenly.
+        for this clock's offset. An offset within them is left alone, so that time runs evenly.
         """
         if not self._measured:
             self.adopt(database_clock, sent_at=sent_at, received_at=received_at)
@@ -74,11 +74,11 @@ class SystemClock:
         return True
 
     def adopt(self, database_clock: datetime, *, sent_at: float, received_at: float) -> None:
-        """Follow ``database_clock``, assuming that it was read halfway between both marks."""
+        """Set this clock to ``database_clock``, as if read halfway between the other two times."""
         self._offset = database_clock.timestamp() - (sent_at + received_at) / 2
         self._measured = True
 
     def seconds_until(self, instant: datetime) -> float:
-        """Return the wait until ``instant``: zero when it is past, never over a minute."""
+        """Return the seconds to wait for ``instant``: 0 if it has passed, and at most 60."""
         seconds = instant.timestamp() - self._offset - self.mark()
         return min(max(seconds, 0.0), LONGEST_WAIT_SECONDS)

@@ -21,7 +21,7 @@ _SIGNALS = (AttemptSignal, Cancelled, Suspended, CancelledError)
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
-    """Yield the exceptions in a group, at any depth. Any other exception is its own leaf."""
+    """Yield the exceptions in an exception group at any depth, or ``error`` if it is no group."""
     left = [error]
     while left:
         each = left.pop()
@@ -33,7 +33,10 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
 
 
 def signal_of(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
-    """Return the ``GiveUp``, ``Snooze`` or the like that decides a group, or ``None`` on errors."""
+    """Return the control exception in ``group``, such as ``Snooze``, that ends the attempt.
+
+    Returns ``None`` if the group as a whole must fail the attempt, as when it has a real error.
+    """
     found = list(leaves(group))
     if not all(isinstance(each, _SIGNALS) for each in found):
         return None

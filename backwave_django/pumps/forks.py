@@ -39,10 +39,11 @@ def _reset_sigterm() -> None:
 
 
 def end_if_forked(process: int) -> None:
-    """Exit if this is a fork of the pid ``process``. Call it after a job function returns.
+    """Exit if this process's ID is not ``process``, because a job function has forked it.
 
-    Such a fork is a copy of a worker. It would report the attempt a second time and wait for jobs
-    forever. It would also close connections that its parent still uses.
+    Call this after a job function returns. The fork is a copy of a worker. It would report the
+    attempt a second time and wait for jobs forever. It would also close connections that its parent
+    still uses.
     """
     if os.getpid() != process:
         os.write(2, b"backwave: ended a forked process that returned from its job function\n")

@@ -14,7 +14,7 @@ _PAGE_FIELD = 1
 
 
 class Identity(Struct, frozen=True, kw_only=True):
-    """The fields that identify a process in the registry of pumps.
+    """The fields that identify a process in the table of pumps.
 
     ``boot_id`` and ``pid_namespace`` are empty where the system has none. No pump is then declared
     dead by its process ID.

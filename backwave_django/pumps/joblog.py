@@ -60,7 +60,7 @@ class JobLog:
         return self._job.lease_id
 
     def add(self, record: logging.LogRecord) -> None:
-        """Keep one record as a line. Raises nothing."""
+        """Add ``record`` to the attempt's log, if ``HISTORY`` keeps details. Raises nothing."""
         if get_config().history != "detail":
             return
         try:
@@ -89,11 +89,11 @@ class JobLog:
         return is_the_jobs or not _is_library(package)
 
     def fields(self) -> Mapping[str, object]:
-        """Return the fields for structured logging of each line."""
+        """Return the job's ID, type and other fields that structured logging adds to each line."""
         return fields_of(self._job, pump=self._pump)
 
     def text(self) -> str | None:
-        """Return the lines, or ``None`` when there are none."""
+        """Return the attempt's log as one text, or ``None`` if nothing was logged."""
         if not self._lines:
             return None
         dropped_note = [f"... {self._dropped:,} more lines ..."] if self._dropped else []
@@ -153,7 +153,7 @@ class _KeepingFactory:
 
 
 def keep_log_lines() -> None:
-    """Keep the log lines of job functions with their attempts from now on, in this process."""
+    """Set up logging in this process so that each attempt stores the lines that it logs."""
     make = logging.getLogRecordFactory()
     if not isinstance(make, _KeepingFactory):
         logging.setLogRecordFactory(_KeepingFactory(make))
@@ -162,7 +162,7 @@ def keep_log_lines() -> None:
 
 @lru_cache(maxsize=1)
 def _enable_info_in_jobs() -> None:
-    """Patch ``Logger`` once so that jobs can log ``INFO``: levels cannot differ by context."""
+    """Patch ``Logger`` once, so that jobs can log ``INFO`` lines while other code cannot."""
     is_enabled, handle = logging.Logger.isEnabledFor, logging.Logger.handle
 
     def is_wanted(logger: logging.Logger, level: int) -> bool:

@@ -86,7 +86,7 @@ def as_prefork(plan: NodePlan, pool: Prefork) -> NodePlan:
 def driver_config(
     group: GroupSettings, *, pump_id: UUID, stop: StopRule, purges: bool = True
 ) -> DriverConfig:
-    """Return the config of one driver of ``group``. See ``DriverConfig`` for ``purges``."""
+    """Return the settings for one pump of ``group``. With ``purges``, it deletes old jobs."""
     return DriverConfig(
         **group.values(),
         name=group.name,
@@ -115,7 +115,7 @@ def pump_info(group: GroupSettings, identity: Identity, *, now: datetime) -> Pum
 
 
 def config_with(wire_name: str, config: DriverConfig) -> DriverConfig | None:
-    """Return ``config`` with the options of a newly imported job type, or ``None`` if unneeded.
+    """Import a job type. Return ``config`` with its options, or ``None`` if claims need none.
 
     A pump imports one of Django's tasks only when it claims its first job. This raises whatever
     that import raises.

@@ -45,9 +45,10 @@ class RetryDecision(NamedTuple):
 
 
 def decide(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None) -> RetryDecision:
-    """Return the decision for ``error``. ``job_type`` is ``None`` for an error outside the job.
+    """Return whether and when to retry ``job`` after ``error``.
 
-    ``GiveUp`` and ``RetryAfter`` from the job function override the retry rules of its type.
+    ``job_type`` is ``None`` for an error outside the job function. ``GiveUp`` and ``RetryAfter``
+    from the job function override the retry rules of its type.
     """
     if not _may_retry(error, job=job, job_type=job_type):
         return RetryDecision(final=True, gave_up=True)
@@ -87,7 +88,7 @@ def holds_of(
 
 
 def _lacks_tenant(key: str, tags: str) -> bool:
-    """Return whether a tenant's job has a limit ``key`` without any of its carried values."""
+    """Return whether the job has ``CARRY`` values, such as a tenant, but ``key`` contains none."""
     found = json.loads(tags) if CARRIED in tags and load_tenants() else {}
     values = [re.escape(str(found[name])) for name in found if name.startswith(CARRIED)]
     return bool(values) and not re.search(rf"(?<![^\W_])({'|'.join(values)})(?![^\W_])", key)
@@ -109,7 +110,7 @@ def _may_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | N
 
 
 def is_last(job: LeasedJob) -> bool:
-    """Return whether no further attempt follows if this one exceeds its timeout."""
+    """Return whether ``job`` gets no further attempt if its current attempt times out."""
     job_type = registry.declared(job.wire_name)
     retries = not job.at_most_once and (job_type is None or job_type.retries(JobTimedOut))
     return not retries or job.attempt >= Retry.decode(job.retry).max_attempts
@@ -118,7 +119,7 @@ def is_last(job: LeasedJob) -> bool:
 def _compute_delay(
     error: BaseException, *, job: LeasedJob, job_type: AnyJobType | None
 ) -> timedelta | None:
-    """Return the wait that the job type computes. If that fails, the policy decides."""
+    """Return the wait from the type's ``retry_delay``, or ``None`` to use the retry policy."""
     if job_type is None or job_type.retry_delay is None:
         return None
     try:

@@ -54,17 +54,16 @@ class Assignment(Struct, eq=False):
         )
 
     def saved(self, setbacks: Setbacks | None) -> None:
-        """Note that the job function is about to commit a checkpoint.
+        """Set the job's counts of used, lost and crashed attempts before a checkpoint commits.
 
-        Unless it is ``None``, ``setbacks`` holds the job's new counts. The pump receives them
-        before the commit. Otherwise a timeout right after the commit could dead-letter the job by
-        its old counts.
+        ``None`` leaves the counts unchanged. The pump must receive them before the commit.
+        Otherwise a timeout right after the commit could dead-letter the job by its old counts.
         """
         if setbacks is not None:
             self.recount(setbacks)
 
     def recount(self, setbacks: Setbacks) -> None:
-        """Set the job's counts of crashes and other setbacks, and report them to the pump."""
+        """Set the job's counts of used, lost and crashed attempts, and send them to the pump."""
         self.job = self.job._replace(**setbacks._asdict())
         self.tell(e.ProgressSaved(lease_id=self.job.lease_id, setbacks=setbacks))
 

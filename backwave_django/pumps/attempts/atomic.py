@@ -45,7 +45,7 @@ _IDLE_TOO_LONG, _OPEN_TOO_LONG = "25P03", "25P04"
 
 
 class _RollBack(Exception):
-    """Rolls the transaction back; ``ended`` holds how the attempt ended."""
+    """An exception that rolls an atomic job back. ``ended`` says how the attempt ended."""
 
     def __init__(self, ended: e.AttemptReported) -> None:
         super().__init__()
@@ -53,7 +53,7 @@ class _RollBack(Exception):
 
 
 class AtomicRunner(Struct, frozen=True, kw_only=True):
-    """Runs atomic job functions. Used by all workers of a pump.
+    """Runs a job function and records its success in one transaction. Workers share it.
 
     ``open_store`` returns a store on Django's connection of the calling thread. ``max_wait`` limits
     the wait for a locked lease or job.
@@ -71,9 +71,10 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         *,
         failed: Callable[[BaseException], e.AttemptReported],
     ) -> e.AttemptEnded:
-        """Run the job function and return how it ended.
+        """Call ``body`` in a transaction that commits only on success. Return how it ended.
 
-        ``body`` must not raise. ``failed`` turns an exception into a failure event.
+        ``body`` runs the job function and must not raise. ``failed`` turns an exception into a
+        failure event.
         """
         store = self.open_store()
         using, wire_name = store.executor.using, assignment.job.wire_name
@@ -125,10 +126,10 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         assignment.committing = True
 
     def _is_too_slow(self, error: StoreError, *, reporting_for: timedelta) -> bool:
-        """Return whether the job exceeded the server's transaction timeout, as a retry would.
+        """Return whether ``error`` means that the job exceeded a server's transaction timeout.
 
-        The report's own idle timeout, ``max_wait``, does not count. Only a frozen process exceeds
-        that one, which is not the job's fault.
+        A retry would exceed it too. The result is false if recording the outcome took ``max_wait``
+        or longer. Only a frozen process takes that long, which is not the job's fault.
         """
         if self.max_wait is not None and reporting_for >= self.max_wait:
             return False
@@ -154,7 +155,7 @@ class AtomicRunner(Struct, frozen=True, kw_only=True):
         return atomic.after_unanswered_commit(job.lease_id, started_at=began, recorded=recorded)
 
     def _is_recorded(self, store: DatabaseStore, job: LeasedJob) -> bool:
-        """Return whether a commit took effect although its response was lost."""
+        """Return whether the job's success was committed, or false if that cannot be read."""
         try:
             connections[store.executor.using].close()
             return self.open_store().is_recorded(job_id=job.job_id, run=job.run)
@@ -185,7 +186,7 @@ def _judge_refusal(
 
 
 def _is_closed_by_job(connection: BaseDatabaseWrapper) -> bool:
-    """Return whether code closed the connection. A broken connection does not count."""
+    """Return whether the job closed ``connection``. A broken connection does not count."""
     raw = connection.connection
     closed = getattr(raw, "closed", False) and not getattr(raw, "broken", True)
     # mysqlclient stays "open" if its connection breaks.

@@ -28,7 +28,7 @@ _MOST_TRIES: Final = 300
 
 
 class LeasedCheckpoints:
-    """The checkpoint store of one attempt."""
+    """Reads and saves the checkpoints of one running attempt, on the job's own connection."""
 
     def __init__(self, assignment: Assignment, transactions: AtomicRunner) -> None:
         self._assignment = assignment
@@ -40,7 +40,7 @@ class LeasedCheckpoints:
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        """Open a durable transaction. Raises ``InsideTransaction`` inside another one."""
+        """Run the block in a transaction. Raises ``InsideTransaction`` if one is already open."""
         self.refuse_transaction()
         executor, wire_name = self._store.executor, self._assignment.job.wire_name
         try:
@@ -78,7 +78,7 @@ class LeasedCheckpoints:
                 )
 
     def reconnect(self, error: Exception, *, tries: int) -> bool:
-        """Drop a connection that has failed, and pause. Return whether to try again."""
+        """If ``error`` is an outage, close the connection and pause. Return whether to retry."""
         wrapper = connections[self._store.executor.using]
         may_pass = isinstance(error, StoreUnavailable) or is_outage(error)
         if not may_pass or wrapper.in_atomic_block or tries > _MOST_TRIES:
@@ -90,7 +90,7 @@ class LeasedCheckpoints:
         return tries == 1 or not self._assignment.signals.wait(min(0.1 * tries, 1.0))
 
     def read(self, names: Sequence[str] | None = None) -> Sequence[SavedValue]:
-        """Return the checkpoints in ``names``, or else all without their values. Oldest first."""
+        """Return the named checkpoints, oldest first. ``None`` lists all, but without values."""
         return self._store.read_checkpoints(job_id=self._assignment.job.job_id, names=names)
 
     def now(self) -> datetime:
@@ -98,11 +98,11 @@ class LeasedCheckpoints:
         return self._clock.now()
 
     def await_jobs(self, gathered: Sequence[UUID]) -> None:
-        """Let this job wait for exactly these jobs, in the open transaction."""
+        """Make the running job wait for exactly the ``gathered`` jobs, in the open transaction."""
         self._store.await_jobs(self._assignment.job.job_id, gathered)
 
     def save(self, checkpoint: Checkpoint, *, setbacks: Setbacks | None) -> bool:
-        """Save a value if the job holds its lease. Return false if it must not be committed."""
+        """Save ``checkpoint`` if the job holds its lease. If false, the caller must roll back."""
         saved = self._store.save_checkpoint(
             checkpoint,
             lease_id=self._assignment.job.lease_id,
@@ -116,7 +116,7 @@ class LeasedCheckpoints:
         return saved
 
     def save_late(self, checkpoints: Sequence[Checkpoint]) -> bool:
-        """Save new values after the lease has ended. Return false if another attempt has begun."""
+        """Save checkpoints after the lease has ended. Return false if a newer attempt has begun."""
         job = self._assignment.job
         return self._store.save_late(job.job_id, checkpoints, run=job.run, now=self._clock.now())
 

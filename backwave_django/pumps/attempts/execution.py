@@ -38,7 +38,7 @@ _invocation: ContextVar[Handler] = ContextVar("backwave_invocation")
 
 
 class Execution(Struct, kw_only=True, eq=False):
-    """The call of one job function, inside the middleware ``handler``. No method raises."""
+    """One call of a job function through its middleware (``handler``). No method raises."""
 
     assignment: Assignment
     job_type: AnyJobType
@@ -63,7 +63,7 @@ class Execution(Struct, kw_only=True, eq=False):
         return self._on_return()
 
     async def arun(self) -> e.AttemptReported:
-        """Run an async job function, like ``run`` followed by ``notify_success``.
+        """Run an async job function, tell its listener of a success, and return how it ended.
 
         Listeners, and other code that may use the database, are called on a thread.
         """
@@ -81,7 +81,7 @@ class Execution(Struct, kw_only=True, eq=False):
         return await sync_to_async(self._finish_and_notify)()
 
     def _keep(self, value: object) -> None:
-        """Keep the function's return value. Raises if it caught an exception that ends it."""
+        """Store the job's return value. Raises if a step had already ended the attempt."""
         if self.context.begun_steps is not None:
             self.context.begun_steps.after_return()
         self._value = value

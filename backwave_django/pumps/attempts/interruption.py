@@ -60,7 +60,7 @@ class Interruption:
         self._cancels = 0
 
     def run(self, call: Callable[[], T]) -> T:
-        """Return the result of ``call``. Raises ``error`` in it after the timeout."""
+        """Return ``call()``. An interruption raises ``self.error`` inside the call."""
         exception_set = threading.Lock()
         exception_set.acquire()
         self._signals.interrupt = self._interrupt_thread
@@ -76,10 +76,10 @@ class Interruption:
                     continue
 
     async def arun(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Await ``call()`` and return its result. An interruption cancels the task.
+        """Await ``call()`` and return its result. A stop request or a timeout cancels the task.
 
-        The loop's own thread cancels it, so the task is suspended meanwhile. The task is inside the
-        job function as long as ``_task`` is set.
+        The event loop's own thread cancels the task, so the task is suspended at that moment.
+        ``_task`` is set only while the task is inside the job function.
         """
         task = self._task = asyncio.current_task()
         assert task is not None, "a coroutine runs in a task"
@@ -143,9 +143,10 @@ class Interruption:
 
 
 def interrupt_system_calls() -> None:
-    """Let a timeout stop a job that blocks the main thread in a system call, such as a sleep.
+    """Let an ``Interruption`` stop a job that blocks the main thread, as in a sleep or a read.
 
-    Call this on the main thread. A signal then wakes that thread, which raises the job's exception.
+    This covers timeouts, and also Celery's ``revoke(terminate=True)``. Call it on the main thread.
+    A signal then wakes that thread, which raises the interruption's exception in the job.
     """
     signal.signal(signal.SIGURG, lambda *_: None)
     _woken_by_signal.add(threading.get_ident())

@@ -45,7 +45,7 @@ _turn: Final = threading.Lock()
 
 
 def missing_limits(wire_name: str, limit_key: str | None) -> list[Limit]:
-    """Return the limits of a job type that have no key in a job's stored ``limit_key``."""
+    """Return the job type's limits for which a job's stored ``limit_key`` has no key yet."""
     limits = _limits_of(wire_name)
     present = keys_by_limit(limits, limit_key)
     return [limit for limit in limits if limit.key not in present]
@@ -57,7 +57,7 @@ def _limits_of(wire_name: str) -> tuple[Limit, ...]:
 
 
 def refile(assignment: Assignment, clock: Clock) -> bool:
-    """Store the limit keys that a claimed job lacks. Return false if it lacks none."""
+    """Store the limit keys that a claimed job lacks. Return whether it lacked any."""
     job, config = assignment.job, assignment.config
     timeout = None if config is None else config.timeout_of(job)
     seconds = _MAX_SECONDS
@@ -113,7 +113,7 @@ def _refile_behind(store: Session, job: LeasedJob, clock: Clock, *, until: float
 
 
 def _key_of(job: LeasedJob | StoredCall, stored: str | None) -> str | None:
-    """Return a job's new limit key, or ``None`` if it keeps the ``stored`` one."""
+    """Return the job's ``stored`` limit key plus its missing keys, or ``None`` if it lacks none."""
     missing = missing_limits(job.wire_name, stored)
     return _joined(job.wire_name, stored, {limit.key: _one_key(job, limit) for limit in missing})
 

@@ -88,7 +88,7 @@ class AttemptRunner:
         self._async_handler = apply_middleware(middleware, is_async=True) if may_loop else None
 
     def warm(self) -> None:
-        """Prepare the calling thread for the attempts that it will run."""
+        """Set up the calling worker thread's connections and caches before its first attempt."""
         self._scopes.warm()
 
     def run(self, assignment: Assignment) -> e.AttemptEnded:
@@ -114,7 +114,11 @@ class AttemptRunner:
         return event
 
     def _load_job_type(self, assignment: Assignment) -> e.AttemptEnded | None:
-        """Import the job's type. If it has options that affect the claim, release the job."""
+        """Import the job's type. Return ``None`` to run the job, or an event that ends the attempt.
+
+        The attempt fails if the import raises. The job is released if its type has options that the
+        pump must know when it claims.
+        """
         job, known = assignment.job, assignment.config
         assert known is not None, "see has_unknown_type"
         started_at = self._clock.now()
@@ -131,20 +135,19 @@ class AttemptRunner:
         return e.AttemptReleased(lease_id=job.lease_id, started_at=started_at, config=config)
 
     def _take_back(self, assignment: Assignment) -> e.AttemptReleased:
-        """Return the event that releases a job which was claimed without its limit key."""
         return e.AttemptReleased(
             lease_id=assignment.job.lease_id, started_at=self._clock.now(), config=assignment.config
         )
 
     def runs_on_loop(self, job: LeasedJob) -> bool:
-        """Return whether attempts of this job type run on the event loop, by ``arun``."""
+        """Return whether ``job`` runs on the event loop instead of on a worker thread."""
         if self._new_sync_calls is None:
             return False
         job_type = registry.declared(job.wire_name)
         return job_type is not None and job_type.is_async
 
     async def arun(self, assignment: Assignment) -> e.AttemptEnded:
-        """Like ``run``, but in a task of the event loop."""
+        """Run the attempt on the event loop, notify the observers, and return how it ended."""
         job = assignment.job
         if job.wire_name in registry.limited and missing_limits(job.wire_name, job.limit_key):
             assert self._new_sync_calls is not None, "see runs_on_loop()"
@@ -192,7 +195,7 @@ class AttemptRunner:
     def _run_in_own_process(
         self, assignment: Assignment, began: Callable[[], object]
     ) -> e.AttemptEnded | None:
-        """Run the attempt in its own process. Return ``None`` if it must run here instead."""
+        """Run the attempt in a new process. Return how it ended, or ``None`` to run it here."""
         event, signals = None, assignment.signals
         assignment.began_at = self._clock.now()
         if self._own_process and not (signals.stopping or signals.cancel_reason):
@@ -241,7 +244,7 @@ class AttemptRunner:
     def _fail_broken_scope(
         self, job: LeasedJob, error: BaseException, *, started_at: datetime
     ) -> e.AttemptFailed:
-        """Return a failure for an exception that no other code turned into an outcome."""
+        """Log an ``error`` from an attempt's setup or cleanup, and return the failure event."""
         try:
             text = "job %s: could not set up or clean up its attempt"
             logger.error(text, job.job_id, exc_info=error, extra=self.activity.fields(job))
@@ -253,7 +256,7 @@ class AttemptRunner:
     def _run_carrying(
         self, assignment: Assignment, services: Services, *, started_at: datetime
     ) -> e.AttemptEnded:
-        """Run an attempt with its job's ``CARRY`` values applied. Fail it if they cannot be."""
+        """Set the job's ``CARRY`` values, such as its tenant, and run the attempt."""
         with ExitStack() as stack:
             try:
                 stack.enter_context(applied(assignment.job.tags))
@@ -274,7 +277,7 @@ class AttemptRunner:
             return await self._arun_in_scope(assignment, services, started_at=started_at)
 
     def _refuse(self, job: LeasedJob, error: Exception, *, started_at: datetime) -> e.AttemptEnded:
-        """Return the event for a job whose carried values cannot be applied."""
+        """Return the event for a job whose ``CARRY`` values, such as its tenant, cannot be set."""
         if not isinstance(error, NoEntry):
             return self._fail(job, error, started_at=started_at)
         return e.AttemptUnroutable(  # Another pump may have the entry.
@@ -321,7 +324,7 @@ class AttemptRunner:
         *,
         started_at: datetime,
     ) -> Execution | e.AttemptReported:
-        """Return the job's ``Execution``, or the event of an attempt that cannot start."""
+        """Return the job function's call, ready to run, or an end event if it cannot start."""
         job = assignment.job
         for observer in self._observers:
             observer.began(job)
@@ -407,7 +410,7 @@ class AttemptRunner:
 def _make_unroutable_event(
     job: LeasedJob, refused: CannotRun, *, started_at: datetime
 ) -> e.AttemptUnroutable | e.AttemptUndecodable:
-    """Return the event for a job whose type, version or payload this process cannot handle."""
+    """Return the event for a job whose type, version or payload this process cannot read."""
     reason, failure = refused.reason, describe(refused.error)
     if reason is None:
         return e.AttemptUndecodable(lease_id=job.lease_id, started_at=started_at, failure=failure)

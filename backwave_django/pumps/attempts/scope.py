@@ -36,14 +36,14 @@ logger = SafeLogger("backwave.job")
 
 
 class Services:
-    """The service container of one attempt, created at first use."""
+    """The ``svcs`` container with one attempt's injected services, created at first use."""
 
     def __init__(self, new_container: Callable[[], svcs.Container]) -> None:
         self._new_container = new_container
         self._container: svcs.Container | None = None
 
     def __call__(self) -> svcs.Container:
-        """Return the container."""
+        """Return the attempt's service container, and create it on the first call."""
         if self._container is None:
             self._container = self._new_container()
         return self._container
@@ -59,7 +59,7 @@ class Services:
             logger.exception("could not close a service")
 
     async def aclose(self) -> None:
-        """``close`` for attempts on the event loop."""
+        """Close all services of an async attempt in reverse order. Errors are only logged."""
         if self._container is None:
             return
         try:
@@ -69,10 +69,10 @@ class Services:
 
 
 class Scopes:
-    """Opens a scope per attempt. Used by all workers of a pump.
+    """Gives each attempt its own context variables, services and database connections.
 
-    ``new_container`` is called in attempts that use services. Without ``connections``, attempts
-    leave the database connections alone, as a harness needs.
+    All workers of a pump share this object. ``new_container`` is called in attempts that use
+    services. Without ``connections``, attempts leave the database connections alone, as tests need.
     """
 
     def __init__(
@@ -85,9 +85,10 @@ class Scopes:
         self._closes_caches = True
 
     def warm(self) -> None:
-        """Prepare the calling thread. Each attempt starts from a copy of its context.
+        """Prepare the calling thread's connections and cache clients for the attempts it runs.
 
-        Cache clients live in context variables; without this each attempt would build its own.
+        Each attempt starts from a copy of the thread's context variables, which hold the cache
+        clients. Without this, each attempt would build its own.
         """
         if self._connections is not None:
             self._connections.serve()
@@ -99,9 +100,9 @@ class Scopes:
         self._closes_caches = _are_caches_open()
 
     def run(self, call: Callable[[Services], T]) -> T:
-        """Call ``call`` inside a new scope, close the scope, and return the result.
+        """Return the result of ``call``, run with its own context variables and services.
 
-        An exception from ``call`` reaches the caller after the scope is closed.
+        The services and database connections are closed when ``call`` returns or raises.
         """
         if "sentry_sdk" not in sys.modules:
             return copy_context().run(self._inside, call)
@@ -111,10 +112,10 @@ class Scopes:
     async def arun(
         self, call: Callable[[Services], Awaitable[T]], sync_calls: SyncCallExecutor
     ) -> T:
-        """Like ``run``, for an attempt on the event loop, which already has its own context.
+        """Await ``call`` with its own services, close them, and return the result.
 
-        ``sync_calls`` runs the attempt's synchronous calls. Tasks that the job function leaves
-        behind end with it.
+        ``sync_calls`` runs the attempt's synchronous calls. Any asyncio tasks that the job function
+        leaves behind are cancelled.
         """
         await sync_calls.serve_task()
         services = Services(self._new_container)

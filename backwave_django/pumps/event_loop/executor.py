@@ -36,14 +36,14 @@ _WARNING_INTERVAL_SECONDS: Final = 60.0
 
 
 class _Threads(Protocol):
-    """The methods of ``SyncCallThreads`` that a harness replaces, to use the test's thread."""
+    """The methods of ``SyncCallThreads`` that tests replace, to stay on the test's thread."""
 
     def ask(self, sync_calls: SyncCallExecutor) -> None: ...
     def replace(self, sync_calls: SyncCallExecutor) -> None: ...
 
 
 class _Connections(Protocol):
-    """The methods of ``AsyncAttemptConnections`` that a harness replaces, to use its own."""
+    """The methods of ``AsyncAttemptConnections`` that tests replace, to keep their connection."""
 
     def arrive(self) -> None: ...
     def leave(self) -> bool: ...
@@ -67,14 +67,14 @@ class SyncCallThreads:
         self._warned_at = -_WARNING_INTERVAL_SECONDS
 
     def ask(self, sync_calls: SyncCallExecutor) -> None:
-        """Schedule the next call of an attempt on a thread."""
+        """Queue an async attempt, so that a thread runs its next synchronous call."""
         with self._changed:
             self._waiting.append((time.perf_counter(), sync_calls))
             self._serve()
             self._warn_if_slow(self._waiting[0][0])
 
     def replace(self, sync_calls: SyncCallExecutor) -> None:
-        """Replace the thread on which a call of this attempt is stuck."""
+        """Let a new thread take the place of the one on which a call of ``sync_calls`` is stuck."""
         with self._changed:
             if sync_calls.has_thread and not sync_calls.is_replaced:
                 sync_calls.is_replaced = True
@@ -139,7 +139,7 @@ class SyncCallThreads:
 
 
 class SyncCallExecutor(Executor):
-    """The synchronous calls of one attempt, made one after the other.
+    """Runs the ``sync_to_async`` calls of one async attempt in order, on borrowed threads.
 
     The attempt keeps its thread while a transaction or a cursor is open.
     """
@@ -187,11 +187,11 @@ class SyncCallExecutor(Executor):
         return future
 
     def replace(self) -> None:
-        """Give up the thread on which a call is stuck."""
+        """Let a new thread take the place of the one on which this attempt's call is stuck."""
         self._threads.replace(self)
 
     def run(self) -> None:
-        """Run one call on this thread, and more while a transaction or cursor is open."""
+        """Run the next queued call here, and more while a transaction or cursor is open."""
         self._connections.arrive()
         while True:
             _make(*self._calls.get(), process=self._process)
@@ -199,7 +199,7 @@ class SyncCallExecutor(Executor):
                 return
 
     def has_more(self) -> bool:
-        """Return whether another call is waiting. If not, the next call asks for a thread again."""
+        """Return whether a call is queued. If none is, the next ``submit`` requests a thread."""
         with self._lock:
             self._is_served = not self._calls.empty()
             return self._is_served

@@ -55,7 +55,7 @@ class EventLoop:
     def begin(
         self, attempts: _Attempts, *, failed: Callable[[BaseException], object] | None = None
     ) -> None:
-        """Run each attempt in a task. Safe to call from any thread.
+        """Start each attempt as a task on the event loop. Safe to call from any thread.
 
         ``failed`` gets the error if a task cannot start, raises, or is cancelled before it starts.
         """
@@ -173,7 +173,7 @@ class EventLoops:
             loop.warn_if_blocked()
 
     def close(self) -> None:
-        """Close all loops. No attempt whose result still counts may be running."""
+        """Close all event loops. Call it only when no running attempt's result is still needed."""
         for loop in self._loops:
             loop.close()
 
@@ -182,7 +182,7 @@ class _DefaultExecutor(ThreadPoolExecutor):
     """Threads for calls that belong to no attempt. They keep no database connections."""
 
     def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Make a call on a thread."""
+        """Run ``call`` on a thread, and then close that thread's database connections."""
 
         def closing() -> T:
             try:
@@ -194,7 +194,6 @@ class _DefaultExecutor(ThreadPoolExecutor):
 
 
 def _raise(error: BaseException) -> None:
-    """Raise ``error``, so that the event loop logs it."""
     raise error
 
 

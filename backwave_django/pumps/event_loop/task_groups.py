@@ -33,7 +33,7 @@ class AttemptTasks:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def context(self) -> Context:
-        """Return an empty context whose new tasks belong to this attempt."""
+        """Return an empty ``Context`` whose new asyncio tasks belong to this attempt."""
         context = Context()
         context.run(_attempt_tasks.set, self)
         return context
@@ -54,7 +54,7 @@ class AttemptTasks:
         logger.log(level, text, job.job_id, job.wire_name, *values, extra=fields)
 
     async def end(self) -> None:
-        """Cancel all tasks but the calling one, and wait for them a moment."""
+        """Cancel the attempt's asyncio tasks, except the caller, and wait up to 2 s for them."""
         strays = self._tasks - {asyncio.current_task()}
         if not strays:
             return
@@ -116,7 +116,7 @@ def make_task(
 
 
 def _is_started_by_library(job: LeasedJob) -> bool:
-    """Return whether asyncio's caller is an installed library, other than the job's package."""
+    """Return whether an installed library, not the job's package, is creating an asyncio task."""
     frame = sys._getframe(2)  # noqa: SLF001 - documented
     while frame.f_back is not None and _package_of(frame.f_globals.get("__name__")) == "asyncio":
         frame = frame.f_back

@@ -47,7 +47,10 @@ _FAST_KEEPALIVES: Final = {
 
 
 class PostgresListener:
-    """One LISTEN connection: never in a transaction, never pooled, never shared with jobs."""
+    """Receives wake-up notifications on a ``LISTEN`` connection that nothing else uses.
+
+    The connection is never in a transaction, and never pooled.
+    """
 
     def __init__(
         self,
@@ -71,16 +74,16 @@ class PostgresListener:
         self._waking, self._wake = socket.socketpair()
 
     def close(self) -> None:
-        """Make ``run`` return immediately."""
+        """Stop listening, so that ``run`` returns immediately."""
         self._closed.set()
         with suppress(OSError):  # it has returned before
             self._wake.send(b".")
 
     def run(self, tell: Callable[[Hint], None]) -> None:
-        """Listen until closed. Reconnect with exponential backoff if the connection is lost.
+        """Call ``tell`` with each wake-up notification, until ``close`` is called.
 
-        Notifications are lost while it is not connected, so each new connection makes all pumps
-        poll.
+        A lost connection is reopened with exponential backoff. Notifications are lost meanwhile, so
+        each new connection makes all pumps poll.
         """
         backoff, lost = FIRST_BACKOFF_SECONDS, False
         try:
@@ -160,7 +163,7 @@ class PostgresListener:
         return connection
 
     def _send_probe(self) -> bool:
-        """Send this process a test notification by the usual route. Return whether it was sent."""
+        """Send a test ``NOTIFY`` the way that enqueues do. Return whether it could be sent."""
         try:
             with _connect(self._using, purpose="probe") as connection:
                 connection.execute("SELECT pg_notify(%s, %s)", [CHANNEL, probe(new_id().hex)])
@@ -183,7 +186,7 @@ class FileWatch:
         return cls(name) if name.is_file() else None
 
     def close(self) -> None:
-        """Make ``run`` return immediately."""
+        """Stop watching the file, so that ``run`` returns immediately."""
         self._closed.set()
 
     def run(self, tell: Callable[[Hint], None]) -> None:

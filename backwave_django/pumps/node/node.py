@@ -60,11 +60,10 @@ _JOIN_SECONDS: Final = 5.0
 
 
 class Node:
-    """The pumps of one process. Call ``run`` once, on the main thread to handle signals.
+    """The pumps of one process. Call ``run`` once, on the main thread so that it gets signals.
 
     Without ``own_processes``, all attempts run in this process. ``manager`` receives the status
-    reports instead of systemd. With ``main_thread``, the plan has one slot, and its jobs run on the
-    main thread.
+    reports instead of systemd. With ``main_thread``, one job runs at a time, on the main thread.
     """
 
     def __init__(
@@ -149,7 +148,7 @@ class Node:
             self._report_status()
 
     def _wait_for_an_end(self, left: set[Pump]) -> None:
-        """Take a pump out of ``left`` if one ends within a second."""
+        """Wait up to a second for a pump to end, and remove that pump from ``left``."""
         try:
             pump = self._ended_pumps.get(timeout=_LOOK_SECONDS)
         except Empty:
@@ -172,7 +171,7 @@ class Node:
 
     @property
     def is_done(self) -> bool:
-        """Whether the pumps ended by their stop rule, so this process needs no replacement."""
+        """Whether the pumps ended as planned, as by ``--drain``, and need no new process."""
         # A replacement would count from zero, so the command might never end.
         has_count = self._plan.stop.max_jobs is not None
         return not self._shutdown.asked and (has_count or not self._is_retiring)
@@ -184,18 +183,18 @@ class Node:
             pump.finish(when_idle=True)
 
     def retire(self) -> None:
-        """Start no more jobs, and end after the running ones, however long they take."""
+        """Start no more jobs, and end the process after the running ones, without a timeout."""
         self._is_retiring = True
         for pump in self.pumps:
             pump.vitals.draining = True
             pump.finish(when_idle=False)
 
     def pids(self) -> tuple[int, ...]:
-        """Return the id of this process."""
+        """Return a tuple with only this process's ID."""
         return (self._identity.pid,)
 
     def _on_pump_ended(self, pump: Pump) -> None:
-        """Plan the restart of a pump that halted, or shut down if pumps halt too often."""
+        """Plan the restart of a pump that an error stopped, or shut down after too many errors."""
         if self._shutdown.asked or self._is_retiring:
             return
         if pump.ending is not None and not pump.ending.problem:
@@ -249,7 +248,7 @@ class Node:
         return started
 
     def _report_status(self) -> None:
-        """Report to the service manager and the health file, and log counts of skipped lines."""
+        """Report health to systemd and the health file, and log how many log lines were skipped."""
         self._manager.alive()
         if self._shutdown.asked:
             self._manager.stopping()

@@ -12,10 +12,10 @@ class Restarts:
         self._ends: deque[float] = deque()
 
     def wait_after(self, *, at: float) -> float | None:
-        """Record a failure. Return the seconds to wait, or ``None`` if there were too many.
+        """Record a failure. Return the seconds until the restart, or ``None`` after too many.
 
-        The first restart is immediate. Later ones wait 1, 2, 4, ... seconds, because faults tend to
-        last a while.
+        The first restart is immediate. Later ones wait 1, 2, 4, ... seconds, because problems tend
+        to last a while.
         """
         self._ends.append(at)
         while self._ends[0] < at - self._window:

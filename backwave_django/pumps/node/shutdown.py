@@ -89,11 +89,10 @@ def code_of(signum: int) -> int:
 
 
 class StopSignals:
-    """A context manager that catches the signals that end a process.
+    """A context manager that calls ``first`` on SIGINT or SIGTERM, and ``again`` on later ones.
 
-    ``first`` and ``again`` receive the signal's number. They can interrupt the main thread at any
-    point, so they may only put something into a queue. Outside the main thread, no signal is
-    caught.
+    Both receive the signal's number. They can interrupt the main thread at any point, so they may
+    only put something into a queue. Outside the main thread, no signal is caught.
 
     On exit, the previous handlers are restored. With ``ends_process``, the signals are ignored
     instead: the interpreter takes a while to exit, and a signal would change the chosen exit code.
@@ -126,7 +125,7 @@ class StopSignals:
             signal.signal(signum, handler)
 
     def ignore(self) -> None:
-        """Ignore further signals, because nothing is left to stop."""
+        """Ignore SIGINT and SIGTERM from now on, because nothing is left to stop."""
         for signum in self._before:
             # Not a Python handler, because the interpreter removes those before it exits.
             signal.signal(signum, signal.SIG_IGN)

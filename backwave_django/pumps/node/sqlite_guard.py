@@ -15,9 +15,9 @@ from backwave_django.store.backends import database_of
 
 
 def refuse_other_pumps(plan: NodePlan, *, processes: int, using: str) -> None:
-    """Raise ``ConfigurationError`` where an atomic job function would hold up other pumps.
+    """Raise ``ConfigurationError`` if several pumps would share SQLite and a job type is atomic.
 
-    This checks both the pumps that are about to start and those already running.
+    An atomic job would block the other pumps. This counts starting pumps and running ones.
     """
     atomic = [job_type.wire_name for job_type in registry.all() if job_type.atomic]
     if not atomic or not database_of(using).has_one_writer:

@@ -39,7 +39,7 @@ class ServiceManager:
         self._send_once("STOPPING=1")
 
     def alive(self) -> None:
-        """Reset the watchdog. Call it every second."""
+        """Reset systemd's watchdog timer. Call it every second."""
         self._notify("WATCHDOG=1")
 
     def _send_once(self, state: str) -> None:

@@ -60,7 +60,7 @@ def load_project() -> None:
 
 
 def run_and_exit(job_socket: socket.socket, *, trace: int) -> NoReturn:
-    """Get a job from the pump, run one attempt, and exit. A crash writes to ``trace``."""
+    """Run one attempt for the pump, and exit. A crash writes its traceback to file ``trace``."""
     try:
         if IS_LINUX:
             _die_with_parent()
@@ -125,7 +125,7 @@ def _run(channel: Channel, request: dict[str, Any], *later_messages: dict[str, A
 
 
 class _PumpRelay:
-    """A thread that relays the pump's signals to an attempt, and its progress to the pump."""
+    """A thread in a job's own process that receives stop requests and sends progress."""
 
     def __init__(self, channel: Channel, assignment: Assignment, progress: ProgressBoard) -> None:
         self._line = channel
@@ -144,7 +144,7 @@ class _PumpRelay:
         self._thread.join()
 
     def apply(self, *messages: dict[str, Any]) -> None:
-        """Pass the pump's messages on to the job function."""
+        """Apply the pump's messages to the attempt: lease renewals, shutdown and cancellation."""
         for message in messages:
             if "lease" in message:
                 until, self._assignment.void = message["lease"]

@@ -76,7 +76,7 @@ _NO_PROCESS: Final = Failure(
 
 
 def open_own_processes(*, by_command_line: bool) -> OwnProcesses | None:
-    """Return an ``OwnProcesses``, or ``None`` if all attempts must run in this process.
+    """Return the runner for jobs that need their own process, or ``None`` if it cannot work.
 
     ``by_command_line`` means that this process was started by ``runpumps``.
     """
@@ -91,7 +91,7 @@ def open_own_processes(*, by_command_line: bool) -> OwnProcesses | None:
 
 
 def database_addresses() -> dict[str, str]:
-    """Return the address of each alias. A job's process must agree with its pump on this."""
+    """Return ``host:port/name`` by database alias, to check that two processes agree."""
     return {
         alias: "{HOST}:{PORT}/{NAME}".format_map(connections.settings[alias])
         for alias in settings.DATABASES
@@ -99,13 +99,13 @@ def database_addresses() -> dict[str, str]:
 
 
 def kill_group(pid: int) -> None:
-    """End the programs that the process of an attempt has started."""
+    """Kill the process group of a job's process ``pid``, with the programs that it started."""
     with suppress(ProcessLookupError, PermissionError):
         os.killpg(pid, signal.SIGKILL)
 
 
 class OwnProcesses:
-    """Runs attempts in a separate process each. All workers of a node share it."""
+    """Runs each attempt in a new process. All workers of the calling process share it."""
 
     def __init__(self, *, by_command_line: bool) -> None:
         self._by_command_line = by_command_line
@@ -121,7 +121,7 @@ class OwnProcesses:
     def run(
         self, assignment: Assignment, *, clock: Clock, progress: ProgressBoard
     ) -> e.AttemptEnded | None:
-        """Run an attempt in a process of its own. Return ``None`` to run it in this one instead."""
+        """Run an attempt in a new process. Return how it ended, or ``None`` to run it here."""
         job, signals = assignment.job, assignment.signals
         event = self._run(assignment, clock=clock, progress=progress)
         job_type = registry.declared(job.wire_name)
@@ -176,7 +176,7 @@ class OwnProcesses:
             return child.get_event(clock=clock, trace=trace)
 
     def close(self) -> None:
-        """End the fork server, and with it all running children."""
+        """End the helper process that forks the jobs' processes, and kill those processes."""
         with self._lock:
             if self._requests is not None:
                 self._requests.close()
@@ -188,7 +188,7 @@ class OwnProcesses:
                         threading.Thread(target=self._server.wait, daemon=True).start()
 
     def _wait_for_process_slot(self, assignment: Assignment, stack: ExitStack) -> bool:
-        """Wait if too many async jobs have a process already. Return false on a stop request."""
+        """Wait while too many async jobs have a process. Return false if the job must stop."""
         job_type, signals = registry.declared(assignment.job.wire_name), assignment.signals
         if job_type is None or job_type.own_process or not job_type.is_async:
             return True
@@ -199,7 +199,7 @@ class OwnProcesses:
         return not (signals.stopping or signals.cancel_reason)
 
     def _ask(self, job_socket: socket.socket, control: socket.socket, trace: IO[bytes]) -> bool:
-        """Ask the fork server for a child that gets these files. Start the server if necessary."""
+        """Request a new process that gets these files. Return whether the request was sent."""
         files = [job_socket.fileno(), control.fileno(), trace.fileno()]
         with self._lock:
             for _ in range(2):  # the fork server may have died since the last time
@@ -248,7 +248,7 @@ def _read_command(*, by_command_line: bool) -> _Command:
 
 
 class _Child:
-    """One attempt in its process, watched by the worker that would have run it."""
+    """The pump's handle on the process that runs one attempt. A worker thread watches it."""
 
     def __init__(
         self,
@@ -300,7 +300,7 @@ class _Child:
         return True
 
     def watch(self, *, timeout: timedelta | None) -> None:
-        """Wait for the end of the child."""
+        """Wait until the job's process ends, and relay its messages and stop requests meanwhile."""
         with selectors.DefaultSelector() as selector:
             selector.register(self._job_channel, selectors.EVENT_READ)
             selector.register(self._control, selectors.EVENT_READ)
@@ -355,7 +355,7 @@ class _Child:
         return timeout is not None and used + _MARGIN_SECONDS >= timeout.total_seconds()
 
     def _is_alive(self) -> bool:
-        """Read the fork server's messages, and return whether the child is still running."""
+        """Return whether the job's process still runs, and store its exit code if it has ended."""
         for message in self._control.receive():
             self._code = int(message["ended"])
             return False

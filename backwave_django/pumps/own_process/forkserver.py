@@ -46,7 +46,7 @@ _FORK_SAFE_PREFIX: Final = "Otel"
 
 
 def serve(descriptor: int) -> None:
-    """Start children on requests from the socket ``descriptor``, until the pumps close it."""
+    """Start a job's process for each request on socket ``descriptor``, until it is closed."""
     os.set_inheritable(descriptor, False)  # noqa: FBT003 - the standard library's
     load_project()
     prepare_for_forks()
@@ -134,7 +134,7 @@ class _ForkServer:
                 key.data()
 
     def _on_request(self) -> None:
-        """Fork a child that gets the files which came with the request."""
+        """Start a job's process for the next request, or kill all of them if the pump is gone."""
         message, files, _, _ = socket.recv_fds(self._requests, 1, _FILES)
         if not message:
             for pid in self._children:
@@ -186,7 +186,7 @@ class _ForkServer:
             os._exit(1)
 
     def _on_control(self, pid: int) -> None:
-        """Abort or kill a child as its pump requests. A closed socket also means kill."""
+        """Abort or kill process ``pid`` as its pump requests. A closed socket also kills it."""
         control, request = self._children.get(pid), b""
         if control is None:
             return  # it has ended at the same moment, and was reaped first

@@ -64,7 +64,7 @@ class Channel:
         return True
 
     def try_send(self, **message: object) -> None:
-        """Like ``send``, but drop the message if the buffer is full, so as never to block."""
+        """Send one message without blocking, or drop it if the socket's buffer is full."""
         with suppress(OSError), _Selector() as selector:
             selector.register(self._end, selectors.EVENT_WRITE)
             if selector.select(0):
@@ -87,17 +87,17 @@ class Channel:
 
 
 def read_job(found: Mapping[str, Any]) -> LeasedJob:
-    """Return the job whose fields a message holds."""
+    """Return the claimed job from the JSON fields that a pump has sent to the job's process."""
     return LeasedJob(**_read(found))
 
 
 def event_fields(event: e.AttemptEnded) -> dict[str, object]:
-    """Return the end of an attempt as the fields of a message."""
+    """Return the event that ended an attempt as a dict, to send it to the pump as JSON."""
     return {"kind": type(event).__name__, **structs.asdict(event)}
 
 
 def read_event(found: Mapping[str, Any]) -> e.AttemptEnded | None:
-    """Return the event in fields from ``event_fields``, or ``None`` if they are invalid."""
+    """Return the event that ``event_fields`` encoded as ``found``, or ``None`` if invalid."""
     try:
         values = dict(found)
         event: e.AttemptEnded = _ENDS[values.pop("kind")](**_read(values))

@@ -34,7 +34,7 @@ logger = SafeLogger("backwave.pump")
 
 
 def dead_pumps(*, using: str, gone: Callable[[int], bool] = is_gone) -> tuple[UUID, ...]:
-    """Return this host's pumps that never stopped, and for whose pid ``gone`` returns true."""
+    """Return the IDs of this host's pumps that recorded no stop, although ``gone(pid)`` is true."""
     return tuple(pump.id for pump in _pumps_here(using) if gone(pump.pid))
 
 
@@ -51,7 +51,7 @@ def _pumps_here(using: str) -> tuple[HostPump, ...]:
 
 
 def has_lost_jobs(*, using: str, dead: Collection[UUID]) -> bool:
-    """Return whether any jobs need recovery, other than those of the ``dead`` pumps."""
+    """Return whether a running job has an expired lease or none, ignoring ``dead`` pumps' jobs."""
     seen = find_due_sweeps(default_store(using), now=None)
     return seen.orphaned or has_expired_leases(using=using, besides=dead, now=seen.clock)
 
@@ -82,7 +82,7 @@ def recover_jobs(pid: int, *, using: str) -> None:
 
 
 def _was_ordered(pumps: Collection[UUID], *, using: str, now: datetime) -> bool:
-    """Return whether these pumps had jobs, and all of them were cancelled or had timed out."""
+    """Return whether the pumps died on purpose: they had only cancelled or timed-out jobs."""
     timeouts, jobs = registry.timeouts(), held_by(pumps, using=using)
     of_groups = {name: group.timeout for name, group in get_config().groups.items()}
     for wire_name, own_seconds, began_at, is_cancelled, group in jobs:

@@ -22,10 +22,10 @@ _FAILED: Final = (e.AttemptFailed, e.AttemptOutputRefused)
 
 
 class HealthTracker:
-    """The health of one pump. The pump's thread writes, and others read.
+    """The health of one pump. The pump's thread writes it, and other threads read it.
 
-    A pump is degraded from its first store fault until each kind of command that failed has been
-    answered again, or until two heartbeats were answered with no fault in between.
+    A pump is *degraded* after a database call fails. It recovers once each kind of call that failed
+    has succeeded, or after two heartbeats with no failure between them.
     """
 
     def __init__(self, *, name: str, clock: Clock, heartbeat_interval: timedelta) -> None:
@@ -48,7 +48,7 @@ class HealthTracker:
 
     @property
     def degraded(self) -> bool:
-        """Whether a store call has failed and the pump has not recovered yet."""
+        """Whether a database call has failed and the pump has not recovered yet."""
         return bool(self._faulted)
 
     def has_recovered(self) -> bool:
@@ -57,7 +57,7 @@ class HealthTracker:
         return recovered
 
     def is_well(self) -> bool:
-        """Return whether the pump is running, and the store has answered it recently."""
+        """Return whether the pump is running, and the database has answered it recently."""
         answered_at = self._answered_at
         if self.over or answered_at is None:
             return False
@@ -74,7 +74,7 @@ class HealthTracker:
                 self._failed += 1
 
     def count_call(self, *, seconds: float) -> None:
-        """Count one call that the store has answered."""
+        """Count one completed database call, which took ``seconds``."""
         self._calls += 1
         self._call_seconds += seconds
 
@@ -83,7 +83,7 @@ class HealthTracker:
         self._hints += 1
 
     def note_answer(self, command: c.StoreCommand) -> None:
-        """Note that the store answered, and log once when that ends an outage."""
+        """Record that a database call succeeded, and log once if that ends an outage."""
         self._answered_at = self._clock.mark()
         if not self._faulted:
             return
@@ -97,7 +97,7 @@ class HealthTracker:
             logger.info("%s: database recovered after %s", self._name, self._format_outage())
 
     def note_fault(self, commands: Sequence[c.StoreCommand], problem: str) -> None:
-        """Note that the store failed. Log when that begins an outage, and while it lasts."""
+        """Record that database calls failed. Log when an outage begins, and then every 30 s."""
         now = self._clock.mark()
         if not self._faulted:
             self._faulted_at = self._logged_at = now

@@ -12,7 +12,7 @@ _NEVER: Final = sys.maxsize
 
 
 class Inbox:
-    """A queue of events. Many threads put them, and one pump takes them in order.
+    """The queue of events that other threads send to one pump, which takes them in order.
 
     ``put`` and ``put_quietly`` never block, and ``put`` may be called from a signal handler.
     ``put`` always wakes the pump. ``put_quietly`` wakes it only once the inbox holds the number of
@@ -30,7 +30,7 @@ class Inbox:
         self._wakeups.put(None)
 
     def put_quietly(self, event: Event) -> None:
-        """Add an event, and wake the pump only if as many events are queued as it waits for."""
+        """Add an event, but wake the pump only once it has as many as ``sleep`` asked for."""
         self._events.append(event)
         if len(self._events) >= self._wanted:
             self._wanted = _NEVER
@@ -47,7 +47,7 @@ class Inbox:
         return self.take()
 
     def sleep(self, *, seconds: float, at_least: int) -> bool:
-        """Wait for one ``put``, or ``at_least`` quiet events. Return false after the timeout."""
+        """Wait for a ``put``, or until ``at_least`` events are queued. Return false on timeout."""
         # Set this before checking the length, so that any later event wakes the pump.
         self._wanted = at_least
         is_woken = len(self._events) >= at_least or self._wait_for_wakeup(seconds)

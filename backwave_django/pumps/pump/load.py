@@ -35,7 +35,7 @@ class _Attempts(Struct):
 
 
 class LoadMeter:
-    """Compares the duration and CPU time of attempts. No lock: a race loses one sample."""
+    """Measures which job types are CPU-bound. It has no lock, so a race may lose a sample."""
 
     def __init__(self) -> None:
         self._window: dict[str, _Attempts] = {}
@@ -44,7 +44,7 @@ class LoadMeter:
         self._waited_at: dict[str, float] = {}
 
     def note(self, wire_name: str, seconds: float, cpu_seconds: float) -> None:
-        """Note how long an attempt took, and how much processor time it used."""
+        """Record how long an attempt took, and how much processor time it used."""
         seen = self._window.get(wire_name) or self._window.setdefault(wire_name, _Attempts())
         seen.seconds += seconds
         seen.cpu_seconds += cpu_seconds
@@ -53,7 +53,7 @@ class LoadMeter:
             seen.least_waiting = seconds / cpu_seconds
 
     def read(self) -> dict[str, int] | None:
-        """Return by wire name how many threads keep a core busy, or ``None`` if unchanged."""
+        """Return the useful thread count for each CPU-bound job type, or ``None`` if unchanged."""
         now = time.perf_counter()
         if not self._window or now - self._began_at < _WINDOW_SECONDS:
             return None

@@ -39,7 +39,7 @@ class MainThread:
         self._work.put(work)
 
     def serve(self, watch: Callable[[], object]) -> None:
-        """Run the work from ``start`` on this thread, while ``watch`` runs on another one."""
+        """Run the callables given to ``start`` on this thread, until ``watch`` ends on another."""
         interrupt_system_calls()
         close_connections()  # Without this, the first attempt would inherit them.
         with ThreadPoolExecutor(1, thread_name_prefix="backwave-node") as other:
@@ -80,7 +80,7 @@ class MainThreadWorker(Workers):
         super().execute(command, config=config)
 
     def cancel(self, lease_id: UUID, reason: CancelReason) -> None:
-        """Ask the job to stop. If its result no longer counts, stop the pump too."""
+        """Ask the job to stop. After a timeout or a lost lease, stop the pump too."""
         assignment = self._running.get(lease_id)
         is_void = reason in {CancelReason.TIMEOUT, CancelReason.LEASE_LOST}
         if is_void and assignment is not None and assignment.began is None:
@@ -88,7 +88,7 @@ class MainThreadWorker(Workers):
         super().cancel(lease_id, reason)
 
     def close(self) -> None:
-        """Let the main thread's worker end."""
+        """Make the main thread leave its worker loop after the current job."""
         self._work_queue.put([None] * len(self._threads))
 
     def _end(self, assignment: Assignment, event: AttemptEnded) -> None:

@@ -69,8 +69,8 @@ _Step: TypeAlias = c.Command | Turn | e.Claimed | e.StoreFaulted
 class PumpExit(Struct, frozen=True, kw_only=True):
     """How a pump ended.
 
-    ``problem`` is empty unless it halted. ``abandoned`` counts job functions that still run,
-    ``unrecorded`` counts outcomes that were not stored.
+    ``problem`` is empty unless an error stopped it. ``abandoned`` counts job functions that still
+    run, and ``unrecorded`` counts outcomes that were not stored.
     """
 
     problem: str = ""
@@ -79,7 +79,7 @@ class PumpExit(Struct, frozen=True, kw_only=True):
 
 
 class Pump:
-    """Claims and runs jobs: a thread that executes the decisions of one ``Driver``.
+    """A thread that claims and runs jobs, as its decision logic (``Driver``) commands.
 
     ``greeting`` is called once, with the pump's store, when the database first responds. ``ended``
     is called with the pump, on the pump's thread, when it has stopped. ``ending`` then holds the
@@ -132,7 +132,7 @@ class Pump:
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
-        """Start the pump's thread, which runs until it calls ``ended``."""
+        """Start the pump's thread. That thread calls the ``ended`` callback when the pump stops."""
         self._thread.start()
 
     def drain(self) -> None:
@@ -140,7 +140,7 @@ class Pump:
         self.inbox.put(e.DrainRequested())
 
     def finish(self, *, when_idle: bool) -> None:
-        """Ask the pump to stop claiming jobs, now or ``when_idle``, and to end after the last."""
+        """Ask the pump to stop claiming, now or ``when_idle``, and to end after its last job."""
         self.inbox.put(e.FinishRequested(when_idle=when_idle))
 
     @property
@@ -154,7 +154,7 @@ class Pump:
         return self._workers.executing
 
     def join(self, *, seconds: float) -> None:
-        """Wait for the pump's thread."""
+        """Wait up to ``seconds`` for the pump's thread to end."""
         self._thread.join(seconds)
 
     def _run(self) -> None:
@@ -191,7 +191,7 @@ class Pump:
                 self._ended(self)
 
     def _register(self, client: StoreClient) -> bool:
-        """Register, retrying until the store responds. Return false on a shutdown request."""
+        """Add the pump to the table of pumps, retrying in an outage. Return false on a shutdown."""
         beat = c.Heartbeat(leases=())  # counts as contact for the health tracker
         held: list[e.Event] = []
         while True:
@@ -218,7 +218,7 @@ class Pump:
         return True
 
     def end(self, command: c.Halt | c.Exit, *, client: StoreClient) -> None:
-        """Carry out the driver's ``Halt`` or ``Exit``."""
+        """Stop the pump, after an error (``Halt``) or normally (``Exit``), and record its end."""
         match command:
             case c.Halt(reason=reason):
                 logger.error("%s: halted: %s", self.name, reason)
@@ -291,7 +291,7 @@ def _consequence(assignment: Assignment) -> str:
 
 
 class _Loop:
-    """Passes events to the driver and runs its commands, until it exits or halts."""
+    """A pump's main loop: it feeds events to the ``Driver`` and runs the resulting commands."""
 
     def __init__(self, *, pump: Pump, client: StoreClient, workers: Workers, clock: Clock) -> None:
         self._pump = pump
@@ -307,7 +307,7 @@ class _Loop:
         self._recorded: frozenset[UUID] = frozenset()
 
     def run(self) -> None:
-        """Run until ``Exit`` or ``Halt``."""
+        """Process events until the pump stops, normally or after an error."""
         while self._is_running():
             events = e.merge_events(self._inbox.take() or self._wait_for_events())
             for event in (*self._workers.observations(), *events):
@@ -316,7 +316,7 @@ class _Loop:
                     return
 
     def _wait_for_events(self) -> list[e.Event]:
-        """Report the empty inbox to the driver, and wait for the next event or deadline."""
+        """Tell the pump's ``Driver`` that no event is queued, and wait for events or a deadline."""
         if not self._driver.awaited_ends:
             self._handle(e.InboxEmpty())
         while self._is_running():
@@ -335,14 +335,14 @@ class _Loop:
         return self._clock.seconds_until(wake_at)
 
     def _handle(self, event: e.Event) -> None:
-        """Pass one event to the driver, and run its commands and all that follow from them."""
+        """Pass ``event`` to the pump's ``Driver``, and run commands until none is pending."""
         self._vitals.count_ended(event)
         self._step(event)
         while self._pending:
             self._execute(self._pending.popleft())
 
     def _step(self, event: e.Event) -> None:
-        """Step the driver, and put its new commands before the pending ones."""
+        """Pass ``event`` to the pump's ``Driver``, and queue the resulting commands first."""
         commands = self._recorder.step(event, now=self._clock.now())
         if commands:
             self._pending.extendleft(reversed(merge_turns(commands)))

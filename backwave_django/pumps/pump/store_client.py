@@ -1,4 +1,4 @@
-"""Runs a driver's commands on the store, and turns each answer into an event."""
+"""Runs the commands of a pump's ``Driver`` on the store, and turns each answer into an event."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _QUICK_SECONDS: Final = 1.0
 
 
 class PumpStore(Store, Protocol):
-    """A store on a connection that belongs to one pump."""
+    """The database operations of one pump, on a connection that only this pump uses."""
 
     def close(self) -> None:
         """Close the connection permanently."""
@@ -44,7 +44,7 @@ class PumpStore(Store, Protocol):
         """Forget a connection that may be broken; the next call opens a new one."""
 
     def limit_lock_wait(self, seconds: float | None) -> None:
-        """Limit the wait for a lock that a job may hold to ``seconds``. ``None`` lifts that."""
+        """Wait at most ``seconds`` for a lock that a job may hold. ``None`` removes the limit."""
 
     def retry_unroutable(self, queues: Sequence[str], *, now: datetime) -> None:
         """Make due the jobs of ``queues`` that are waiting because no pump could run them."""
@@ -53,7 +53,7 @@ class PumpStore(Store, Protocol):
         """Add ``counts`` to the stored statistics of ended attempts."""
 
     def write_successes(self, successes: Sequence[Success]) -> list[Success]:
-        """Store the results of Celery's tasks. Return those whose rows are locked."""
+        """Store the results of Celery's tasks. Return any whose rows were locked, unstored."""
 
 
 class Clocked(Protocol):
@@ -75,7 +75,7 @@ Answer = TypeVar("Answer", bound=Clocked)
 
 
 class StoreClient:
-    """Runs the store commands of one pump. Used by its thread only."""
+    """Runs one pump's database commands and returns events. Only the pump's thread uses it."""
 
     def __init__(
         self,
@@ -102,7 +102,7 @@ class StoreClient:
         self._locked: dict[UUID, Success] = {}
 
     def start(self) -> None:
-        """Register, retry unroutable jobs, and call ``greeting``. Raises ``StoreError``."""
+        """Register the pump, and retry jobs that no pump could run. Raises ``StoreError``."""
         self.register()
         self.store.retry_unroutable(self._info.queues, now=self._clock.now())
         if self._on_connect is not None:
@@ -110,7 +110,7 @@ class StoreClient:
             self._on_connect = None
 
     def register(self) -> None:
-        """Write the pump's registry row. Raises ``StoreError``."""
+        """Write this pump's row in the table of pumps. Raises ``StoreError``."""
         sent_at = self._clock.mark()
         database_clock = self.store.register(self._info, now=self._clock.now())
         received_at = self._clock.mark()
@@ -118,7 +118,7 @@ class StoreClient:
             self._measure()
 
     def ask(self, command: c.StoreCommand) -> e.Event:
-        """Run one command on the store, and return the resulting event."""
+        """Run one database command, and return the event for its answer or its failure."""
         try:
             event = self._execute(command)
         except (StoreUnavailable, StoreBroken) as error:
@@ -129,7 +129,10 @@ class StoreClient:
     def turn(
         self, turn: Turn
     ) -> tuple[e.ReportReturned | e.StoreFaulted, e.Claimed | e.StoreFaulted | None]:
-        """Run a report and a claim. Return an event for each, or one fault for both."""
+        """Record outcomes and claim jobs in one round trip. Return an event for each of the two.
+
+        If both fail, the first event covers both, and the second is ``None``.
+        """
         report, claim = turn.report, turn.claim
         try:
             outcomes = self._prepare_report(report.outcomes)
@@ -149,7 +152,7 @@ class StoreClient:
         return self._report_returned(report, reported), e.Claimed(answer=claimed)
 
     def retire(self, *, problem: str) -> None:
-        """Note in the registry that the pump ended. Raises ``StoreError``."""
+        """Record in the table of pumps that this pump has ended. Raises ``StoreError``."""
         self.store.retire(pump_id=self._info.id, problem=problem, now=self._clock.now())
         self._count_attempts()
 
@@ -164,7 +167,7 @@ class StoreClient:
         return without_details(self._progress.attach(outcomes), history=self._history)
 
     def _write_results(self, outcomes: Sequence[Outcome]) -> None:
-        """Store the new results, and try the locked results of ``outcomes`` again."""
+        """Store new results of Celery's tasks, and retry those of ``outcomes`` that met a lock."""
         new = self._progress.results or []
         count = len(new)  # Workers may append more meanwhile.
         again = [self._locked[each.lease_id] for each in outcomes if each.lease_id in self._locked]
@@ -177,7 +180,7 @@ class StoreClient:
     def _report_returned(
         self, report: c.Report | c.Release, answer: ReportAnswer
     ) -> e.ReportReturned:
-        """Return the event for ``answer``. Outcomes that were left out count as busy, to retry."""
+        """Return the event for ``answer``, marking unsent outcomes as busy so they are retried."""
         if self._locked:
             waiting = [each.lease_id for each in report.outcomes if each.lease_id in self._locked]
             busy = [Reported(lease_id, Verdict.BUSY) for lease_id in waiting]
@@ -303,7 +306,7 @@ class StoreClient:
 
 
 def merge_turns(commands: Sequence[c.Command]) -> list[c.Command | Turn]:
-    """Return ``commands`` with each report and the claim right after it merged into a ``Turn``."""
+    """Return ``commands``, joining each ``Report`` and a ``Claim`` after it into one round trip."""
     plan: list[c.Command | Turn] = []
     for command in commands:
         last = plan[-1] if plan else None
@@ -315,7 +318,7 @@ def merge_turns(commands: Sequence[c.Command]) -> list[c.Command | Turn]:
 
 
 def lost_leases(event: e.Event) -> tuple[UUID, ...]:
-    """Return the leases that a response reports as lost."""
+    """Return the IDs of the leases that the database's answer in ``event`` reports as lost."""
     match event:
         case e.ReportReturned(answer=answer):
             return tuple(row.lease_id for row in answer.rows if row.verdict is Verdict.STALE)

@@ -24,7 +24,8 @@ STALL_SECONDS: Final = 0.015
 class WorkQueue(Generic[T]):
     """A queue of work for threads. One thread puts items, and many take them in order.
 
-    There is no lock. In a race, one more thread takes a held-back item, which does no harm.
+    A *held-back* item waits until few enough threads run such items. There is no lock. In a race,
+    one thread too many takes a held-back item, which does no harm.
     """
 
     def __init__(self) -> None:
@@ -38,7 +39,7 @@ class WorkQueue(Generic[T]):
         self._wakeup_pending = False
 
     def put(self, items: Iterable[T], held_back: Iterable[tuple[T, int]] = ()) -> None:
-        """Add items. Each of ``held_back`` is paired with how many threads may run such items."""
+        """Queue ``items``. Each ``held_back`` item comes with a limit on threads for its kind."""
         if not self._held_back:
             self._moved_at = time.perf_counter()
         self._free.extend(items)
@@ -46,7 +47,10 @@ class WorkQueue(Generic[T]):
         self._wake_one()
 
     def watch(self) -> float | None:
-        """Release the held-back items if they are stuck. Return the seconds to the next check."""
+        """Lift the thread limits if limited items are stuck. Return seconds to the next check.
+
+        Returns ``None`` if no limited item is waiting any more.
+        """
         if not self._held_back:
             return None
         left = self._moved_at + STALL_SECONDS - time.perf_counter()
@@ -56,7 +60,7 @@ class WorkQueue(Generic[T]):
         return None
 
     def release(self) -> None:
-        """Let threads take all held-back items, regardless of their limits."""
+        """Let threads take all queued items, even those that were waiting under a thread limit."""
         with suppress(IndexError):
             while True:
                 self._free.append(self._held_back.popleft()[0])

@@ -45,16 +45,16 @@ _REMEMBERED: Final = 8
 
 
 class Workers:
-    """Daemon threads that take jobs from one queue, started on demand.
+    """The worker threads of one pump, which take jobs from one queue and start on demand.
 
     Async jobs hold a slot, but no thread: they are tasks on one of ``loops``.
 
-    All methods are for the pump's thread. The driver hands out no more jobs than there are slots,
-    so that only held-back jobs wait behind others. Threads are daemons because a job function that
-    never ends must not keep the process alive.
+    All methods are for the pump's thread. The pump claims no more jobs than it has slots, so only
+    short CPU-bound jobs, which share a few threads, wait in the queue. Threads are daemons because
+    a job function that never ends must not keep the process alive.
 
     If Backwave's own code raises, the job never stays in its slot. The attempt is reported as lost,
-    or the pump halts.
+    or the pump stops with an error.
     """
 
     def __init__(
@@ -91,7 +91,7 @@ class Workers:
 
     @property
     def executing(self) -> int:
-        """How many jobs the workers are running, without those that lost their slot."""
+        """How many jobs are running, not counting stuck jobs whose slots went to new workers."""
         return len(self._running)
 
     @property
@@ -101,7 +101,7 @@ class Workers:
         return void + len(self._replaced)
 
     def execute(self, command: Execute, *, config: DriverConfig) -> None:
-        """Give each job to a worker. ``config`` is the one by which the jobs were claimed."""
+        """Give each job in ``command`` to a worker. The jobs were claimed under ``config``."""
         self.has_worked = True
         own_process = command.own_process
         tasks: list[Assignment] = []
@@ -121,7 +121,7 @@ class Workers:
         self._timed += command.timed
 
     def observations(self) -> list[Event]:
-        """Return the events that do not wake the pump: starts of held-back jobs, and CPU load.
+        """Return events for the pump: which queued jobs with a timeout began, and the CPU load.
 
         Raises ``RuntimeError`` if a worker has failed in a way that may have left a job behind.
         """
@@ -141,7 +141,7 @@ class Workers:
         return found
 
     def watch(self) -> float | None:
-        """Start the held-back jobs if they are stuck. Return the seconds to the next check."""
+        """Start jobs stuck behind a thread limit. Return the seconds to the next check, if any."""
         return self._work_queue.watch()
 
     def job_of(self, lease_id: UUID) -> LeasedJob | None:
@@ -150,11 +150,11 @@ class Workers:
         return None if assignment is None or assignment.committing else assignment.job
 
     def assignments(self) -> tuple[Assignment, ...]:
-        """Return the assignments that are still running, even if they have lost their slots."""
+        """Return all jobs that still run, including stuck ones whose slots went to new workers."""
         return (*tuple(self._running.values()), *tuple(self._replaced.values()))
 
     def ended_job(self, lease_id: UUID) -> LeasedJob | None:
-        """Return the job that recently ended under a lease, if its result still counted."""
+        """Return the job that recently ended under a lease while holding it, or ``None``."""
         return next((job for job in tuple(self._ended) if job.lease_id == lease_id), None)
 
     def stop_all(self, max_wait: timedelta) -> None:
@@ -182,13 +182,13 @@ class Workers:
             assignment.signals.cancel(reason)
 
     def abandon(self, lease_id: UUID) -> None:
-        """Note that a running job has lost its lease."""
+        """Mark a running job as having lost its lease, so that its result is discarded."""
         assignment = self._running.get(lease_id)
         if assignment is not None:
             assignment.void = True
 
     def note_renewed(self, lease_ids: Iterable[UUID], *, until: datetime) -> None:
-        """Note that a heartbeat has renewed these leases up to ``until``."""
+        """Tell the running jobs of these leases that a heartbeat renewed them up to ``until``."""
         for lease_id in lease_ids:
             assignment = self._running.get(lease_id)
             if assignment is not None:
@@ -261,7 +261,7 @@ class Workers:
         return AttemptLost(lease_id=job.lease_id, started_at=assignment.began_at or claimed_at)
 
     def _give_up(self, error: BaseException) -> None:
-        """Make the pump halt. Safe from any thread."""
+        """Make the pump stop with ``error``. Safe from any thread."""
         self._fault = error
         self._inbox.put(Ticked())
 
@@ -294,7 +294,7 @@ class Workers:
         return thread
 
     def _next(self) -> Assignment | None:
-        """Wait for an assignment, and close the thread's connections if it stays idle."""
+        """Wait for the next job, or ``None`` to end the thread. Close connections while idle."""
         try:
             return self._work_queue.take(seconds=_IDLE_SECONDS)
         except Empty:

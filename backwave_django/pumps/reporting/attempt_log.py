@@ -94,10 +94,10 @@ class AttemptObserver:
         """
 
     def ended(self, end: AttemptEnd) -> None:
-        """Observe an attempt's end, outside the job's context. Not called after a lost lease."""
+        """React to an attempt's end, outside the job's context. Not called after a lost lease."""
 
     def discarded(self, job: LeasedJob) -> None:
-        """Observe a job function that ended after its lease was lost or its timeout reported."""
+        """React to a job function that ended too late, after a lost lease or a timeout."""
 
 
 class AttemptLogger(AttemptObserver):
@@ -122,7 +122,7 @@ class AttemptLogger(AttemptObserver):
             logger.debug(text, *values, extra=self.fields(job))
 
     def ended(self, end: AttemptEnd) -> None:
-        """Log an attempt that ended, unless it failed: that is logged with its exception."""
+        """Log the end of an attempt. Failures are skipped, because ``failed`` logs them."""
         level = logging.ERROR if end.is_last else _LEVELS.get(end.kind, logging.INFO)
         if not logger.isEnabledFor(level):
             return
@@ -206,7 +206,7 @@ class AttemptLogger(AttemptObserver):
         return fields_of(job, pump=self.pump)
 
     def catch_up(self) -> None:
-        """Log how many lines were skipped in an earlier second. Call it regularly."""
+        """Log how many lines the limit per second has suppressed. Call it regularly."""
         self._ends.catch_up()
         self._problems.catch_up()
 
@@ -223,7 +223,7 @@ class _LineLimiter:
         self._left_out = 0
 
     def has_room(self) -> bool:
-        """Count one line, and return whether to log it."""
+        """Count one log line, and return whether it fits under this second's limit."""
         self.catch_up()
         with self._lock:
             self._lines += 1
@@ -243,7 +243,7 @@ class _LineLimiter:
 
 
 def kind_of(event: e.AttemptEnded, *, job: LeasedJob, signals: Signals) -> OutcomeKind:
-    """Return the kind of outcome that the driver will record for ``event``, if the lease holds."""
+    """Return the kind of outcome that the pump will record for ``event``, if the lease holds."""
     if isinstance(event, e.SUCCESSES):
         return OutcomeKind.SUCCEEDED
     signalled = signals.cancel_reason or (CancelReason.DRAIN if signals.stopping else None)

@@ -35,6 +35,6 @@ class AttemptCounter(AttemptObserver):
             self._counts.put_back(counts)
 
     def take(self) -> list[AttemptCount]:
-        """Return the counts since the last call."""
+        """Return the counts of the attempts that ended since the last call, and reset them."""
         with self._lock:
             return self._counts.take()

@@ -33,7 +33,7 @@ class ProgressBoard:
         self._last: dict[UUID, Progress] = {}
 
     def note(self, lease_id: UUID, done: int, total: int | None, message: str) -> None:
-        """Replace the previous progress of an attempt."""
+        """Set an attempt's current progress, which the next heartbeat stores."""
         self._last[lease_id] = self._notes[lease_id] = Progress(
             lease_id=lease_id,
             done=_storable(done),
@@ -72,11 +72,11 @@ class ProgressBoard:
             self._last.pop(lease_id, None)
 
     def note_lines(self, lease_id: UUID, lines: Sequence[str]) -> None:
-        """Replace the last log lines of an attempt."""
+        """Set an attempt's latest log lines, which the next heartbeat stores."""
         self._logs[lease_id] = lines
 
     def take_logs(self) -> tuple[tuple[UUID, str], ...]:
-        """Return the last lines of attempts that have logged since the last time."""
+        """Return the lease ID and latest log text of attempts that logged since the last call."""
         taken = ((each, self._logs.pop(each, ())) for each in tuple(self._logs)[:MAX_LOGS])
         return tuple((lease_id, "\n".join(lines)) for lease_id, lines in taken if lines)
 

@@ -49,7 +49,7 @@ def describe(error: BaseException) -> Failure:
 
 
 def crash(how: str, where: str) -> Failure:
-    """Return the details of an attempt that killed its process, with the traceback ``where``."""
+    """Return the failure of a job whose process died: message ``how``, traceback ``where``."""
     traceback = _fit(where, maximum=MAX_TRACEBACK_CHARS)
     return Failure(_CRASHED, how, traceback, _fingerprint(_CRASHED, [how]))
 
@@ -90,7 +90,7 @@ def cut(text: str, *, maximum: int) -> str:
 
 
 def _join_ends(begin: str, end: str, *, missing: int, maximum: int) -> str:
-    """Join the start of ``begin`` and the end of ``end`` around a note of what is ``missing``."""
+    """Join the start of ``begin`` and the end of ``end``, noting how many characters were cut."""
     notice = f"\n... {missing:,} characters cut ...\n"
     head = (maximum - len(notice)) * 2 // 3
     tail = maximum - len(notice) - head
@@ -98,7 +98,7 @@ def _join_ends(begin: str, end: str, *, missing: int, maximum: int) -> str:
 
 
 def _fit(text: str, *, maximum: int) -> str:
-    """Like ``cut``, and make the text storable. Cuts first, because escaping adds length."""
+    """Cut ``text`` to ``maximum`` characters, and escape those that a database would refuse."""
     if len(text) <= maximum:
         return cut(make_storable(text), maximum=maximum)
     begin, end = make_storable(text[:maximum]), make_storable(text[-maximum:])
@@ -153,10 +153,10 @@ _stacks: Final[dict[object, _Stack]] = {}
 
 
 def _stack_of(first: TracebackType | None) -> _Stack:
-    """Return the stack of a traceback, the same one for all failures on the same path.
+    """Return the formatted frames of a traceback, cached for failures with the same call path.
 
-    Stacks are cached, because Python reads and parses the source line of each frame. That takes
-    several times as long as a short job.
+    Without the cache, Python would read and parse the source line of each frame. That takes several
+    times as long as a short job.
     """
     places, step = [], first
     while step is not None:
@@ -173,9 +173,9 @@ def _stack_of(first: TracebackType | None) -> _Stack:
 
 
 def _app_frames(error: BaseException) -> list[str]:
-    """Return the innermost frames as file and function, without line numbers.
+    """Return ``file:function`` for the innermost frames of ``error`` outside Backwave.
 
-    A fingerprint must outlive an edit further up in the file.
+    Line numbers are left out, so that an edit further up in the file keeps the fingerprint.
     """
     codes = (frame.f_code for frame, _line in traceback.walk_tb(error.__traceback__))
     of_app = [code for code in codes if not code.co_filename.startswith(_OWN)]

@@ -20,10 +20,10 @@ _BASE: Final[Any] = vars(BaseException)
 
 @contextmanager
 def hidden(error: BaseException, job: LeasedJob) -> Iterator[None]:
-    """Inside the block, hide the variables of Backwave's frames and the job function's callers.
+    """Keep the job's arguments out of error reports that show ``error`` during the block.
 
-    If the job has secret arguments, this hides the variables of all frames. The traceback keeps its
-    files, names and lines.
+    This hides the local variables of Backwave's frames and of the job function's callers. If the
+    job has secret arguments, it hides those of all frames. Files, names and lines stay visible.
     """
     slot = _BASE["__traceback__"]
     real = [(each, slot.__get__(each)) for each in _related(error)]
@@ -37,7 +37,7 @@ def hidden(error: BaseException, job: LeasedJob) -> Iterator[None]:
 
 
 def _related(error: BaseException) -> list[BaseException]:
-    """Return an exception with its causes and members, each once."""
+    """Return ``error``, its chained exceptions and the members of its groups, each once."""
     found: dict[int, BaseException] = {}
     pending: list[BaseException | None] = [error]
     while pending:
@@ -75,6 +75,6 @@ def _empty_frame(code: CodeType, module: str, line: int) -> FrameType:
 
 @lru_cache(maxsize=1024)
 def _stub(file: str, name: str, line: int) -> CodeType:
-    """Return the code of an empty generator at this line. It has a frame without running."""
+    """Return an empty generator's code at this file and line, to make a frame without variables."""
     code = (lambda: (yield)).__code__
     return code.replace(co_filename=file, co_name=name, co_firstlineno=line)

@@ -25,23 +25,23 @@ from backwave_django.store.sql.connecting import log_fallback
 
 
 class AsyncAttemptConnections:
-    """The connections of one attempt. One thread uses them at a time."""
+    """The Django connections of one async attempt, which move with it from thread to thread."""
 
     def __init__(self, connections_of_pump: AttemptConnections) -> None:
         self._of_pump = connections_of_pump
         self._loans: list[_AsyncBorrowedConnection] = []
 
     def arrive(self) -> None:
-        """Make the calling thread use these connections, and add those that it opens."""
+        """Give the calling thread this attempt's Django connections, and track any new ones."""
         this_thread.lend = self._lend
         for loan in self._loans:
             loan.arrive()
             connections[loan.wrapper.alias] = loan.wrapper
 
     def leave(self) -> bool:
-        """Give back the sessions, and return whether the attempt is done with the calling thread.
+        """Return the attempt's raw connections to the pool, and return whether its thread is free.
 
-        While a transaction or a cursor is open, the attempt keeps its sessions and its thread.
+        While a transaction or a cursor is open, the attempt keeps its connections and its thread.
         Raises nothing.
         """
         if not self._of_pump.is_watching or any(loan.is_in_use() for loan in self._loans):
@@ -87,7 +87,7 @@ class _AsyncBorrowedConnection(BorrowedConnection):
         self.wrapper._thread_ident = threading.get_ident()  # type: ignore[attr-defined]  # noqa: SLF001 - no other way
 
     def is_in_use(self) -> bool:
-        """Return whether a transaction or cursor is open, so the next call needs this session."""
+        """Return whether a transaction or cursor is open, so the raw connection must be kept."""
         wrapper = self.wrapper
         return wrapper.in_atomic_block or (
             wrapper.connection is not None
@@ -95,7 +95,7 @@ class _AsyncBorrowedConnection(BorrowedConnection):
         )
 
     def end(self) -> None:
-        """Stop tracking cursors, and give the server session back. Raises nothing."""
+        """Stop tracking cursors, and return the raw connection to its pool. Raises nothing."""
         vars(self.wrapper).pop("chunked_cursor", None)
         super().end()
 

@@ -55,12 +55,12 @@ _wait_logger: Final = _WaitLogger()
 def acquire_with_backoff(
     lend: Callable[[], ServerSession], wrapper: Any, *, slots: int
 ) -> ServerSession:
-    """Return a session from ``lend``, waiting for other attempts to end if necessary.
+    """Return a database connection from ``lend``, retrying while the server refuses new ones.
 
     Only connections to the jobs' database wait. Raises what ``lend`` raises, or ``Cancelled`` if
     the job is asked to stop meanwhile.
 
-    The attempt is not released instead, because it would repeat all that it has done so far.
+    The job waits and is not released, because it would then repeat all that it has done so far.
     """
     pause, began = _FIRST_PAUSE_SECONDS, time.perf_counter()
     while True:

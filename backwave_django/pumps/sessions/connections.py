@@ -29,10 +29,10 @@ logger = SafeLogger("backwave.job")
 
 
 class AttemptConnections:
-    """Gives attempts their connections, and takes them back. Used by all workers of a pump.
+    """Gives attempts their Django connections, and takes them back. A pump's workers share it.
 
-    ``sessions`` holds the server sessions that the process reuses. Without it, each attempt opens
-    new ones. ``slots`` is how many attempts of the group this process runs at the same time.
+    ``sessions`` holds the raw connections that the process reuses. Without it, each attempt opens
+    new ones. ``slots`` is how many attempts of the worker group this process runs at the same time.
     """
 
     def __init__(self, sessions: Sessions | None, *, slots: int = 1) -> None:
@@ -57,7 +57,7 @@ class AttemptConnections:
             close_connections()
 
     def source_of(self, wrapper: BaseDatabaseWrapper) -> Source:
-        """Return the pool or other source from which ``wrapper`` gets its server sessions."""
+        """Return the pool or other source of raw connections for Django's ``wrapper``."""
         return NewSessions() if self._sessions is None else self._sessions.source_of(wrapper)
 
     def _lend(self, wrapper: BaseDatabaseWrapper) -> None:
@@ -67,7 +67,7 @@ class AttemptConnections:
 
 
 class BorrowedConnection:
-    """A Django connection that belongs to an attempt, over a session from ``source``."""
+    """A Django connection of one attempt, which borrows its raw connection from ``source``."""
 
     def __init__(self, wrapper: BaseDatabaseWrapper, source: Source, *, slots: int) -> None:
         self.wrapper = wrapper
@@ -84,19 +84,19 @@ class BorrowedConnection:
         return self._session.raw
 
     def interrupt(self) -> None:
-        """Interrupt the attempt's running statement, if there is one and the driver can do that."""
+        """Interrupt the attempt's running SQL statement, if the database adapter supports that."""
         with _give_back_lock:
             if self._session is not None:
                 self._session.interrupt()
 
     def end(self) -> None:
-        """Give the server session back, and stop borrowing sessions. Raises nothing."""
+        """Return the raw connection to its pool, and borrow no more. Raises nothing."""
         # Other code may still refer to the wrapper. A session that it takes would never come back.
         vars(self.wrapper).pop("get_new_connection", None)
         self.give_back()
 
     def give_back(self) -> None:
-        """Return the server session to its source if it is clean, or close it. Raises nothing."""
+        """Return the raw connection to its pool if it can be reset, or close it. Raises nothing."""
         wrapper = self.wrapper
         with _give_back_lock:  # from here on, an interruption would hit the next attempt
             session, self._session = self._session, None
@@ -110,7 +110,7 @@ class BorrowedConnection:
             logger.debug("a connection to %r did not close", wrapper.alias, exc_info=True)
 
     def _try_give_back(self, session: ServerSession) -> bool:
-        """Give the session back if it is clean, and return whether it was."""
+        """Reset a raw connection and return it to its pool. Return false if it cannot be reused."""
         wrapper = self.wrapper
         wrapper.connection = None
         try:
@@ -194,10 +194,10 @@ def close_connections() -> None:
 
 @cache
 def _watch_connections() -> bool:
-    """Hook the creation of Django's connections, once for all threads. Return whether it worked.
+    """Patch Django once to track each new connection object. Return whether that worked.
 
-    There is no signal for it, and to look through all aliases after each attempt would take as
-    long as a small job function does.
+    Django sends no signal when it creates one. Checking all aliases after each attempt would take
+    as long as a small job function does.
     """
     probe: Any = ConnectionHandler({"default": {}})
     probe.create_connection = lambda _alias: probe

@@ -20,8 +20,8 @@ from backwave_django.core.groups import StopRule
 def memory_databases_in_files(stop: StopRule) -> Iterator[None]:
     """Copy each in-memory database to a temporary file for the block, and back at the end.
 
-    Raises ``ConfigurationError`` if ``stop`` never ends the pumps, because the test would then use
-    the database while they run.
+    Raises ``ConfigurationError`` if ``stop`` lets the pumps run forever, because the test would
+    then use the database while they run.
     """
     with ExitStack() as stack:
         for wrapper in filter(_is_open_in_memory, connections.all(initialized_only=True)):

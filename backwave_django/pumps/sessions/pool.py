@@ -16,37 +16,37 @@ REST_SECONDS: Final = 5.0
 
 
 class Source(Protocol):
-    """Gives sessions to attempts, and takes back those that are clean."""
+    """A supplier of raw database connections for attempts, which takes back the reusable ones."""
 
     def lend(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
-        """Return a session for Django's connection. Raises what ``connect`` raises."""
+        """Return a raw connection for Django's ``wrapper``. Raises what ``connect`` raises."""
 
     def take_back(self, wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
-        """Keep a session that has been reset."""
+        """Accept a raw connection that an attempt no longer needs, and that has been reset."""
 
 
 class NewSessions:
-    """Opens a session for each of Django's connections, and keeps none."""
+    """A supplier of raw database connections that always opens a new one, and reuses none."""
 
     def lend(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
-        """Open a session. Raises what ``connect`` raises."""
+        """Open a new raw connection for Django's ``wrapper``. Raises what ``connect`` raises."""
         return ServerSession(connect(parameters), wrapper, parameters)
 
     def take_back(self, _wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
-        """Close the session."""
+        """Close a raw connection that an attempt no longer needs."""
         session.raw.close()
 
 
 class SessionPool:
-    """The sessions of one database alias that wait for an attempt. Safe to use from any thread.
+    """A thread-safe pool of idle raw connections to one database alias, for attempts to reuse.
 
-    The session that came back last is lent first, so spare sessions stay idle and are closed. The
-    pool therefore keeps one session for each attempt that uses the database at the same time, and
-    not one for each thread.
+    The connection that came back last is lent first, so spare ones stay idle and are closed. The
+    pool therefore keeps one for each attempt that uses the database at the same time, and not one
+    for each thread.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class SessionPool:
     def lend(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
-        """Return the session that came back last, or a new one if none is left."""
+        """Return the most recently used idle connection, or open a new one if none is usable."""
         while self._waiting and os.getpid() == self._process:  # a fork must not use its parent's
             try:
                 _, session = self._waiting.pop()
@@ -73,17 +73,17 @@ class SessionPool:
         return self._open(wrapper, connect, parameters)
 
     def take_back(self, _wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
-        """Let the session wait for the next attempt."""
+        """Keep a raw connection in the pool for the next attempt."""
         self._waiting.append((time.perf_counter(), session))
         if self._is_closed:
             self.close()
 
     def close_idle(self) -> None:
-        """Close the sessions that have been idle for too long."""
+        """Close the pooled connections that have been idle for 5 s."""
         self._close(before=time.perf_counter() - REST_SECONDS)
 
     def close(self) -> None:
-        """Close all idle sessions, and any that come back later."""
+        """Close all idle connections, and any that attempts return to the pool later."""
         self._is_closed = True
         self._close(before=float("inf"))
 
@@ -100,28 +100,25 @@ class SessionPool:
 
 
 class Sessions:
-    """The sessions that a process keeps for attempts, by database alias.
-
-    All its pumps share them. Safe to use from any thread.
-    """
+    """The thread-safe pools of raw connections, one per alias, that a process's pumps share."""
 
     def __init__(self) -> None:
         self._sources: dict[str, Source] = {}
 
     def source_of(self, wrapper: BaseDatabaseWrapper) -> Source:
-        """Return the pool or other source from which ``wrapper`` gets its server sessions."""
+        """Return the pool or other source of raw connections for Django's ``wrapper``."""
         try:
             return self._sources[wrapper.alias]
         except KeyError:
             return self._sources.setdefault(wrapper.alias, _new_source(wrapper))
 
     def close_idle(self) -> None:
-        """Close the sessions that have been idle for too long."""
+        """Close the connections of all pools that have been idle for 5 s."""
         for pool in self._pools():
             pool.close_idle()
 
     def close(self) -> None:
-        """Close all idle sessions, and any that come back later."""
+        """Close all idle connections, and any that attempts return to the pools later."""
         for pool in self._pools():
             pool.close()
 
@@ -155,7 +152,8 @@ def _new_source(wrapper: Any) -> Source:
 def _is_opened_by_django(wrapper: BaseDatabaseWrapper) -> bool:
     """Return whether the engine opens connections with Django's own ``get_new_connection``.
 
-    A third-party engine may also set up the session there. A reset would lose that setup.
+    A third-party engine may also configure the connection in that method. Resetting the connection
+    between attempts would lose that configuration.
     """
     owners = (kind for kind in type(wrapper).__mro__ if "get_new_connection" in vars(kind))
     return all(kind.__module__.startswith("django.") for kind in owners)

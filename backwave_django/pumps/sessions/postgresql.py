@@ -43,11 +43,11 @@ class PostgresSession(ServerSession):
         self._opened_as = _state(raw)
 
     def lend(self, wrapper: BaseDatabaseWrapper) -> None:
-        """Note the isolation level, as Django does when it connects."""
+        """Set this connection's isolation level on ``wrapper``, as Django does when it connects."""
         wrapper.isolation_level = self._isolation_level  # type: ignore[attr-defined]  # PostgreSQL's
 
     def is_alive(self) -> bool:
-        """Return false if pending input shows that the server has ended the session."""
+        """Return false if unread input shows that the server has closed this connection."""
         server = self.raw.pgconn
         try:
             server.consume_input()
@@ -57,7 +57,7 @@ class PostgresSession(ServerSession):
         return True
 
     def forget(self) -> bool:
-        """Make the server discard all state that an attempt can leave in a session."""
+        """Discard the state that an attempt left on the server. Return whether reuse is safe."""
         if not self._can_reset():
             return False
         prepares = self.raw.prepare_threshold is not None
@@ -65,7 +65,7 @@ class PostgresSession(ServerSession):
         return _state(self.raw) == self._opened_as
 
     def ask(self, statement: bytes) -> PGresult:
-        """Return the answer to one statement.
+        """Run one SQL statement directly through libpq, and return its result.
 
         Raises ``psycopg.Error``. If the server does not answer in time, this also closes the
         connection.
@@ -92,7 +92,7 @@ class PostgresSession(ServerSession):
 
 
 class _FirstSession(PostgresSession):
-    """The first session, which detects whether sessions can be kept, and is then closed."""
+    """The first connection to an alias, which detects a pooler such as PgBouncer. Never reused."""
 
     def __init__(
         self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters, server: PostgresServer
@@ -102,7 +102,7 @@ class _FirstSession(PostgresSession):
         self._server = server
 
     def forget(self) -> bool:
-        """Detect a pooler, and tell the ``PostgresServer`` how to open later sessions."""
+        """Detect a pooler, which decides how later connections open. Return false: never reuse."""
         if self._can_reset():
             pid = self.ask(b"SELECT pg_backend_pid()").get_value(0, 0)
             # A pooler that shares sessions has to make up the number that clients cancel by.
@@ -115,14 +115,14 @@ class _FirstSession(PostgresSession):
 
 
 class PostgresServer:
-    """Opens the sessions of one alias, and remembers whether they can be kept.
+    """Opens the raw connections to one alias, and remembers whether attempts can reuse them.
 
-    Behind a pooler that shares sessions, they cannot be kept: ``DISCARD ALL`` would reach another
+    Behind a pooler that shares server sessions, they cannot: ``DISCARD ALL`` would reach another
     client's session, and release its locks. Each attempt then gets a new connection to the pooler,
     which costs little.
 
-    Kept sessions get our settings as startup options, because those survive ``DISCARD ALL``. A
-    pooler would refuse such options. So the first session opens without them, and detects a pooler.
+    Reused connections get our settings as startup options, because those survive ``DISCARD ALL``. A
+    pooler would refuse such options. So the first connection opens without them, to detect one.
     """
 
     def __init__(self) -> None:
@@ -131,13 +131,13 @@ class PostgresServer:
         self._learnt: tuple[Parameters, str | None] | None = None
 
     def learn(self, parameters: Parameters, options: str | None) -> None:
-        """Store the startup ``options`` for later sessions, or ``None`` if a pooler was found."""
+        """Store the startup ``options`` for later connections, or ``None`` behind a pooler."""
         self._learnt = parameters, options
 
     def open(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
     ) -> ServerSession:
-        """Open a session. Raises what ``connect`` raises."""
+        """Open a raw connection, reusable unless a pooler is used. Raises as ``connect`` does."""
         known, options = self._learnt or (None, None)
         if known != identity(parameters):
             return _FirstSession(connect(parameters), wrapper, parameters, self)
@@ -154,7 +154,7 @@ class PostgresServer:
 
 
 class PooledSessions:
-    """Lends sessions from Django's own pool. They are reset here, because that pool does not."""
+    """Lends connections from Django's own pool, and resets them, which that pool does not do."""
 
     def lend(
         self, wrapper: BaseDatabaseWrapper, connect: Connect, parameters: Parameters
@@ -163,7 +163,7 @@ class PooledSessions:
         return PostgresSession(connect(parameters), wrapper, parameters)
 
     def take_back(self, wrapper: BaseDatabaseWrapper, session: ServerSession) -> None:
-        """Configure a reset session again, as Django does only once, and return it to the pool."""
+        """Return a reset connection to Django's pool, after repeating Django's one-time setup."""
         session.raw.autocommit = True
         if configure := getattr(wrapper, "_configure_connection", None):
             configure(session.raw)

@@ -24,7 +24,7 @@ def references(holder: Any) -> int:
 
 
 class ServerSession:
-    """A driver's connection. It can serve several attempts in turn if its subclass resets it."""
+    """A raw database connection. Later attempts can reuse it if a subclass can reset it."""
 
     #: The reference count of a connection that only its session refers to.
     own_references = references(SimpleNamespace(raw=object()))
@@ -38,28 +38,28 @@ class ServerSession:
         )
 
     def fits(self, parameters: Parameters) -> bool:
-        """Return whether the session is young enough, and matches ``parameters``."""
+        """Return whether this connection is below its maximum age, and matches ``parameters``."""
         return time.perf_counter() < self._ends_at and identity(parameters) == self.parameters
 
     def lend(self, wrapper: BaseDatabaseWrapper) -> None:
-        """Set the attributes on Django's connection that Django sets when it opens a session."""
+        """Set the attributes on ``wrapper`` that Django would set if it opened this connection."""
 
     def is_alive(self) -> bool:
-        """Return false if the server is known to have ended the session. Sends no query."""
+        """Return false if the server is known to have closed this connection. Sends no query."""
         return True
 
     def interrupt(self) -> None:
-        """Interrupt the statement that another thread runs, if the driver can do that."""
+        """Interrupt the SQL statement that another thread runs, if the adapter supports that."""
 
     def forget(self) -> bool:
-        """Reset the session, and return whether it is clean. May raise any database error."""
+        """Reset this connection, and return whether reuse is safe. May raise any database error."""
         return False
 
     def is_held(self) -> bool:
-        """Return whether anything else refers to the driver's connection.
+        """Return whether any other object still refers to the raw connection.
 
         A cursor in a global variable, or in the traceback of an error, could otherwise use the
-        session during the next attempt.
+        connection during the next attempt.
         """
         return references(self) > self.own_references
 

@@ -33,7 +33,7 @@ _STATE: Final = ", ".join(
 
 
 def _own_references() -> int:
-    """Return the reference count of a ``sqlite3`` connection that only its session holds."""
+    """Return the reference count of a ``sqlite3`` connection that only one object refers to."""
     alone = SimpleNamespace(raw=sqlite3.connect(":memory:"))
     try:
         return references(alone)
@@ -42,7 +42,7 @@ def _own_references() -> int:
 
 
 class SqliteSession(ServerSession):
-    """A connection of the ``sqlite3`` module."""
+    """A raw ``sqlite3`` connection, which the next attempt reuses if its state is unchanged."""
 
     own_references = _own_references()
 
@@ -51,12 +51,12 @@ class SqliteSession(ServerSession):
         self._opened_as = _state(raw)
 
     def interrupt(self) -> None:
-        """End the statement with an error, which releases the lock of its transaction."""
+        """Abort the running SQL statement, which releases the lock of its transaction."""
         with suppress(sqlite3.ProgrammingError):  # the job function has closed it
             self.raw.interrupt()
 
     def forget(self) -> bool:
-        """Return whether the connection is unchanged, because SQLite cannot reset one."""
+        """Return whether the connection is unchanged and so reusable. SQLite cannot reset one."""
         return not self.raw.in_transaction and _state(self.raw) == self._opened_as
 
 

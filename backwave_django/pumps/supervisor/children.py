@@ -26,7 +26,7 @@ _DRAIN, _END_WHEN_IDLE = b"d", b"i"
 
 
 class Child:
-    """One child process. When it exits, another thread calls ``ended`` with this object.
+    """A supervisor's child process. When it exits, a thread calls ``ended`` with this object.
 
     The child has its own process group, so that a terminal's Ctrl-C does not reach it. The parent
     asks it to drain through a socket, not by a signal. A service manager may already have signalled
@@ -80,7 +80,7 @@ class Child:
         self._ask(_DRAIN)
 
     def end_when_idle(self) -> None:
-        """Ask the child to end once it is idle, unless its stop rule ends it earlier."""
+        """Ask the child process to end once it is idle, even before it has run ``--max-jobs``."""
         self._ask(_END_WHEN_IDLE)
 
     def _ask(self, request: bytes) -> None:
@@ -148,7 +148,7 @@ def end_all(children: tuple[Child, ...]) -> None:
 
 
 class ParentProcess:
-    """The parent of this process, seen from the process that a ``Child`` started."""
+    """A child process's line to its supervisor, to send status reports and receive requests."""
 
     def __init__(self, descriptor: int) -> None:
         # A duplicate is closed in the jobs' own children.
@@ -173,7 +173,7 @@ class ParentProcess:
         self._line.try_send(changed=path)
 
     def follow(self, *, drain: Callable[[], object], end_when_idle: Callable[[], object]) -> None:
-        """Obey the parent's requests, on a new thread. Call ``drain`` also if the parent dies."""
+        """Call ``drain`` or ``end_when_idle`` on the parent's request, and ``drain`` if it dies."""
 
         def watch() -> None:
             asked = b""
@@ -187,5 +187,5 @@ class ParentProcess:
         threading.Thread(target=watch, name="backwave-parent", daemon=True).start()
 
     def announce(self, code: int, *, is_done: bool) -> None:
-        """Report that this process exits with ``code`` on purpose, and not because of a job."""
+        """Tell the parent that this exit is on purpose. With ``is_done``, it does not restart."""
         self._line.send(exit=code, done=is_done)

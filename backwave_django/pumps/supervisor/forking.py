@@ -24,7 +24,7 @@ _NUMBER: Final = struct.Struct("i")
 
 
 class Fork:
-    """A process forked by a ``Template``, with the methods of ``Popen`` that ``Child`` uses."""
+    """A handle on a forked process of a prefork pool, with a subset of ``Popen``'s methods."""
 
     def __init__(self, reports: socket.socket) -> None:
         self._reports = reports

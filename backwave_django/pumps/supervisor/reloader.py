@@ -70,10 +70,10 @@ def watch_files(report: Callable[[str], None]) -> None:
 
 
 class Reloader:
-    """Keeps one child running the code as it is on disk.
+    """The parent process of ``--reload``, which restarts its child whenever code changes.
 
-    On a change the child drains, and the next one starts when it is gone. A child that fails, by
-    a syntax error for example, is started again with the next change.
+    On a change, the child shuts down gracefully, and then the next one starts. A child that fails,
+    by a syntax error for example, is started again with the next change.
     """
 
     def __init__(self) -> None:
@@ -85,7 +85,7 @@ class Reloader:
         self._code = DRAINED
 
     def run(self, *, ends_process: bool = False) -> int:
-        """Run until a signal ends it; return the exit code of the last child.
+        """Keep a child process running until a stop signal. Return the last child's exit code.
 
         With ``ends_process``, later signals are ignored, because the caller exits with this code.
         """

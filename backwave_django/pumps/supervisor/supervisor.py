@@ -65,7 +65,7 @@ class ProcessSlot(Struct, eq=False):
     was_ready: bool = False
 
     def died(self, *, at: float, had_started: bool = True) -> bool:
-        """Note a child's death and plan its restart. Return true if too many have died."""
+        """Record a child's death and plan its restart. Return true if too many have died."""
         self.failed_starts = 0 if had_started else self.failed_starts + 1
         wait = self.restarts.wait_after(at=at) if self.failed_starts < MAX_DEATHS else None
         self.start_at = None if wait is None else at + wait
@@ -73,14 +73,14 @@ class ProcessSlot(Struct, eq=False):
 
 
 class Supervisor:
-    """Starts children, forwards signals, and replaces children that die, freeze or stop.
+    """Starts child processes, forwards signals, and replaces those that die, freeze or stop.
 
-    Only a child that ends by the stop rule of ``plan`` is not replaced. The others then end too.
-    ``recover`` gets the pid of a child that did not end by itself, on a thread that may take long.
+    A child that ends as ``plan.stop`` says, as with ``--drain``, is not replaced. The other
+    children then end too. ``recover`` gets the pid of a child that died, and may take long.
 
     In a prefork pool, a job may hold the interpreter lock or kill its process, as under Celery. So
-    ``renew`` renews the leases of a silent child, and only deaths at the first start end the
-    pool. Other replacements that cannot start are tried again only in an outage of the database.
+    ``renew`` renews the leases of a silent child, and only deaths at the first start end the pool.
+    Any other child that cannot start is retried without limit only during a database outage.
     """
 
     def __init__(
@@ -153,9 +153,9 @@ class Supervisor:
         return is_pool and all(slot.was_ready and not slot.failed_starts for slot in self._slots)
 
     def _notify_manager(self) -> None:
-        """Report the children's status to systemd. Skip the watchdog while one stays silent.
+        """Report the children's status to systemd, but stop its watchdog pings if one stays silent.
 
-        In a large pool, some child is always starting or briefly silent, which is no fault.
+        A short silence is ignored, because in a large pool some child is always starting or busy.
         """
         for slot in self._slots:
             if slot.child is not None and slot.child.is_ready:
@@ -205,9 +205,9 @@ class Supervisor:
         return self._renew(child.pid, self._plan.groups[0].lease_duration)
 
     def _over(self, child: Child) -> None:
-        """On the child's thread, report its exit, and then recover its jobs, which may be slow.
+        """Tell the supervisor that ``child`` has exited, and recover its jobs if it died.
 
-        Runs on the child's thread.
+        This runs on the thread that waits for ``child``, because the recovery may be slow.
         """
         self._events.put(child)
         if child.announced not in _ORDERLY:
